@@ -1,7 +1,7 @@
 """Ends each turn of a node's event loop: everything that arrived during the turn is flushed together.
 
 Decides: the order that the mesh's guarantees depend on, which is finish bundles, send, store, deliver, acknowledge
-(docs/architecture.md, "One turn"). When nothing arrives, the mesh's timers decide when the next turn is.
+(docs/developers/architecture.md, "One turn"). When nothing arrives, the mesh's timers decide when the next turn is.
 
 Assumes: everything that changes something requests the end of its turn (`runtime/turn_schedule.py`). On failure: when
 the disk cannot be written, everything but acknowledging goes on, and the next turn tries again (`store/commits.py`). An

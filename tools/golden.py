@@ -223,7 +223,7 @@ def plain(value: Any) -> Any:
 
 
 def fields(record: bytes) -> dict[str, Any]:
-    """Return the fields of a record, with the names of docs/protocol.md."""
+    """Return the fields of a record, with the names of docs/developers/protocol.md."""
     kind, body = record[0], record[frame.RECORD_BYTES :]
     if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED):
         sort, body = unpack(body) if kind == frame.PACKED else (kind, body)

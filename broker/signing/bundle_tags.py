@@ -1,6 +1,6 @@
 """Creates and checks the integrity tags of bundles, which prove that a bundle was made by the device that it names.
 
-Decides which of two kinds of tag a bundle gets (docs/protocol.md has the bytes):
+Decides which of two kinds of tag a bundle gets (docs/developers/protocol.md has the bytes):
 
 - `mac`: HMAC-SHA256 under a key that all devices of the fleet share. It detects damage, and bundles made outside the
   fleet. Any device of the fleet could forge it.

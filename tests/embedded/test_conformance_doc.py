@@ -1,4 +1,4 @@
-"""Checks that docs/conformance.md and conformance5.md list every statement, and that the tests that they name exist."""
+"""Checks that conformance.md and conformance5.md list every statement, and that the tests that they name exist."""
 
 import ast
 import re
@@ -10,7 +10,7 @@ import pytest
 
 HERE = Path(__file__).parent
 PAGES = {
-    name: (HERE.parent.parent / "docs" / f"{name}.md").read_text()
+    name: (HERE.parent.parent / "docs" / "developers" / f"{name}.md").read_text()
     for name in ("conformance", "conformance5")
 }
 """By the folder that has most of a page's tests."""

@@ -1,4 +1,4 @@
-"""The wire format does not change, and docs/protocol.md describes it completely.
+"""The wire format does not change, and docs/developers/protocol.md describes it completely.
 
 The decoder below was written from that page alone. It uses nothing from `broker.mesh`.
 """
@@ -38,7 +38,7 @@ FIELDS = {
     20: ("certificates",),
     21: ("values",),
 }
-"""By kind of record: its fields in order, with the names in docs/protocol.md."""
+"""By kind of record: its fields in order, with the names in docs/developers/protocol.md."""
 
 
 class Reader:
@@ -255,7 +255,7 @@ def test_signatures_match_the_documented_format():
 
 
 def test_every_field_is_documented():
-    page = (Path(__file__).parents[2] / "docs/protocol.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/developers/protocol.md").read_text()
     for fields in FIELDS.values():
         for field in fields:
             assert f"`{field}`" in page

@@ -1,1 +1,1 @@
-"""Encodes and decodes wire protocol 1 (docs/protocol.md)."""
+"""Encodes and decodes wire protocol 1 (docs/developers/protocol.md)."""

@@ -1,7 +1,7 @@
 """Large messages: cut into pieces, which earlier releases forward without delivering them, and joined again.
 
-A piece is a message that has expired when it is sent, in a bundle that has not (`origin.py`). docs/protocol.md has the
-format under "Large messages".
+A piece is a message that has expired when it is sent, in a bundle that has not (`origin.py`).
+docs/developers/protocol.md has the format under "Large messages".
 """
 
 from __future__ import annotations
