@@ -84,4 +84,6 @@ def neighbourhood_settings(config: Config) -> NeighbourhoodSettings:
         ],
         seeds=[parse_address(text) for text in config.discovery.seeds],
         mdns=config.discovery.mdns,
+        clients_host=config.broker.host,
+        mqtt_name=config.discovery.mqtt_name,
     )

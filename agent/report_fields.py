@@ -270,6 +270,7 @@ class DiscoveryStatus(msgspec.Struct, frozen=True):
     """How a device finds others, and the results."""
 
     mdns: str = "off"
+    mqtt_name: str = ""
     malformed: int = 0
     last_malformed: str = ""
     passed_over: int = 0

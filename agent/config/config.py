@@ -68,6 +68,7 @@ __all__ = [
 ]
 
 HOST_NAME_PATTERN: Final = r"^[A-Za-z0-9-][A-Za-z0-9.-]{0,252}\Z"
+MQTT_NAME_PATTERN: Final = r"^([A-Za-z0-9][A-Za-z0-9-]{0,62}(\.local)?)?\Z"
 
 Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
 HostName: TypeAlias = Annotated[str, Meta(pattern=HOST_NAME_PATTERN)]
@@ -152,6 +153,14 @@ class DiscoveryConfig(ConfigTable, frozen=True):
     """Announce this device, and find others, on the networks that its broker listens on."""
     seeds: Annotated[tuple[str, ...], Meta(max_length=SEEDS_MAX)] = ()
     """`host:port` of devices whose ids are unknown."""
+    mqtt_name: Annotated[str, Meta(pattern=MQTT_NAME_PATTERN)] | None = None
+    """By which name, with `.local`, MQTT clients find a living device; empty: by none. Default: `mqtt` if boards can
+    connect."""
+
+    def __post_init__(self) -> None:
+        """Accept the name as clients write it."""
+        if self.mqtt_name:
+            msgspec.structs.force_setattr(self, "mqtt_name", self.mqtt_name.removesuffix(".local"))
 
 
 class NeighbourConfig(ConfigTable, frozen=True):
@@ -349,6 +358,8 @@ def _problem(config: Config) -> str:
             "[topology] kind static only dials the devices in [[neighbour]]; "
             "choose nearest, ring or full, or remove [discovery]"
         )
+    if config.discovery.mqtt_name and not config.discovery.mdns:
+        return "mqtt_name in [discovery] is announced by mDNS; add mdns = true, or remove it"
     for name, table in (("model", config.model), ("share", config.share)):
         if config.tls is not None and table is not None and table.unsigned:
             return (
@@ -492,6 +503,7 @@ _EXPLAINER: Final = Explainer(
         SHARED_PATTERN: 'the name of a model, or "model/stage"',
         SENSOR_NAME_PATTERN: SENSOR_NAME_WORDS,
         HOST_NAME_PATTERN: 'a host name alone, such as "flock.example.org"',
+        MQTT_NAME_PATTERN: 'one word of letters, digits and hyphens, such as "mqtt"',
         FACTORY_PATTERN: 'written as "module:callable"',
         EDGE_TPU_PATTERN: '"auto", "off", or which one: "usb", "pci", "usb:0", ...',
     },

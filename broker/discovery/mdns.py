@@ -3,7 +3,7 @@
 Each device announces itself as a service of type SERVICE_TYPE, with its site, id, protocol and incarnation beside the
 address, and listens for other announcements. It uses only the interfaces that its broker listens on, and IPv4 only: a
 broker on loopback is announced on loopback. Other sites and this device itself are skipped, and malformed announcements
-are counted. The address book limits how many are kept.
+are counted. The address book limits how many are kept. `client_names.py` tells MQTT clients, over the same sockets.
 
 Without multicast (in many containers, behind some access points) nothing is announced or found; `problem` has the
 reason, and another attempt follows every AGAIN_S. Announcements are not authenticated: the listener checks who may use
@@ -30,9 +30,11 @@ from zeroconf import (
 )
 from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
+from flockmq.broker.discovery.client_names import ClientNames, ForClients
 from flockmq.broker.embedded.streams.sockets import is_any_ipv6
 from flockmq.broker.links.link import Neighbour
 from flockmq.broker.mesh.wire.frame import PROTOCOL
+from flockmq.broker.runtime.tasks import start_task
 from flockmq.broker.topic_names import is_id
 
 if TYPE_CHECKING:
@@ -80,10 +82,15 @@ class Mdns:
         service: What to announce.
         found: Called with each announcement of another device of the site.
         lost: Called with the id of a device that withdrew its announcement, or has not repeated it for over an hour.
+        clients: What to tell MQTT clients; None: nothing.
     """
 
     def __init__(
-        self, service: OwnService, found: Callable[[Neighbour], None], lost: Callable[[str], None]
+        self,
+        service: OwnService,
+        found: Callable[[Neighbour], None],
+        lost: Callable[[str], None],
+        clients: ForClients | None = None,
     ) -> None:
         self._service = service
         self._found = found
@@ -94,6 +101,9 @@ class Mdns:
         """The same from before the sockets were opened anew, until each device has had time to repeat its own."""
         self._resolving: dict[str, asyncio.Task[None]] = {}
         self._addresses: list[str] = []
+        self._heard: dict[str, list[str]] = {}
+        """By instance: all addresses of the last INSTANCES_MAX devices that were reported, even if they have left."""
+        self.client_names = clients and ClientNames(service.device, clients, self._site_addresses)
         self.problem = ""
         """Why no device can be found, or what is wrong with an announcement; empty if all is well."""
         self.malformed = 0
@@ -119,13 +129,15 @@ class Mdns:
         self._names = {}
         zeroconf = AsyncZeroconf(interfaces=self._addresses, ip_version=IPVersion.V4Only)
         try:
-            await self._announce(zeroconf)
+            own = await self._announce(zeroconf)
             browser = AsyncServiceBrowser(
                 zeroconf.zeroconf, SERVICE_TYPE, handlers=[self._service_changed]
             )
+            telling = start_task(self._tell_clients(zeroconf, own), "names for clients")
             try:
                 await self._wait_for_address_change()
             finally:
+                telling.cancel()
                 await browser.async_cancel()
         finally:
             resolving = list(self._resolving.values())
@@ -136,6 +148,17 @@ class Mdns:
                 async with asyncio.timeout(CLOSE_S):
                     await zeroconf.async_unregister_all_services()
             await zeroconf.async_close()
+
+    async def _tell_clients(self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo) -> None:
+        if self.client_names is None:
+            return
+        plain: list[str] = []
+        with contextlib.suppress(OSError):  # it listens for IPv6 only
+            plain = await own_addresses(self.client_names.clients.host)
+        await self.client_names.run(zeroconf, own, [a for a in plain if a in self._addresses])
+
+    def _site_addresses(self) -> set[str]:
+        return set(self._addresses).union(*self._heard.values())
 
     async def _wait_for_address_change(self) -> None:
         while True:
@@ -150,7 +173,7 @@ class Mdns:
         for device in sorted(set(former.values()) - set(self._names.values())):
             self._lost(device)
 
-    async def _announce(self, zeroconf: AsyncZeroconf) -> None:
+    async def _announce(self, zeroconf: AsyncZeroconf) -> AsyncServiceInfo:
         device, site, incarnation, _, port = self._service
         key = blake2b(f"{site}/{device}/{port}".encode(), digest_size=8).hexdigest()
         info = AsyncServiceInfo(
@@ -174,6 +197,7 @@ class Mdns:
             await zeroconf.async_register_service(info, allow_name_change=True)
         else:
             self.problem = ""
+        return info
 
     def _service_changed(
         self,
@@ -227,6 +251,10 @@ class Mdns:
             return
         if len(self._names) < INSTANCES_MAX:
             self._names[info.name] = found.name
+        self._heard.pop(info.name, None)
+        if len(self._heard) >= INSTANCES_MAX:
+            del self._heard[next(iter(self._heard))]
+        self._heard[info.name] = info.parsed_addresses(IPVersion.V4Only)
         self._found(found)
 
     def _report(self, problem: str) -> None:

@@ -70,6 +70,10 @@ class NeighbourhoodSettings(NamedTuple):
     configured: Sequence[Neighbour] = ()
     seeds: Sequence[tuple[str, int]] = ()
     mdns: bool = False
+    clients_host: str = ""
+    """Address of the unencrypted listener, which mDNS announces to MQTT clients; empty: they are told nothing."""
+    mqtt_name: str | None = None
+    """See `ForClients.name`."""
 
 
 class Neighbourhood:
@@ -151,6 +155,7 @@ class Neighbourhood:
             },
             "discovery": {
                 "mdns": (mdns.problem or "on") if mdns else "off",
+                "mqtt_name": mdns.client_names.state if mdns and mdns.client_names else "",
                 "malformed": mdns.malformed if mdns else 0,
                 "last_malformed": mdns.last_malformed if mdns else "",
                 "passed_over": mdns.passed_over if mdns else 0,
@@ -264,13 +269,17 @@ class Neighbourhood:
             entry.measured_s = time.monotonic()
 
     async def _start_mdns(self) -> None:
+        from flockmq.broker.discovery.client_names import ForClients  # noqa: PLC0415 - as the next
         from flockmq.broker.discovery.mdns import Mdns, OwnService  # noqa: PLC0415 - 5 MB that few devices need
 
-        node = self._node
+        node, settings, clients = self._node, self._settings, None
         service = OwnService(
-            node.device, self._settings.site, node.incarnation, self._host, node.link_port
+            node.device, settings.site, node.incarnation, self._host, node.link_port
         )
-        self._mdns = Mdns(service, self._on_found, self._on_lost)
+        if settings.clients_host:
+            tls_port = None if self._trust is None else node.link_port
+            clients = ForClients(settings.clients_host, node.port, tls_port, settings.mqtt_name)
+        self._mdns = Mdns(service, self._on_found, self._on_lost, clients)
         await self._mdns.run()
 
     # The choice.

@@ -259,6 +259,8 @@ def _render_neighbourhood(report: DeviceReport, console: Console) -> None:
         console.print(f"seed {escaped(seed)}: {escaped(result)}")
     if discovery.mdns != "off":
         console.print(f"mDNS: {escaped(discovery.mdns)}")
+    if discovery.mqtt_name:
+        console.print(f"name for clients: {escaped(discovery.mqtt_name)}")
     if discovery.malformed or discovery.passed_over or discovery.no_room:
         console.print(
             f"[yellow]announcements:[/yellow] {discovery.malformed} malformed, "
