@@ -19,18 +19,9 @@ import msgspec
 import orjson
 
 from flockmq.agent.config.config import Config, load
-from flockmq.agent.device_history import DeviceHistory
-from flockmq.agent.device_node import (
-    identity_from,
-    make_node,
-    neighbourhood_settings,
-    users_from,
-)
 from flockmq.agent.device_pictures import device_pictures
-from flockmq.agent.device_sensors import DeviceSensors, make_sensors
-from flockmq.agent.device_settings import DeviceSettings
-from flockmq.agent.device_sites import DeviceSites
 from flockmq.agent.errors import ConfigError
+from flockmq.agent.history.device_history import DeviceHistory
 from flockmq.agent.local_topics import (
     COUNT_TOPIC,
     LABELS_TOPIC,
@@ -42,14 +33,23 @@ from flockmq.agent.local_topics import (
     VERSIONS_TOPIC,
 )
 from flockmq.agent.messages import Obstacle, PayloadInvalid, decode
+from flockmq.agent.network.device_node import (
+    identity_from,
+    make_node,
+    neighbourhood_settings,
+    users_from,
+)
+from flockmq.agent.network.revoked_devices import remove_revoked
 from flockmq.agent.problems.device_problems import DeviceProblems, free_share
 from flockmq.agent.publishing.counts import OBSTACLES_COUNT
 from flockmq.agent.publishing.home_assistant import HomeAssistant
 from flockmq.agent.publishing.periodic import PeriodicPublisher
 from flockmq.agent.publishing.presence import Presence
 from flockmq.agent.publishing.publisher import Publisher
-from flockmq.agent.report import device_report, identity_report
-from flockmq.agent.revoked_devices import remove_revoked
+from flockmq.agent.reports.report import device_report, identity_report
+from flockmq.agent.sensors.device_sensors import DeviceSensors, make_sensors
+from flockmq.agent.settings.device_settings import DeviceSettings
+from flockmq.agent.sites.device_sites import DeviceSites
 from flockmq.agent.world.changes import WorldChanges
 from flockmq.agent.world.current import current_values
 from flockmq.agent.world.newest_readings import NewestReadings
@@ -71,9 +71,9 @@ if TYPE_CHECKING:
 
     from numpy.typing import ArrayLike
 
-    from flockmq.agent.device_inference import DeviceInference
     from flockmq.agent.device_servers import DeviceServers
     from flockmq.agent.hourly.hourly_counts import HourlyCounts
+    from flockmq.agent.inference.device_inference import DeviceInference
     from flockmq.agent.interfaces.sensor import Observation, Sensor
     from flockmq.agent.learn.learner import Learner
     from flockmq.agent.observer import Observer
@@ -188,7 +188,7 @@ class Device(Startable):
             self._model_topic = topic_names.model_topic(site=config.site, name=config.model.name)
         self._inference: DeviceInference | None = None
         if config.model is not None or config.share is not None or config.ask is not None:
-            from flockmq.agent.device_inference import DeviceInference  # noqa: PLC0415 - numpy: 12 MB
+            from flockmq.agent.inference.device_inference import DeviceInference  # noqa: PLC0415 - numpy: 12 MB
 
             self._inference = DeviceInference(
                 config, self._publisher, self._calls, self.world, tls, self._observer, self._note

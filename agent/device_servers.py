@@ -19,17 +19,17 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq.agent.config.config import Config, HttpConfig
-    from flockmq.agent.device_history import DeviceHistory
-    from flockmq.agent.device_sites import DeviceSites
+    from flockmq.agent.history.device_history import DeviceHistory
     from flockmq.agent.learn.learner import Learner
     from flockmq.agent.models.publishing.operator_identity import OperatorIdentity
     from flockmq.agent.observer import Observer
     from flockmq.agent.open_inference.grpc_server import GrpcServer
     from flockmq.agent.open_inference.service import OpenInference
+    from flockmq.agent.payloads.problem import Problem
     from flockmq.agent.pictures.device_pictures import DevicePictures
-    from flockmq.agent.problem import Problem
     from flockmq.agent.publishing.publisher import Publisher
     from flockmq.agent.shared_inference.runner import Runner
+    from flockmq.agent.sites.device_sites import DeviceSites
     from flockmq.agent.world.world import World
     from flockmq.broker.identity.trust import Trust
     from flockmq.broker.node import Node

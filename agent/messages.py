@@ -15,11 +15,7 @@ import msgspec
 import orjson
 from msgspec import Meta
 
-from flockmq.agent.alert import Alert
 from flockmq.agent.config.typed_values import is_in_seconds, whole_numbers
-from flockmq.agent.counted import Count, Hourly
-from flockmq.agent.junctions.reading import Reading
-from flockmq.agent.lesson import Lesson
 from flockmq.agent.limits import (
     COUNT_MAX,
     DOTS_MAX,
@@ -30,7 +26,8 @@ from flockmq.agent.limits import (
     REPLICAS_MAX,
     TASKS_MAX,
 )
-from flockmq.agent.payload_types import (
+from flockmq.agent.payloads.alert import Alert
+from flockmq.agent.payloads.base import (
     AtMs,
     DurationMs,
     Id,
@@ -42,8 +39,11 @@ from flockmq.agent.payload_types import (
     Version,
     is_deeper,
 )
-from flockmq.agent.resources import Offer, Resources
-from flockmq.agent.written_values import may_have_long_number, read_json
+from flockmq.agent.payloads.counted import Count, Hourly
+from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.lesson import Lesson
+from flockmq.agent.payloads.resources import Offer, Resources
+from flockmq.agent.text.written_values import may_have_long_number, read_json
 from flockmq.broker.json_text import to_builtins, write_json
 from flockmq.broker.signing.model_envelope import ENVELOPE_BYTES_MAX
 from flockmq.broker.topics import COUNTER_MAX, REFUTATION_BITS, TTL_MS_MAX

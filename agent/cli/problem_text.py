@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 from rich.text import Text
 
 from flockmq.agent.cli.text import count_of, printable
-from flockmq.agent.problem import NOTE
+from flockmq.agent.payloads.problem import NOTE
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq.agent.problem import Problem
+    from flockmq.agent.payloads.problem import Problem
 
 __all__ = ["answer", "duration", "headline", "in_full", "in_one_line"]
 

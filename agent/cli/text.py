@@ -6,7 +6,7 @@ from contextlib import redirect_stdout
 
 import msgspec
 
-from flockmq.agent.text import printable
+from flockmq.agent.text.printable import printable
 
 __all__ = ["count_of", "print_json", "print_line", "print_result", "printable"]
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, get_args, get_origin
 
 import msgspec
 
-from flockmq.agent.written_values import TableNotation
+from flockmq.agent.text.written_values import TableNotation
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -11,7 +11,7 @@ import time
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
-from flockmq.agent.figures import Pair, Second, pairs_up, second_of
+from flockmq.agent.history.figures import Pair, Second, pairs_up, second_of
 from flockmq.agent.history.limits import EVENTS_MAX, NAMES_MAX, SECONDS_MAX
 from flockmq.agent.interfaces.sensor import silent_sensors
 
@@ -89,7 +89,7 @@ class Journal:
 
         Args:
             world: The world now.
-            report: The device's report (`agent/report.py`).
+            report: The device's report (`agent/reports/report.py`).
         """
         now_ns, before = self._clock(), self._seen
         has_links = before is not None and world.links is before.world.links

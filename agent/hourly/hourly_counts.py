@@ -11,11 +11,11 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.agent.counted import Hourly
 from flockmq.agent.hourly.ledger import FILE, Ledger
 from flockmq.agent.hourly.sightings import NotCounted, at_once, numbers_of, risen
 from flockmq.agent.messages import PayloadInvalid, read_fields
 from flockmq.agent.noise import noise
+from flockmq.agent.payloads.counted import Hourly
 from flockmq.agent.world.value_paths import Entry, lacking, parse_path
 from flockmq.broker import topic_names
 from flockmq.broker.mesh.limits import CLOCK_SET_MS

@@ -17,8 +17,8 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from flockmq.agent.counted import Hourly
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX
+from flockmq.agent.payloads.counted import Hourly
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.identity.secret_file import write_file
 from flockmq.broker.runtime.damaged_files import damaged_files, set_aside

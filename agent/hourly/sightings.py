@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.limits import COUNT_MAX
-from flockmq.agent.written_values import value_of
+from flockmq.agent.text.written_values import value_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -14,14 +14,14 @@ from aiohttp import web
 
 from flockmq.agent.http.metrics.families import gauge, gauges
 from flockmq.agent.http.routes import RouteAccess
-from flockmq.agent.problem import FAILING
+from flockmq.agent.payloads.problem import FAILING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq.agent.http.metrics.families import Families
     from flockmq.agent.http.routes import HttpRoutes
-    from flockmq.agent.problem import Problem
+    from flockmq.agent.payloads.problem import Problem
 
 __all__ = ["HealthCheck"]
 

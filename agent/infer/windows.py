@@ -18,8 +18,8 @@ import numpy as np
 
 from flockmq.agent.infer.records import InputIncomplete, InputRefused
 from flockmq.agent.messages import PayloadInvalid, read_fields
+from flockmq.agent.text.written_values import value_of
 from flockmq.agent.world.value_paths import Entry
-from flockmq.agent.written_values import value_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -21,7 +21,7 @@ from flockmq.agent.junctions.features import (
     FeatureWindow,
     JunctionSecond,
 )
-from flockmq.agent.junctions.reading import Reading
+from flockmq.agent.payloads.junction import Reading
 from flockmq.broker.runtime.text_file import read_text
 from flockmq.broker.topic_names import TopicError, sensor_topic
 

@@ -31,9 +31,9 @@ from flockmq.agent.learn.label_space import FEATURES_MAX, LabelFileInvalid, Labe
 from flockmq.agent.learn.own_lessons import OwnLesson, OwnLessons, fewer_recognised
 from flockmq.agent.learn.recent_inputs import SECONDS_MAX, RecentInputs
 from flockmq.agent.learn.votes import MAKER, OWN, Votes
-from flockmq.agent.lesson import EXAMPLES_MAX, LABELS_MAX, Lesson
 from flockmq.agent.local_topics import LABEL_TOPIC
 from flockmq.agent.models.errors import TransferError
+from flockmq.agent.payloads.lesson import EXAMPLES_MAX, LABELS_MAX, Lesson
 from flockmq.broker import topic_names
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.runtime.completion import run_to_completion

@@ -12,7 +12,7 @@ import numpy as np
 
 from flockmq.agent.learn.label_names import key_of
 from flockmq.agent.learn.votes import MAKER, OWN, Votes
-from flockmq.agent.lesson import EXAMPLES_MAX, LabelMean
+from flockmq.agent.payloads.lesson import EXAMPLES_MAX, LabelMean
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence

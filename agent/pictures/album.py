@@ -10,8 +10,8 @@ import contextlib
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq.agent.names import as_id
 from flockmq.agent.pictures.limits import AGED_MAX
+from flockmq.agent.text.names import as_id
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flockmq.agent.problem import PROBLEMS_SENT_MAX, Problem
+from flockmq.agent.payloads.problem import PROBLEMS_SENT_MAX, Problem
 from flockmq.agent.problems.fleet_problems import fleet_problems
 from flockmq.agent.problems.own_problems import own_problems
 from flockmq.agent.problems.problem_list import ProblemList
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 
 if TYPE_CHECKING:
     from collections.abc import Callable

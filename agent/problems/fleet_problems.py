@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.interfaces.sensor import silent_sensors
-from flockmq.agent.problem import NOTE
+from flockmq.agent.payloads.problem import NOTE
 from flockmq.agent.problems.found import Found
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from flockmq.agent.alert import Alert
+    from flockmq.agent.payloads.alert import Alert
     from flockmq.agent.world.snapshot import Snapshot
 
 __all__ = ["fleet_problems"]

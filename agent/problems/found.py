@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from flockmq.agent.problem import BAD
+from flockmq.agent.payloads.problem import BAD
 
 __all__ = ["Found"]
 

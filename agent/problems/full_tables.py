@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq.agent.problem import BAD, NOTE
+from flockmq.agent.payloads.problem import BAD, NOTE
 from flockmq.agent.problems.found import Found
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from flockmq.agent.report_fields import DeviceReport
+    from flockmq.agent.reports.report_fields import DeviceReport
 
 __all__ = ["full_tables"]
 

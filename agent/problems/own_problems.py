@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.interfaces.sensor import UNNAMED, WORKING_STATES
-from flockmq.agent.problem import FAILING, NOTE
+from flockmq.agent.payloads.problem import FAILING, NOTE
 from flockmq.agent.problems.found import Found
 from flockmq.agent.problems.full_tables import full_tables
 from flockmq.broker.identity.tls import UNFINISHED
@@ -17,7 +17,7 @@ from flockmq.broker.identity.tls import UNFINISHED
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from flockmq.agent.report_fields import DeviceReport, SensorState
+    from flockmq.agent.reports.report_fields import DeviceReport, SensorState
 
 __all__ = ["own_problems"]
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq.agent.problem import LEVELS, TEXT_CHARACTERS_MAX, Problem
+from flockmq.agent.payloads.problem import LEVELS, TEXT_CHARACTERS_MAX, Problem
 from flockmq.agent.problems.found import Found
 
 if TYPE_CHECKING:

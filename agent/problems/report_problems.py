@@ -9,8 +9,8 @@ from flockmq.agent.problems.own_problems import own_problems
 from flockmq.agent.problems.problem_list import ProblemList
 
 if TYPE_CHECKING:
-    from flockmq.agent.problem import Problem
-    from flockmq.agent.report_fields import DeviceReport
+    from flockmq.agent.payloads.problem import Problem
+    from flockmq.agent.reports.report_fields import DeviceReport
 
 __all__ = ["report_problems"]
 

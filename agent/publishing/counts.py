@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.limits import COUNT_MAX
 from flockmq.agent.local_topics import COUNT_TOPIC
+from flockmq.agent.text.written_values import TableNotation
 from flockmq.agent.world.replicas import replica_name, to_count
-from flockmq.agent.written_values import TableNotation
 from flockmq.broker import topic_names
 from flockmq.broker.errors import Refused
 

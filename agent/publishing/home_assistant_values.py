@@ -16,7 +16,7 @@ from hashlib import blake2b
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
-from flockmq.agent.names import shortened
+from flockmq.agent.text.names import shortened
 from flockmq.agent.world.units import unit_of
 from flockmq.agent.world.value_paths import RESULTS_MAX
 from flockmq.broker import topic_names

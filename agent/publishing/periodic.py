@@ -18,7 +18,7 @@ from flockmq.version import version
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
 
-    from flockmq.agent.problem import Problem
+    from flockmq.agent.payloads.problem import Problem
     from flockmq.agent.publishing.presence import Presence
     from flockmq.agent.publishing.publisher import Publisher
     from flockmq.agent.world.world import World

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from flockmq.agent.alert import CALLS_MAX, VALUE_CHARACTERS_MAX, Alert, Call
+from flockmq.agent.payloads.alert import CALLS_MAX, VALUE_CHARACTERS_MAX, Alert, Call
 from flockmq.agent.rules.memory import Remembered
 from flockmq.agent.rules.rule import shown_value
 from flockmq.agent.world.value_paths import entry, holding
@@ -32,7 +32,7 @@ from flockmq.broker.mesh.clock import wall_ms_of
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from flockmq.agent.alert import State
+    from flockmq.agent.payloads.alert import State
     from flockmq.agent.rules.rule import Command, Rule
     from flockmq.agent.world.snapshot import Heard, Snapshot
     from flockmq.broker.alert_mark import Mark

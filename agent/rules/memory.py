@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from flockmq.agent.alert import Value
+from flockmq.agent.payloads.alert import Value
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.identity.secret_file import write_file
 from flockmq.broker.mesh.clock import wall_ms_of

@@ -6,17 +6,17 @@ import json
 import re
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq.agent.alert import VALUE_CHARACTERS_MAX
 from flockmq.agent.config.rules import PLACEHOLDERS
+from flockmq.agent.payloads.alert import VALUE_CHARACTERS_MAX
+from flockmq.agent.text.written_values import Notation, value_of
 from flockmq.agent.world.value_paths import parse_path
-from flockmq.agent.written_values import Notation, value_of
 from flockmq.broker.alert_mark import Mark
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq.agent.alert import Alert, Value
     from flockmq.agent.config.rules import RuleConfig
+    from flockmq.agent.payloads.alert import Alert, Value
 
 __all__ = ["Command", "Rule", "shown_value"]
 

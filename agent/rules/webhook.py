@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable, Iterator
 
-    from flockmq.agent.alert import Alert
+    from flockmq.agent.payloads.alert import Alert
 
 __all__ = ["Webhook"]
 

@@ -15,8 +15,8 @@ import numpy as np
 
 from flockmq.agent.errors import SensorError
 from flockmq.agent.infer.detection import BOX, KIND, SCORE
-from flockmq.agent.names import shortened
 from flockmq.agent.sensors.label_notations import KIND_CHARACTERS_MAX, clean_name, labels_of
+from flockmq.agent.text.names import shortened
 from flockmq.agent.vision.overlaps import overlaps
 from flockmq.broker.errors import TextUnusable
 from flockmq.broker.runtime.text_file import read_text

@@ -16,8 +16,8 @@ import unicodedata
 from collections import Counter
 from typing import Final, NamedTuple
 
-from flockmq.agent.names import shortened_apart
 from flockmq.agent.sensors.label_structures import in_flow, in_json, in_label_map, yaml_names
+from flockmq.agent.text.names import shortened_apart
 
 __all__ = ["Labels", "clean_name", "labels_of", "names_by_number"]
 

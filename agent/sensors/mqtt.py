@@ -26,7 +26,6 @@ from flockmq.agent.config.options import read_options
 from flockmq.agent.errors import SensorError
 from flockmq.agent.interfaces.sensor import Observation, SensorReport
 from flockmq.agent.limits import REASON_CHARACTERS_MAX
-from flockmq.agent.names import ID_CHARACTERS_MAX, as_id
 from flockmq.agent.sensors.payloads import (
     FieldNotations,
     PayloadUnclear,
@@ -34,6 +33,7 @@ from flockmq.agent.sensors.payloads import (
     places_in,
     values_in,
 )
+from flockmq.agent.text.names import ID_CHARACTERS_MAX, as_id
 from flockmq.agent.world.value_paths import value_at
 from flockmq.broker.regulars import Regulars
 from flockmq.broker.topic_names import TopicError, check_topic_filter

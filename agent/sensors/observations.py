@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.interfaces.sensor import SENSOR_NAME
 from flockmq.agent.messages import PayloadInvalid, encode, encode_reading
-from flockmq.agent.names import ID_CHARACTERS_MAX, shortened
+from flockmq.agent.text.names import ID_CHARACTERS_MAX, shortened
 from flockmq.broker import topic_names
 from flockmq.broker.errors import Refused
 

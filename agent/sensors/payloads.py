@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, Final
 import orjson
 
 from flockmq.agent.limits import PAYLOAD_BYTES_MAX, READING_LEVELS_MAX
+from flockmq.agent.text.written_values import Notation, read_json, value_of
 from flockmq.agent.world.value_paths import value_at
-from flockmq.agent.written_values import Notation, read_json, value_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping

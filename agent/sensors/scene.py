@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.interfaces.sensor import SENSOR_NAME, Observation, Sighting
 from flockmq.agent.junctions.features import APPROACHES
-from flockmq.agent.junctions.reading import reading_of_counts
+from flockmq.agent.payloads.junction import reading_of_counts
 from flockmq.agent.sensors.speeds import SpeedMeter
 from flockmq.agent.sensors.tracks import Tracker
 from flockmq.agent.vision.regions import Regions
@@ -22,7 +22,7 @@ from flockmq.broker.regulars import Regulars
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from flockmq.agent.junctions.reading import Reading
+    from flockmq.agent.payloads.junction import Reading
     from flockmq.agent.sensors.camera_options import Options
     from flockmq.agent.sensors.detections import Box, Detection
     from flockmq.agent.sensors.lens import Lens

@@ -16,7 +16,7 @@ from msgspec import Meta
 
 from flockmq.agent.config.errors import number_meant
 from flockmq.agent.errors import SettingUnusable
-from flockmq.agent.written_values import value_of
+from flockmq.agent.text.written_values import value_of
 from flockmq.broker.topic_names import Id, is_id
 from flockmq.broker.topics import COUNTER_MAX
 

@@ -9,7 +9,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from flockmq.agent.payload_types import DurationMs, Id, SensorSecond, Sha256, Version
+from flockmq.agent.payloads.base import DurationMs, Id, SensorSecond, Sha256, Version
 from flockmq.agent.shared_inference.limits import STAGES_MAX
 from flockmq.agent.shared_inference.tensors import Form
 

@@ -28,8 +28,8 @@ from flockmq.agent.learn.examples import StoredLesson
 from flockmq.agent.learn.label_space import VALUES_MAX, LabelSpace
 from flockmq.agent.learn.own_lessons import OwnLesson, OwnLessons
 from flockmq.agent.learn.votes import MAKER, OWN, Votes
-from flockmq.agent.lesson import LabelMean, Lesson
 from flockmq.agent.messages import encode
+from flockmq.agent.payloads.lesson import LabelMean, Lesson
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence

@@ -27,11 +27,11 @@ from flockmq.agent.infer.runtimes.tflite import find_runtime
 from flockmq.agent.interfaces.sensor import SENSOR_NAME, Observation
 from flockmq.agent.junctions import forecast
 from flockmq.agent.junctions.features import HORIZON_S, INPUT_SHAPE
-from flockmq.agent.junctions.reading import Reading
 from flockmq.agent.junctions.trace import shipped_traces
 from flockmq.agent.models.adopt.error_comparison import ErrorComparison
 from flockmq.agent.models.package.manifest import Rollout
 from flockmq.agent.models.package.package_folder import PackageFolder
+from flockmq.agent.payloads.junction import Reading
 from flockmq.agent.world.snapshot import Heard
 
 __all__ = ["run"]

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq.agent.interfaces.sensor import SENSOR_NAME, Sighting
-from flockmq.agent.junctions.reading import Reading
 from flockmq.agent.junctions.trace import APPROACHES, Line, shipped_traces
 from flockmq.agent.messages import Count, Heartbeat, Inference, Link, encode
-from flockmq.agent.resources import Resources
+from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.resources import Resources
 from flockmq.agent.sensors.obstacles import ObstacleTracker
 from flockmq.agent.world.liveness import heartbeat_seconds
 from flockmq.broker import topic_names

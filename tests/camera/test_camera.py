@@ -20,7 +20,7 @@ from flockmq.agent.infer import failover_client
 from flockmq.agent.infer.backend import NoTime
 from flockmq.agent.infer.failover_client import FailoverClient
 from flockmq.agent.infer.worker import protocol as wire
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.agent.sensors import capture, local_model
 from flockmq.agent.sensors.camera import CameraSensor, Options, make
 from tests.camera.lot import OBSTACLE, looking

@@ -13,7 +13,7 @@ from flockmq.agent.cli.doctor.device_toml import check_device_toml
 from flockmq.agent.config.config import load
 from flockmq.agent.device import Device
 from flockmq.agent.local_topics import STATUS_TOPIC
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.runtime.wall_clock import wall_ms
 from tests.identity.fleet import Fleet

@@ -14,8 +14,8 @@ from flockmq.agent.cli.top.layout import as_text, on_screen
 from flockmq.agent.cli.top.picture import DeviceRow, LinkRow, draw
 from flockmq.agent.cli.top.sheets import fill, sheets
 from flockmq.agent.cli.top.topic_rates import TOPICS_MAX, TopicRates, TopicRow
-from flockmq.agent.problem import Problem
-from flockmq.agent.report_fields import DeviceReport, LinkStatus
+from flockmq.agent.payloads.problem import Problem
+from flockmq.agent.reports.report_fields import DeviceReport, LinkStatus
 from tests.program import DEADLINE_S, PROGRAM, device, device_toml, output_of
 from tests.terminal import in_terminal
 

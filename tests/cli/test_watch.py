@@ -9,7 +9,7 @@ from rich.console import Console
 from flockmq.agent.cli.device.status import render
 from flockmq.agent.cli.messages.printer import format_message
 from flockmq.agent.cli.text import printable
-from flockmq.agent.report_fields import (
+from flockmq.agent.reports.report_fields import (
     BridgeStatus,
     DeviceReport,
     HubStatus,

@@ -19,8 +19,8 @@ from flockmq.agent.config.config import (
 )
 from flockmq.agent.device import Device
 from flockmq.agent.errors import ModelMissing
-from flockmq.agent.loop_share import LoopShare
 from flockmq.agent.messages import ModelStatus, encode
+from flockmq.agent.sensors.loop_share import LoopShare
 from tests.node.fleet import established
 from tests.waiting import until
 

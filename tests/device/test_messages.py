@@ -12,9 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq.agent import messages
-from flockmq.agent.lesson import LabelMean
 from flockmq.agent.limits import PAYLOAD_BYTES_MAX, REASON_CHARACTERS_MAX
 from flockmq.agent.messages import Measurement, PayloadInvalid, decode, encode, encode_reading
+from flockmq.agent.payloads.lesson import LabelMean
 from flockmq.broker.topics import TABLE
 from tests.texts import CHARACTERS
 

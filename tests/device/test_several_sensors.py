@@ -12,7 +12,7 @@ from flockmq.agent.cli.device.world import WorldView
 from flockmq.agent.cli.device.world import render as show_world
 from flockmq.agent.config.config import BrokerConfig, Config, HttpConfig, SensorConfig
 from flockmq.agent.device import Device
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.agent.world.current import world_report
 from tests.http.servers import ask
 from tests.waiting import until

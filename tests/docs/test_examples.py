@@ -23,7 +23,7 @@ from flockmq.agent.interfaces.sensor import Sensor
 from flockmq.agent.models.package.manifest import encode_manifest, manifest_from_draft
 from flockmq.agent.models.package.package import read_package
 from flockmq.agent.models.publishing.retained import fetch_retained
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.broker.signing.model_envelope import write_envelope
 from flockmq.examples.occupancy_features import OccupancyFeatures
 from tests.program import device as running_device

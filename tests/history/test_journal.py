@@ -2,9 +2,9 @@
 
 import pytest
 
-from flockmq.agent.alert import Alert
 from flockmq.agent.history.journal import Journal
 from flockmq.agent.messages import ModelStatus, encode
+from flockmq.agent.payloads.alert import Alert
 from flockmq.agent.world.world import World
 from flockmq.broker import topic_names
 from flockmq.broker.delivered import Delivered

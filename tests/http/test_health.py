@@ -15,7 +15,7 @@ from flockmq.agent.device import Device
 from flockmq.agent.http.health import HealthCheck
 from flockmq.agent.problems.device_problems import DeviceProblems
 from flockmq.agent.problems.own_problems import ALONE_S
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.agent.world.world import World
 from tests.http.servers import ask
 from tests.ports import closed_port

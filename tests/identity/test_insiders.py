@@ -20,8 +20,8 @@ from rich.console import Console
 
 from flockmq.agent.cli.device.status import render
 from flockmq.agent.models.package.manifest import encode_manifest
-from flockmq.agent.report import node_report
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report import node_report
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.identity.trust import TlsAt
 from flockmq.broker.links.link import Neighbour

@@ -12,8 +12,8 @@ from flockmq.agent.config.config import HttpConfig, LearnConfig
 from flockmq.agent.errors import NotTaught
 from flockmq.agent.infer.runtimes.onnx import is_installed
 from flockmq.agent.learn import learner, own_lessons
-from flockmq.agent.lesson import LabelMean, Lesson
 from flockmq.agent.models.package.manifest import Rollout
+from flockmq.agent.payloads.lesson import LabelMean, Lesson
 from flockmq.broker import topic_names
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.identity.limits import DAY_MS

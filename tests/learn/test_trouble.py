@@ -12,8 +12,8 @@ from flockmq.agent.errors import NotTaught
 from flockmq.agent.infer.runtimes.onnx import is_installed
 from flockmq.agent.learn.examples import ExampleFolder
 from flockmq.agent.learn.requests import TeachingRequest, read_request
-from flockmq.agent.lesson import LabelMean, Lesson
 from flockmq.agent.local_topics import TAUGHT_TOPIC
+from flockmq.agent.payloads.lesson import LabelMean, Lesson
 from flockmq.agent.publishing import periodic
 from flockmq.broker import topic_names
 from tests.models.follow import SITE, payload

@@ -4,8 +4,8 @@ import asyncio
 
 import msgspec
 
-from flockmq.agent import device_inference
 from flockmq.agent.infer.kinds import Kind
+from flockmq.agent.inference import device_inference
 from flockmq.agent.models.package.delta_packing import add_deltas, make_deltas
 from flockmq.agent.models.package.manifest import Variant
 from flockmq.agent.models.package.package import read_package, write_package

@@ -13,9 +13,9 @@ from flockmq.agent.cli.device.status import render
 from flockmq.agent.infer.loop import InferenceLoop
 from flockmq.agent.infer.outputs import published_outputs
 from flockmq.agent.interfaces.sensor import Observation
-from flockmq.agent.junctions.reading import Reading
 from flockmq.agent.models.adopt.follower import ModelFollower
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.reports.report_fields import DeviceReport
 from tests.models.devices import one, running, state
 from tests.models.follow import good, payload
 from tests.waiting import until
@@ -104,7 +104,7 @@ def test_first_version_that_the_features_do_not_fit_is_rejected(tmp_path):
 
 
 def test_unpublished_model_is_logged(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("flockmq.agent.forecasting.PUBLISHED_WITHIN_S", 0.0)
+    monkeypatch.setattr("flockmq.agent.inference.forecasting.PUBLISHED_WITHIN_S", 0.0)
     good(tmp_path / "models")
 
     async def story():

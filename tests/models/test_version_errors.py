@@ -10,11 +10,11 @@ import pytest
 
 from flockmq.agent.config.config import BrokerConfig, Config, ModelConfig
 from flockmq.agent.device import Device
+from flockmq.agent.inference.version_errors import VersionErrors
 from flockmq.agent.interfaces.sensor import Observation
 from flockmq.agent.models.adopt.error_comparison import ErrorComparison
 from flockmq.agent.models.adopt.version_switcher import Compared
 from flockmq.agent.models.package.manifest import Rollout
-from flockmq.agent.version_errors import VersionErrors
 from tests.models.devices import running, state
 from tests.models.follow import OTHER, SITE, faulty, good, package, payload
 from tests.waiting import until

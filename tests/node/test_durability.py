@@ -11,8 +11,8 @@ import pytest
 from rich.console import Console
 
 from flockmq.agent.cli.device.status import render
-from flockmq.agent.report import node_report
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report import node_report
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.broker.errors import StoreFailed
 from flockmq.broker.links.link import Neighbour
 from flockmq.broker.node import Node

@@ -9,7 +9,7 @@ import pytest
 from flockmq.agent.cli.client import Target
 from flockmq.agent.cli.device.status import status
 from flockmq.agent.local_topics import NODE_TOPIC
-from flockmq.agent.report import node_report
+from flockmq.agent.reports.report import node_report
 from flockmq.broker.mesh.wire import frame
 from flockmq.broker.mesh.wire.control import BundleRequest, Hello, encode_control
 from flockmq.broker.mqtt import packets

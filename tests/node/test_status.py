@@ -8,8 +8,8 @@ import pytest
 from rich.console import Console
 
 from flockmq.agent.cli.device.status import render
-from flockmq.agent.report import node_report
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report import node_report
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.broker.mqtt import packets
 from tests.node.clients import session
 from tests.node.fleet import start

@@ -1,7 +1,7 @@
 """What is said of full tables."""
 
 from flockmq.agent.problems.full_tables import full_tables
-from flockmq.agent.report_fields import DeviceReport, RetainedShare, RetainedUse
+from flockmq.agent.reports.report_fields import DeviceReport, RetainedShare, RetainedUse
 
 
 def test_who_fills_a_table_is_named():

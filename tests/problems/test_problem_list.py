@@ -1,6 +1,6 @@
 """Which problems count, for how long, and in which order."""
 
-from flockmq.agent.problem import FAILING, NOTE
+from flockmq.agent.payloads.problem import FAILING, NOTE
 from flockmq.agent.problems.found import Found
 from flockmq.agent.problems.problem_list import RECENT_S, ProblemList
 

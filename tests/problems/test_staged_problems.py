@@ -17,9 +17,9 @@ from flockmq.agent.cli.device.status import render
 from flockmq.agent.cli.top.layout import as_text
 from flockmq.agent.cli.top.picture import draw
 from flockmq.agent.cli.top.sheets import sheets
-from flockmq.agent.problem import Problem
+from flockmq.agent.payloads.problem import Problem
 from flockmq.agent.problems.device_problems import DeviceProblems
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.agent.world.world import World
 from flockmq.broker import topic_names
 from flockmq.broker.identity.tls import explain

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq.agent.names import as_id, number_of, shortened
+from flockmq.agent.text.names import as_id, number_of, shortened
 from flockmq.broker.topic_names import is_id
 
 ROOMS = "regulatory--maximum-speed-limit-{}--g1"

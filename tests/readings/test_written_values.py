@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq.agent.written_values import Notation, value_of
+from flockmq.agent.text.written_values import Notation, value_of
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from flockmq.agent.cli.device.status import render
 from flockmq.agent.config.config import BrokerConfig, Config, ModelConfig, NeighbourConfig
 from flockmq.agent.device import Device
 from flockmq.agent.interfaces.features import InputOrigin
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.agent.shared_inference.runner import Job
 from flockmq.agent.shared_inference.tensors import Form, Packed, pack
 from flockmq.agent.shared_inference.usual_time import UsualTime

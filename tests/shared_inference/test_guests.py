@@ -9,11 +9,11 @@ import pytest
 
 from flockmq.agent.config.config import load
 from flockmq.agent.config.sharing import AskConfig, PrivacyConfig, ShareConfig, sharing_problem
-from flockmq.agent.device_inference import DeviceInference
 from flockmq.agent.errors import ConfigError
 from flockmq.agent.infer.backend import InvokeFailed, OutputNotFinite
 from flockmq.agent.infer.failover_client import FailoverClient
 from flockmq.agent.infer.runtimes.onnx import GPU
+from flockmq.agent.inference.device_inference import DeviceInference
 from flockmq.agent.messages import Offer, Resources
 from flockmq.agent.shared_inference.serving import second_worker
 from flockmq.agent.shared_inference.serving.second_worker import SecondWorker

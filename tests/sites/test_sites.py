@@ -11,8 +11,8 @@ import pytest
 
 from flockmq.agent.config.config import BrokerConfig, Config, ModelConfig, NeighbourConfig
 from flockmq.agent.device import Device
-from flockmq.agent.junctions.reading import reading_of_counts
 from flockmq.agent.messages import encode
+from flockmq.agent.payloads.junction import reading_of_counts
 from flockmq.agent.sites.elsewhere import READINGS_SERVICE, SERVICE
 from flockmq.broker.calls.calls import Calls
 from flockmq.broker.errors import CallFailed

@@ -25,7 +25,7 @@ from flockmq.agent.cli.device.systemd import Supervisor, is_journal
 from flockmq.agent.cli.text import print_line
 from flockmq.agent.config.paths import temporary_folder
 from flockmq.agent.local_topics import NODE_TOPIC
-from flockmq.agent.report import node_report
+from flockmq.agent.reports.report import node_report
 from flockmq.broker.errors import Refused
 from flockmq.broker.runtime.collector import tune_gc
 from flockmq.broker.runtime.event_loop import loop_factory

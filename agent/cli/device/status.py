@@ -19,13 +19,13 @@ from flockmq.agent.cli.text import count_of, print_line
 from flockmq.agent.errors import NoDevice
 from flockmq.agent.local_topics import NODE_TOPIC, STATUS_TOPIC
 from flockmq.agent.problems.report_problems import report_problems
-from flockmq.agent.report_fields import DeviceReport
+from flockmq.agent.reports.report_fields import DeviceReport
 
 if TYPE_CHECKING:
     from rich.console import Console
 
     from flockmq.agent.cli.client import Target
-    from flockmq.agent.report_fields import (
+    from flockmq.agent.reports.report_fields import (
         BridgeStatus,
         ContentState,
         HistoryStatus,

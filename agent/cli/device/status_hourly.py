@@ -10,7 +10,7 @@ from flockmq.agent.cli.tables import escaped
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from flockmq.agent.report_fields import HourlyStatus
+    from flockmq.agent.reports.report_fields import HourlyStatus
 
 __all__ = ["hour_text", "render_hourly"]
 

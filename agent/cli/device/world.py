@@ -17,8 +17,8 @@ from flockmq.agent.cli.tables import console_for_tables, escaped
 from flockmq.agent.cli.text import print_line
 from flockmq.agent.errors import NoDevice
 from flockmq.agent.interfaces.sensor import silent_sensors
-from flockmq.agent.junctions.reading import Reading
 from flockmq.agent.local_topics import WORLD_TOPIC
+from flockmq.agent.payloads.junction import Reading
 
 if TYPE_CHECKING:
     from rich.console import Console

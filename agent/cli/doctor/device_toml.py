@@ -26,7 +26,7 @@ from flockmq.agent.interfaces.features import INSTEAD, Features
 from flockmq.agent.interfaces.sensor import ChecksModel, Sensor
 from flockmq.agent.models.package.package_folder import PackageFolder
 from flockmq.agent.models.publishing.operator_identity import OperatorIdentity
-from flockmq.agent.problem import FAILING
+from flockmq.agent.payloads.problem import FAILING
 from flockmq.agent.problems.report_problems import report_problems
 from flockmq.broker.discovery.mdns import own_addresses
 from flockmq.broker.errors import IdentityUnusable, PluginUnusable, SecretUnusable, UsersUnusable
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from flockmq.agent.config.config import Config
-    from flockmq.agent.report_fields import DeviceReport, TogetherStatus
+    from flockmq.agent.reports.report_fields import DeviceReport, TogetherStatus
 
 __all__ = ["check_device_toml"]
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from flockmq.agent.errors import ModelUnusable
-from flockmq.agent.written_values import TableNotation
+from flockmq.agent.text.written_values import TableNotation
 from flockmq.broker.runtime.text_file import read_text
 
 if TYPE_CHECKING:

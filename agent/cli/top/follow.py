@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from flockmq.agent.cli.client import Target
     from flockmq.agent.cli.device.world_fields import WorldView
     from flockmq.agent.cli.top.picture import Picture
-    from flockmq.agent.report_fields import DeviceReport
+    from flockmq.agent.reports.report_fields import DeviceReport
 
 __all__ = ["follow"]
 

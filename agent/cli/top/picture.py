@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from flockmq.agent.cli.top.topic_rates import TopicRow  # noqa: TC001 - msgspec reads it at run time
-from flockmq.agent.figures import Pair, pair_of, pairs_up, second_of
-from flockmq.agent.problem import Problem  # noqa: TC001 - as above
+from flockmq.agent.history.figures import Pair, pair_of, pairs_up, second_of
+from flockmq.agent.payloads.problem import Problem  # noqa: TC001 - as above
 from flockmq.agent.problems.report_problems import report_problems
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq.agent.cli.device.world_fields import DeviceView, LinkView, WorldView
-    from flockmq.agent.report_fields import DeviceReport
+    from flockmq.agent.reports.report_fields import DeviceReport
 
 __all__ = ["DeviceRow", "LinkRow", "Picture", "draw"]
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from aiohttp import web
 
-from flockmq.agent.figures import second_of
+from flockmq.agent.history.figures import second_of
 from flockmq.agent.history.journal import Journal
 from flockmq.agent.http.page.answers import Answers
 from flockmq.agent.http.page.limits import SITES_MAX
@@ -28,7 +28,7 @@ from flockmq.broker.topic_names import is_id
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq.agent.device_sites import DeviceSites
+    from flockmq.agent.sites.device_sites import DeviceSites
 
 __all__ = ["OtherPage", "OtherSites"]
 

@@ -31,13 +31,13 @@ from flockmq.agent.http.routes import RouteAccess
 from flockmq.broker.rights import Right
 
 if TYPE_CHECKING:
-    from flockmq.agent.device_sites import DeviceSites
     from flockmq.agent.history.journal import Journal
     from flockmq.agent.history.recorder import Recorder
     from flockmq.agent.http.page.rollbacks import Rollbacks
     from flockmq.agent.http.routes import HttpRoutes
     from flockmq.agent.models.publishing.operator_identity import OperatorIdentity
     from flockmq.agent.observer import Observer
+    from flockmq.agent.sites.device_sites import DeviceSites
     from flockmq.agent.world.world import World
     from flockmq.broker.node import Node
 

@@ -31,7 +31,7 @@ from flockmq.agent.infer.limits import TENSORS_MAX
 from flockmq.agent.limits import AT_MS_MAX
 from flockmq.agent.models.limits import DELTAS_MAX
 from flockmq.agent.models.transfer.content import Content
-from flockmq.agent.payload_types import Id, Sha256, Version
+from flockmq.agent.payloads.base import Id, Sha256, Version
 from flockmq.broker.topics import COUNTER_MAX
 
 __all__ = [

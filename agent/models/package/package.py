@@ -24,7 +24,7 @@ from flockmq.agent.models.package.manifest import (
     manifest_from_draft,
 )
 from flockmq.agent.models.transfer.content import read_model, sha256_of
-from flockmq.agent.payload_types import Sha256
+from flockmq.agent.payloads.base import Sha256
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.identity.secret_file import NewFile, write_files
 from flockmq.broker.runtime.text_file import read_text

@@ -18,7 +18,7 @@ from flockmq.agent.errors import NoDevice
 from flockmq.agent.messages import PayloadInvalid, Status, decode
 from flockmq.agent.models.transfer.chunks import SERVICE as CHUNKS
 from flockmq.agent.models.transfer.chunks import ChunkQuery, encode_bitmap
-from flockmq.agent.text import printable
+from flockmq.agent.text.printable import printable
 from flockmq.broker.topic_names import call_topic
 from flockmq.broker.topics import classify, parse
 

@@ -29,7 +29,7 @@ from flockmq.agent.models.transfer.chunks import (
 )
 from flockmq.agent.models.transfer.upload_receiver import SERVICE as OFFER
 from flockmq.agent.models.transfer.upload_receiver import OfferReply
-from flockmq.agent.text import printable
+from flockmq.agent.text.printable import printable
 from flockmq.broker.topic_names import chunk_topic
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from flockmq.agent.http.page.page import Page
 from flockmq.agent.http.server import HttpServer
 from flockmq.agent.messages import Heartbeat, Link, Obstacle, Resources, Status, encode
 from flockmq.agent.problems.device_problems import DeviceProblems
-from flockmq.agent.report import device_report
+from flockmq.agent.reports.report import device_report
 from flockmq.agent.world.world import World
 from flockmq.broker import topic_names
 from flockmq.broker.node import Node

@@ -13,9 +13,9 @@ from flockmq.agent.config.factories import call_factory
 from flockmq.agent.errors import AgentError
 from flockmq.agent.interfaces.sensor import UNNAMED, KnowsName, Sensor
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_CHARACTERS_MAX
-from flockmq.agent.loop_share import LoopShare
 from flockmq.agent.sensors.asks_others import AsksOthers
 from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
+from flockmq.agent.sensors.loop_share import LoopShare
 from flockmq.agent.sensors.observations import ObservationPublisher
 from flockmq.agent.sensors.obstacles import ObstacleTracker
 from flockmq.agent.sensors.runner import SensorRunner

@@ -13,8 +13,8 @@ from flockmq.agent.limits import (
     SENSORS_MAX,
     SERVED_MAX,
 )
-from flockmq.agent.payload_types import AtMs, DurationMs, Id, Megabytes, Payload, Sha256, Version
-from flockmq.agent.problem import PROBLEMS_SENT_MAX, Problem
+from flockmq.agent.payloads.base import AtMs, DurationMs, Id, Megabytes, Payload, Sha256, Version
+from flockmq.agent.payloads.problem import PROBLEMS_SENT_MAX, Problem
 
 __all__ = ["Offer", "Resources"]
 

@@ -25,6 +25,7 @@ from flockmq.agent.infer.named_arrays import NamedInputs, arrays_of
 from flockmq.agent.infer.outputs import named_outputs, published_outputs
 from flockmq.agent.infer.records import InputRefused
 from flockmq.agent.infer.runtimes.edgetpu import LIBRARY, EdgeTpu
+from flockmq.agent.inference.version_errors import VersionErrors
 from flockmq.agent.interfaces.features import (
     INSTEAD,
     Features,
@@ -39,7 +40,6 @@ from flockmq.agent.interfaces.features import (
 )
 from flockmq.agent.interfaces.sensor import Observation
 from flockmq.agent.messages import Inference
-from flockmq.agent.version_errors import VersionErrors
 from flockmq.broker import topic_names
 from flockmq.broker.runtime.completion import run_to_completion
 from flockmq.broker.runtime.hidden_secrets import reason_of, traceback_of

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq.agent.limits import LABEL_CHARACTERS_MAX
-from flockmq.agent.payload_types import Payload, Sha256
+from flockmq.agent.payloads.base import Payload, Sha256
 
 __all__ = ["EXAMPLES_MAX", "LABELS_MAX", "LabelMean", "Lesson"]
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from flockmq.agent.errors import ModelMissing
-from flockmq.agent.forecasting import Forecasting
 from flockmq.agent.infer.kinds import Kind
 from flockmq.agent.infer.runtimes.onnx import is_installed
+from flockmq.agent.inference.forecasting import Forecasting
 from flockmq.agent.models.adopt.acceptance import KINDS, Acceptance
 from flockmq.agent.models.content_store import ContentStore
 from flockmq.agent.models.device_models import DeviceModels

@@ -1,11 +1,11 @@
-"""The fields of a device's report (`agent/report.py`) that `flockmq status` shows. Missing ones count as empty.
+"""The fields of a device's report (`agent/reports/report.py`) that `flockmq status` shows. Missing ones count as empty.
 
 Annotations are not postponed, since msgspec would evaluate them at each start, for 3 ms (measured).
 """
 
 import msgspec
 
-from flockmq.agent.problem import Problem
+from flockmq.agent.payloads.problem import Problem
 
 __all__ = [
     "BridgeStatus",

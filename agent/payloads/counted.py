@@ -5,7 +5,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from flockmq.agent.limits import REPLICAS_MAX
-from flockmq.agent.payload_types import AtMs, Payload, Tally
+from flockmq.agent.payloads.base import AtMs, Payload, Tally
 
 __all__ = ["Count", "Hourly"]
 

@@ -5,7 +5,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta
 
-from flockmq.agent.payload_types import AtMs, Payload, SensorSecond
+from flockmq.agent.payloads.base import AtMs, Payload, SensorSecond
 
 __all__ = ["Reading", "reading_of_counts"]
 

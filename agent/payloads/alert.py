@@ -5,7 +5,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from flockmq.agent.payload_types import AtMs, Id, Payload
+from flockmq.agent.payloads.base import AtMs, Id, Payload
 
 __all__ = ["VALUE_CHARACTERS_MAX", "Alert", "Call", "State", "Value"]
 

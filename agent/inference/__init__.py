@@ -1,0 +1,1 @@
+"""A device's own model, and what connects it to versions, labels and other devices' workers."""

@@ -1,0 +1,1 @@
+"""What connects a device to the others: its node, its neighbours and its identity."""
