@@ -1,7 +1,7 @@
 """One device of the mesh: connects the mesh, its links, an embedded broker and a store, and is the API for programs.
 
-Decides: nothing of the protocol. Takes what this device publishes, in process (`publish`) or by MQTT (the `Ingress` of
-the embedded broker). `links/links.py` receives from neighbours, and `turn.py` sends, stores, delivers and acknowledges.
+Decides: nothing of the protocol. `publisher.py` takes what programs and MQTT clients of this device publish,
+`links/links.py` receives from neighbours, and `turn.py` sends, stores, delivers and acknowledges.
 
 Assumes: one event loop, which all methods are called in. On failure: while the disk cannot be written, the node goes on
 without acknowledging anything, reports it in its statistics, and tries again with the next turn.
@@ -13,7 +13,7 @@ import asyncio
 import secrets
 import time
 from random import Random
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from flockmq.broker.border import Border
 from flockmq.broker.delivered import Delivered
@@ -28,12 +28,11 @@ from flockmq.broker.problems import Problems
 from flockmq.broker.publisher import Publisher
 from flockmq.broker.retained_values import retained_values
 from flockmq.broker.runtime.tasks import start_task
-from flockmq.broker.runtime.turn_schedule import TurnSchedule
 from flockmq.broker.runtime.wall_clock import keep_wall_clock, set_wall_clock, wall_ms
 from flockmq.broker.statistics import NodeStatistics, RetainedStatistics
 from flockmq.broker.store.commits import Commits, Durability
 from flockmq.broker.topics import CALL_DEADLINE_MS
-from flockmq.broker.turn import Turn
+from flockmq.broker.turn import Turn, TurnSchedule
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -42,20 +41,17 @@ if TYPE_CHECKING:
     from flockmq.broker.bridge.hubs.hub import HubAt
     from flockmq.broker.embedded.admission.admission import Admission
     from flockmq.broker.embedded.client_list import ClientRow
-    from flockmq.broker.embedded.ingress import KnownWills
     from flockmq.broker.identity.trust import TlsAt
     from flockmq.broker.identity.users import UsersAt
     from flockmq.broker.links.link import Neighbour
     from flockmq.broker.mesh.events import Undelivered
     from flockmq.broker.mesh.retained.retained_map import Entry
     from flockmq.broker.payload import Payload
+    from flockmq.broker.publisher import FindCurrent
     from flockmq.broker.store.store import Store
     from flockmq.broker.tracing.answer import Answer
 
 __all__ = ["Delivered", "Node", "NodeStatistics", "RetainedStatistics"]
-
-FindCurrent: TypeAlias = "Callable[[str], Iterable[tuple[str, bytes, int]]]"
-"""Returns topic, payload and QoS of the values that match a filter."""
 
 
 class Node:
@@ -116,8 +112,11 @@ class Node:
         self.links = Links(
             device, self._mesh, self.fault_switch, random, tls, self._schedule.request
         )
+        self._publisher = Publisher(
+            device, self._mesh, self._schedule.request, self._problems, authenticator
+        )
         self._broker = EmbeddedBroker(
-            self,
+            self._publisher,
             self.links,
             device,
             host=host,
@@ -129,9 +128,7 @@ class Node:
             sessions=store.sessions,
         )
         self.border = Border(self._mesh.retained, self._broker, self.clock, self.request_flush)
-        self._publisher = Publisher(
-            device, self._mesh, self._broker, self._schedule, self._problems, authenticator
-        )
+        self._publisher.serve(self._broker)
         self._turn = Turn(
             device,
             self._schedule,
@@ -149,7 +146,6 @@ class Node:
         self._bridges = [Bridge(device, at, self, random, secured=bool(tls)) for at in bridges]
         self.watch_links(self._on_link)
         self._tasks: list[asyncio.Task[None]] = []
-        self._find_current: FindCurrent = lambda _: ()
         self.old_values: set[int] | None = None
         """Clocks of retained values that a bridge finds at its broker, however old, for whoever sets and empties it."""
 
@@ -226,9 +222,14 @@ class Node:
 
     # For programs in this process.
 
-    def subscribe(self, callback: Callable[[list[Delivered]], None]) -> None:
-        """Call back with every message that the mesh delivers, own ones included, in batches and in order."""
-        self._turn.subscribe(callback)
+    def subscribe(
+        self, callback: Callable[[list[Delivered]], None], *, prefixes: tuple[str, ...] = ()
+    ) -> None:
+        """Call back with every message that the mesh delivers, own ones included, in batches and in order.
+
+        With `prefixes`, only with those whose topics begin with one of them. The others then cost next to nothing.
+        """
+        self._turn.subscribe(callback, prefixes)
 
     def watch_links(self, callback: Callable[[str, bool], None]) -> None:
         """Call back with the neighbour and True when a link comes up, and False when it goes down."""
@@ -379,7 +380,7 @@ class Node:
         """Return which of this device's clients have published on a topic lately."""
         return writers_of(self._broker.sessions.values(), topic)
 
-    # For the embedded broker: its `Ingress`.
+    # For bridges, and other parts that act like a client.
 
     def client_publish(
         self,
@@ -392,7 +393,7 @@ class Node:
         will: int = 0,
     ) -> int:
         """Publish for an MQTT client, and return its clock."""
-        return self._publisher.publish_for_client(
+        return self._publisher.client_publish(
             topic, payload, qos, retained=retained, properties=properties, will=will
         )
 
@@ -402,26 +403,15 @@ class Node:
 
     def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
         """Return what a client gets when it subscribes: retained values, and those of `show_current`."""
-        self._mesh.expire_retained(time.monotonic_ns())
-        maps, site = (self._mesh.retained, self._mesh.retained_local), self._broker.site
-        values = [v for each in maps for v in retained_values(each, topic_filter, site=site)]
-        return [*values, *self._find_current(topic_filter)]
-
-    @property
-    def known_wills(self) -> KnownWills:
-        """What the mesh knows about wills."""
-        return self._mesh.wills
+        return self._publisher.retained_matching(topic_filter)
 
     def retained_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
-        for held in (self._mesh.retained, self._mesh.retained_local):
-            if topic in held:
-                return held.current_properties(topic, time.monotonic_ns())
-        return b""
+        return self._publisher.retained_properties(topic)
 
     def show_current(self, find: FindCurrent) -> None:
         """Send clients that subscribe what `find` returns for their filter, as if it were retained."""
-        self._find_current = find
+        self._publisher.find_current = find
 
     def retained_entry(self, topic: str) -> Entry | None:
         """Return a retained value with its version, also one that stays on this device; None if there never was one."""
@@ -446,7 +436,7 @@ class Node:
 
     def retained_count(self) -> int:
         """Return how many values are retained, including those that stay on this device."""
-        return len(self._mesh.retained) + len(self._mesh.retained_local)
+        return self._publisher.retained_count()
 
     def has_neighbours(self) -> bool:
         """Return whether there is a link now."""

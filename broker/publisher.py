@@ -1,4 +1,4 @@
-"""Publishes what programs and MQTT clients of this device send, and delivers to its MQTT sessions.
+"""Stands between the embedded broker and the mesh: publishes, delivers to MQTT sessions, and finds retained values.
 
 Decides: whether there is room, and whether other devices would accept the message. The topic contract decides how it is
 sent (`topics.py`).
@@ -19,7 +19,7 @@ which they were published, unless they wait for a large one.
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC
 from flockmq.broker.errors import NotBelieved, Refused, TooLong
@@ -28,17 +28,23 @@ from flockmq.broker.mesh.limits import LIFETIME_MS_MAX, MS
 from flockmq.broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT
 from flockmq.broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq.broker.permissions import needs_signature, refusal_of
+from flockmq.broker.retained_values import retained_values
 from flockmq.broker.topics import CALL_DEADLINE_MS, Priority, Route, parse, place
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
     from flockmq.broker.embedded.broker import EmbeddedBroker
+    from flockmq.broker.embedded.ingress import KnownWills
     from flockmq.broker.mesh.events import Deliver
     from flockmq.broker.mesh.mesh import Mesh
     from flockmq.broker.mesh.wire.tags import Authenticator
     from flockmq.broker.problems import Problems
-    from flockmq.broker.runtime.turn_schedule import TurnSchedule
 
-__all__ = ["Publisher"]
+__all__ = ["FindCurrent", "Publisher"]
+
+FindCurrent: TypeAlias = "Callable[[str], Iterable[tuple[str, bytes, int]]]"
+"""Returns topic, payload and QoS of the values that match a filter."""
 
 _LOCAL: Final = Route.LOCAL
 _UNICAST: Final = Route.UNICAST
@@ -49,33 +55,42 @@ _CONTRACT: Final = ("flock/", "mesh/")
 
 
 class Publisher:
-    """Publishes for one node. `authenticator` is None in a fleet without identities."""
+    """Publishes for the programs and clients of one node; it is the `Ingress` of the broker that it serves.
+
+    `authenticator` is None in a fleet without identities.
+    """
 
     def __init__(
         self,
         device: str,
         mesh: Mesh,
-        broker: EmbeddedBroker,
-        schedule: TurnSchedule,
+        request_flush: Callable[[], None],
         problems: Problems,
         authenticator: Authenticator | None,
     ) -> None:
         self._device = device
         self._mesh = mesh
-        self._broker = broker
-        self._filters = broker.filters
-        self._shares = broker.shares
-        self._schedule = schedule
+        self.request_flush = request_flush
         self._problems = problems
         self._authenticator = authenticator
         self._routed: set[int] = set()
         """Clocks of own messages that sessions already have."""
         self._waits = False
         """Whether an own message of this turn waits for its end, and so all later ones."""
+        self.has_published = False
+        """Whether `on_turn_end` has anything to do."""
+        self.find_current: FindCurrent = lambda _: ()
+        """What clients get beside the retained values when they subscribe."""
         self.links = 0
         """How many neighbours are linked."""
         self.listeners = 0
         """How many callbacks programs of this process have registered."""
+
+    def serve(self, broker: EmbeddedBroker) -> None:
+        """Deliver to this broker. Must be called before anything is published."""
+        self._broker = broker
+        self._filters = broker.filters
+        self._shares = broker.shares
 
     def publish(
         self,
@@ -123,17 +138,17 @@ class Publisher:
             raise refusal(str(error)) from None
         if retained and not payload and route is _LOCAL:
             self._mesh.retained_local.drop(topic)  # no other device could bring the value back
+        self.has_published = True
         if self._waits or retained or qos > 1 or unicast or not self._filters.count:
             self._waits = True
         else:
             self._routed.add(clock)
             source = self._device, clock, False
             self._broker.route(topic, payload, qos, properties=properties, source=source)
-        if self._schedule.due is None:
-            self._schedule.request()
+        self.request_flush()
         return clock
 
-    def publish_for_client(
+    def client_publish(
         self,
         topic: str,
         payload: bytes,
@@ -174,6 +189,39 @@ class Publisher:
             self.publish(topic, b"", qos, retained=True, via=via)
         return False
 
+    # What else the broker asks: see `Ingress`.
+
+    def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
+        """Return what a client gets when it subscribes."""
+        self._mesh.expire_retained(time.monotonic_ns())
+        maps, site = (self._mesh.retained, self._mesh.retained_local), self._broker.site
+        values = [v for each in maps for v in retained_values(each, topic_filter, site=site)]
+        return [*values, *self.find_current(topic_filter)]
+
+    def retained_properties(self, topic: str) -> bytes:
+        """Return the MQTT 5 properties of a retained value; empty if there are none."""
+        for held in (self._mesh.retained, self._mesh.retained_local):
+            if topic in held:
+                return held.current_properties(topic, time.monotonic_ns())
+        return b""
+
+    def retained_count(self) -> int:
+        """Return how many values are retained, including those that stay on this device."""
+        return len(self._mesh.retained) + len(self._mesh.retained_local)
+
+    @property
+    def known_wills(self) -> KnownWills:
+        """What the mesh knows about wills."""
+        return self._mesh.wills
+
+    def clock(self) -> int:
+        """Return the current hybrid clock."""
+        return self._mesh.clock(time.monotonic_ns())
+
+    def has_neighbours(self) -> bool:
+        """Return whether there is a link now."""
+        return self.links > 0
+
     # Called at the end of each turn.
 
     def deliver(self, event: Deliver) -> None:
@@ -204,6 +252,6 @@ class Publisher:
     def on_turn_end(self, *, unfinished: bool = False) -> None:
         """Reset for the next turn. While own messages are `unfinished`, those that sessions have are remembered."""
         if not unfinished:
-            self._waits = False
+            self._waits = self.has_published = False
         if not unfinished or not self._filters.count:
             self._routed.clear()

@@ -1,11 +1,12 @@
-"""Ends each turn of a node's event loop: everything that arrived during the turn is flushed together.
+"""The turns of a node's event loop: when one ends, and what happens then.
 
-Decides: the order that the mesh's guarantees depend on, which is finish bundles, send, store, deliver, acknowledge
-(docs/developers/architecture.md, "One turn"). When nothing arrives, the mesh's timers decide when the next turn is.
+Everything that arrives during a turn is flushed together, in the order that the mesh's guarantees depend on: finish
+bundles, send, store, deliver, acknowledge (`Turn`). `TurnSchedule` alone decides when: after something has changed, at
+once or after a brief pause, and otherwise when a timer of the mesh is due.
 
-Assumes: everything that changes something requests the end of its turn (`runtime/turn_schedule.py`). On failure: when
-the disk cannot be written, everything but acknowledging goes on, and the next turn tries again (`store/commits.py`). An
-exception in a subscriber is logged, and its message is lost to that subscriber only.
+Assumes: everything that changes something calls `TurnSchedule.request`. On failure: when the disk cannot be written,
+everything but acknowledging goes on, and the next turn tries again (`store/commits.py`). An exception in a subscriber
+is logged, and its message is lost to that subscriber only.
 """
 
 from __future__ import annotations
@@ -39,16 +40,141 @@ if TYPE_CHECKING:
     from flockmq.broker.mesh.mesh import Mesh
     from flockmq.broker.problems import Problems
     from flockmq.broker.publisher import Publisher
-    from flockmq.broker.runtime.turn_schedule import TurnSchedule
     from flockmq.broker.store.commits import Commits
 
-__all__ = ["Turn"]
+__all__ = ["PAUSE_S", "Turn", "TurnSchedule"]
 
 logger = logging.getLogger(__name__)
 
 FEW_MESSAGES: Final = 32
 """After a turn with more, receivers do not get the processor at once. Messages come in crowds then, and cost less if
 more of them are handled together."""
+PAUSE_S: Final = 0.001
+"""The shortest delay that the event loop's timers support."""
+MESSAGES_PER_TURN_MIN: Final = 3
+"""A turn, or a pause, pays for itself with this many messages. Guess."""
+FLUSH_SHARE_MIN: Final = 0.25
+"""Pauses are tried when ending turns takes this share of a processor. A device that gets less of it is slow, and
+so has many messages in each turn anyway. Guess."""
+PACE_KEPT_MIN: Final = 0.6
+"""Pauses stay while messages arrive at this share of the pace before them; the rest is chance. Guess."""
+PAUSES_PER_GROUP: Final = 16
+"""Turns with pauses before they are evaluated."""
+GROUPS_MAX: Final = 256
+"""Groups of pauses that paid, 5 s in all, before some turns run without."""
+TURNS_MIN: Final = 32
+"""Turns without pauses before they are tried."""
+TURNS_MAX: Final = 8_192
+"""The same after pauses that did not pay: a group in so many turns costs 2 % where a turn takes 0.1 ms."""
+
+
+class TurnSchedule:
+    """Schedules the ends of turns, and measures the last ones.
+
+    A device that uses much of a processor to end turns with few messages each starts to wait PAUSE_S before a flush.
+    Each message sent alone costs a bundle, a write and a commit on every device that it passes. Messages that share a
+    turn cost half of that or less, for a delay of a millisecond.
+
+    Turns are evaluated in groups, since a steady publisher is sometimes late with one message and then quick with more.
+    If fewer messages arrive with pauses than just before, a publisher is waiting for answers, and pauses are not tried
+    again soon. A small such publisher beside a large stream may go unnoticed. Now and then a group runs without pauses
+    to check. After a quiet moment messages do not wait, except for the first few after a crowd. A wrong guess costs a
+    millisecond.
+    """
+
+    def __init__(self) -> None:
+        self.end_turn: Callable[[], None] = lambda: None
+        """Ends a turn. `Turn` sets this."""
+        self.on_timer: Callable[[], None] = lambda: None
+        """Called at the time given to `wake_at`. `Turn` sets this."""
+        self.due: asyncio.Handle | None = None
+        """The scheduled end of this turn."""
+        self.closed = False
+        """Whether nothing is scheduled any more."""
+        self.pauses = False
+        """Whether the next turn is to wait for PAUSE_S."""
+        self._waits = False
+        """Whether `due` waits for it. The handles of uvloop do not tell."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_ns = 0
+        self._needed = TURNS_MIN
+        self._pace = 0.0
+        """Messages per nanosecond before the pauses."""
+        self._groups = 0
+        self._calm = 0
+        """Turns since the last pause that were not crowded."""
+        self._since_ns = 0
+        self._turns = self._messages = self._spent_ns = 0  # since then
+
+    def request(self) -> None:
+        """End this turn soon."""
+        if self.due is None and not self.closed:
+            loop = asyncio.get_running_loop()
+            self._waits = self.pauses
+            if self.pauses:
+                self.due = loop.call_later(PAUSE_S, self.end_turn)
+            else:
+                self.due = loop.call_soon(self.end_turn)
+
+    def ends_at_once(self) -> bool:
+        """Return whether the end of this turn is due without a pause."""
+        return self.due is not None and not self._waits
+
+    def wake_at(self, due_ns: int, now_ns: int) -> None:
+        """Call `on_timer` at this time, instead of an earlier or later one."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self.closed:
+            self._timer_ns, delay_s = due_ns, max(0.0, (due_ns - now_ns) / 1e9)
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._wake)
+
+    def _wake(self) -> None:
+        self._timer = None
+        self.on_timer()
+
+    def close(self) -> None:
+        """Schedule nothing any more."""
+        self.closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def on_turn_end(self, now_ns: int, spent_ns: int, messages: int, timer_ns: int) -> None:
+        """Record the end of each turn.
+
+        Args:
+            now_ns: When it began.
+            spent_ns: Its processor time.
+            messages: How many were delivered here. Unicast that only leaves or passes never waits for more.
+            timer_ns: When the next timer of the mesh is due.
+        """
+        # A later one is set when this one fires, which is cheaper.
+        if self._timer is None or timer_ns < self._timer_ns:
+            self.wake_at(timer_ns, now_ns)
+        self._turns += 1
+        self._messages += messages
+        self._spent_ns += spent_ns
+        if self._turns < (PAUSES_PER_GROUP if self.pauses else self._needed):
+            return
+        few = self._messages < MESSAGES_PER_TURN_MIN * self._turns
+        taken_ns = max(1, now_ns - self._since_ns)
+        pace = self._messages / taken_ns
+        if self.pauses:
+            pays = not few and pace > PACE_KEPT_MIN * self._pace
+            self._needed = TURNS_MIN if pays else min(2 * self._needed, TURNS_MAX)
+            self._calm = 0
+            self._groups += 1
+            self.pauses = pays and self._groups < GROUPS_MAX
+        elif few and self._spent_ns > FLUSH_SHARE_MIN * taken_ns:
+            self.pauses = True
+            self._pace = pace
+            self._groups = 0
+        else:
+            self._calm += self._turns
+            # Not sooner: a publisher that sends in bursts is calm between them.
+            if self._calm >= TURNS_MAX:
+                self._needed, self._calm = TURNS_MIN, 0
+        self._since_ns = now_ns
+        self._turns = self._messages = self._spent_ns = 0
 
 
 class Turn:
@@ -85,13 +211,13 @@ class Turn:
         self._publisher = publisher
         self._commits = commits
         self._problems = problems
-        schedule.end_turn = self.flush
+        schedule.end_turn, schedule.on_timer = self.flush, self._on_timer
         commits.on_durable = broker.on_synced
         commits.is_turn_due = schedule.ends_at_once
-        self._subscribers: list[Callable[[list[Delivered]], None]] = []
+        self._subscribers: list[tuple[Callable[[list[Delivered]], None], tuple[str, ...]]] = []
+        self._prefixes: tuple[str, ...] = ()
+        """How the topics begin that any of the subscribers wants."""
         self._undelivered_watchers: list[Callable[[Undelivered], None]] = []
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_ns = 0
         self._congestion_ended = asyncio.Event()
         self._last_messages = 0
         """How many messages the last turn has delivered."""
@@ -104,9 +230,14 @@ class Turn:
         """Whether no further turn is scheduled, after `close()`."""
         return self._schedule.closed
 
-    def subscribe(self, callback: Callable[[list[Delivered]], None]) -> None:
-        """Call back with every message that is delivered, in batches and in order."""
-        self._subscribers.append(callback)
+    def subscribe(
+        self, callback: Callable[[list[Delivered]], None], prefixes: tuple[str, ...] = ()
+    ) -> None:
+        """See `Node.subscribe`."""
+        self._subscribers.append((callback, prefixes))
+        self._prefixes = (
+            ("",) if "" in self._prefixes or not prefixes else self._prefixes + prefixes
+        )
         self._publisher.listeners += 1
 
     def watch_undelivered(self, callback: Callable[[Undelivered], None]) -> None:
@@ -120,10 +251,8 @@ class Turn:
 
     def close(self) -> None:
         """Schedule no further turns. `flush` may still be called."""
-        self._schedule.closed = True
+        self._schedule.close()
         self._congestion_ended.set()
-        if self._timer is not None:
-            self._timer.cancel()
 
     def finish(self) -> None:
         """End turns until all that was published is sent and stored, large messages included, since the node stops."""
@@ -149,7 +278,8 @@ class Turn:
         if self._send_frames(now_ns):
             self._let_receivers_run()
         self._route()
-        self._publisher.on_turn_end(unfinished=unfinished > 0)
+        if self._publisher.has_published:
+            self._publisher.on_turn_end(unfinished=unfinished > 0)
         committed = self._commit() and committed  # a failed sync is reported only once
         congested = mesh.is_congested
         self._broker.flush(
@@ -169,12 +299,8 @@ class Turn:
             self._congestion_ended.clear()
         else:
             self._congestion_ended.set()
-        due_ns = mesh.next_timer()
-        if (self._timer is None or due_ns < self._timer_ns) and not schedule.closed:
-            self._set_timer(
-                due_ns, now_ns
-            )  # a later one is set when this one fires, which is cheaper
-        schedule.on_turn_end(now_ns, time.thread_time_ns() - began_ns, messages)
+        spent_ns = time.thread_time_ns() - began_ns
+        schedule.on_turn_end(now_ns, spent_ns, messages, mesh.next_timer())
 
     # Inside.
 
@@ -233,8 +359,10 @@ class Turn:
             match event:
                 case Deliver():
                     delivered += len(event.messages)
-                    if self._subscribers:
-                        self._deliver(event)
+                    for message in event.messages if self._prefixes else ():
+                        if message.topic.startswith(self._prefixes):
+                            self._deliver(event)
+                            break
                 case Replaced():
                     self._broker.on_replaced(event)
                 case CloseLink():
@@ -262,23 +390,19 @@ class Turn:
             batch = [each for each in batch if not is_of_other_site(each.topic, site)]
             if not batch:
                 return
-        for callback in self._subscribers:
+        for callback, prefixes in self._subscribers:
+            wanted = [m for m in batch if m.topic.startswith(prefixes)] if prefixes else batch
             try:
-                callback(batch)
+                if wanted:
+                    callback(wanted)
             except Exception:
                 # A fault of the subscriber must not stop the mesh.
                 logger.exception("%s: a subscriber failed", self._device)
 
-    def _set_timer(self, due_ns: int, now_ns: int) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer_ns, delay_s = due_ns, max(0.0, (due_ns - now_ns) / 1e9)
-        self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
-
     def _on_timer(self) -> None:
-        self._timer, now_ns = None, time.monotonic_ns()
+        now_ns = time.monotonic_ns()
         if (due_ns := self._mesh.next_timer()) > now_ns:
-            self._set_timer(due_ns, now_ns)  # the event was postponed, so no turn is needed
+            self._schedule.wake_at(due_ns, now_ns)  # it was postponed, so no turn is needed
         else:
             self._mesh.handle_timer(now_ns)
             self.flush()

@@ -43,7 +43,6 @@ MESSAGE_PATH: Final = (
     "flockmq/broker/mqtt/packets5.py",
     "flockmq/broker/mqtt/properties.py",
     "flockmq/broker/publisher.py",
-    "flockmq/broker/runtime/turn_schedule.py",
     "flockmq/broker/store/commits.py",
     "flockmq/broker/turn.py",
 )

@@ -132,12 +132,12 @@ class Calls:
         self._joiner = Joiner()
         self._dropping: asyncio.TimerHandle | None = None
         """Drops incomplete bodies, while there are any."""
-        self._prefixes = (f"flock/v1/{site}/call/", f"flock/v1/{site}/reply/")
         self.forged = 0
         """Calls and replies whose topic does not name the device that sent them."""
         self.malformed = 0
         """Messages that are no valid part of a binary body."""
-        node.subscribe(self._on_messages)
+        prefixes = (f"flock/v1/{site}/call/", f"flock/v1/{site}/reply/")
+        node.subscribe(self._on_messages, prefixes=prefixes)
         node.watch_undelivered(self._on_undelivered)
         node.watch_links(self._on_link)
         node.links.receive_direct(self._on_direct)
@@ -297,7 +297,7 @@ class Calls:
 
     def _on_messages(self, batch: list[Delivered]) -> None:
         for message in batch:
-            if not message.topic.startswith(self._prefixes) or message.rebuild:
+            if message.rebuild:
                 continue
             names = parse(message.topic)
             if not names or names["to"] != self._node.device:

@@ -1,8 +1,8 @@
 """The interface between the embedded broker and the node.
 
-Decides: the calls in both directions. The node handles what clients do (`Ingress`), its links handle what neighbours do
-(`LinkIngress`). Assumes: one event loop; every call is synchronous. On failure: `Refused` and `NotBelieved` are the
-only exceptions that a call may raise; any other one is a defect.
+Decides: the calls in both directions. The node's publisher handles what clients do (`Ingress`), its links what
+neighbours do (`LinkIngress`). Assumes: one event loop; every call is synchronous. On failure: `Refused` and
+`NotBelieved` are the only exceptions that a call may raise; any other one is a defect.
 """
 
 from collections import Counter
@@ -73,7 +73,7 @@ class KnownWills(Protocol):
 
 
 class Ingress(Protocol):
-    """What the broker needs of the node."""
+    """What the broker needs of the node. `Publisher` implements it."""
 
     def client_publish(
         self,

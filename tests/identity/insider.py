@@ -108,14 +108,14 @@ def obey_commands():
 
     def create_and_obey(node, *arguments, **options):
         create(node, *arguments, **options)
-        publish = node.client_publish
+        publish = node._publisher.client_publish
 
         def publish_or_run(topic, payload, qos, **others):
             if topic.startswith(COMMAND):
                 insider.run(node, topic.removeprefix(COMMAND), json.loads(payload))
             publish(topic, payload, qos, **others)
 
-        node.client_publish = publish_or_run
+        node._publisher.client_publish = publish_or_run
 
     Node.__init__ = create_and_obey
 

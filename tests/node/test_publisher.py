@@ -9,7 +9,6 @@ from flockmq.broker.mesh.events import Deliver
 from flockmq.broker.mesh.wire.bundle import Message
 from flockmq.broker.mqtt import packets
 from flockmq.broker.publisher import Publisher
-from flockmq.broker.runtime.turn_schedule import TurnSchedule
 from tests.node.clients import session
 from tests.node.fleet import Listener, established, start
 from tests.waiting import until
@@ -41,9 +40,9 @@ class Mesh:
 
 
 def publisher():
-    sessions, schedule = Sessions(), TurnSchedule()
-    schedule.closed = True
-    return sessions, Publisher("a", Mesh(), sessions, schedule, None, None)
+    sessions, local = Sessions(), Publisher("a", Mesh(), lambda: None, None, None)
+    local.serve(sessions)
+    return sessions, local
 
 
 def message(clock, qos, *, retained=False):
@@ -73,7 +72,7 @@ def test_only_messages_for_local_sessions_bypass_the_mesh():
     _, local = publisher()
 
     def bypasses(topic, payload):
-        return not local.publish_for_client(topic, payload, 0, retained=False)
+        return not local.client_publish(topic, payload, 0, retained=False)
 
     assert bypasses("t", b"1")
     assert not bypasses("flock/v1/home/heartbeat/a", b"2")

@@ -17,8 +17,7 @@ from flockmq.broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq.broker.mesh.mesh import Mesh
 from flockmq.broker.mesh.wire.control import Hello, encode_control
 from flockmq.broker.mesh.wire.frame import encode_credit, encode_frame
-from flockmq.broker.runtime.turn_schedule import TURNS_MIN, TurnSchedule
-from flockmq.broker.turn import FEW_MESSAGES, Turn
+from flockmq.broker.turn import FEW_MESSAGES, TURNS_MIN, Turn, TurnSchedule
 from tests.node.virtual import run
 
 pytestmark = pytest.mark.interpreted
@@ -43,7 +42,7 @@ def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
     commits = SimpleNamespace(
         commit=commit, turn=1, acknowledged=1, problem="", is_stored=True, unfinished_turn=0
     )
-    publisher = SimpleNamespace(listeners=0, deliver=lambda _: None, on_turn_end=lambda **_: None)
+    publisher = SimpleNamespace(listeners=0, deliver=lambda _: None, has_published=False)
     schedule = TurnSchedule()
     return Turn("a", schedule, mesh, links, broker or Mock(), publisher, commits, Mock())
 
@@ -144,6 +143,23 @@ def test_time_of_other_programs_makes_no_pauses(monkeypatch):
 
     assert not run(pauses(1_000))
     assert run(pauses(1_000_000))
+
+
+def test_subscriber_with_prefixes_gets_only_its_topics():
+    async def scenario():
+        mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
+        turn, some, everything = turn_of(mesh, Pipe(), Clients()), [], []
+        turn.subscribe(lambda batch: some.append([each.topic for each in batch]), ("a/", "b/"))
+        for number, topics in enumerate((["c/1"], ["c/2", "b/1", "a/1"], ["c/3"], ["c/4", "a/2"])):
+            if number == 2:
+                turn.subscribe(lambda batch: everything.extend(each.topic for each in batch))
+            for topic in topics:
+                mesh.publish(topic, b"1", 0)
+            turn.flush()
+        turn.close()
+        return some, everything
+
+    assert run(scenario()) == ([["b/1", "a/1"], ["a/2"]], ["c/3", "c/4", "a/2"])
 
 
 def test_failed_sync_is_reported_to_clients_in_a_turn_with_two_commits():

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from flockmq.broker.runtime.event_loop import loop_factory
-from flockmq.broker.runtime.turn_schedule import (
+from flockmq.broker.turn import (
     GROUPS_MAX,
     MESSAGES_PER_TURN_MIN,
     PAUSES_PER_GROUP,
@@ -23,6 +23,7 @@ class Turns:
 
     def __init__(self) -> None:
         self.pacing = TurnSchedule()
+        self.pacing.close()  # so that it sets no timer
         self._now_ns = 1_000_000_000
 
     def run(self, count: int, *, every_ns: int, messages: int = 1) -> int:
@@ -30,7 +31,7 @@ class Turns:
         pauses = 0
         for _ in range(count):
             self._now_ns += every_ns
-            self.pacing.on_turn_end(self._now_ns, TURN_NS, messages)
+            self.pacing.on_turn_end(self._now_ns, TURN_NS, messages, 0)
             pauses += self.pacing.pauses
         return pauses
 
