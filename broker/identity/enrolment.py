@@ -110,6 +110,8 @@ class EnrolmentAnswer(msgspec.Struct, frozen=True):
     """The new device's certificate, as PEM."""
     fleet_key: str = ""
     """The notice with the fleet's shared keys, as PEM; empty for members that are not devices."""
+    backbone: str = ""
+    """Address of the broker where sites meet, if the new device is a gateway."""
 
 
 def make_code(certificate_der: bytes) -> Code:

@@ -337,3 +337,18 @@ def test_missing_tables_of_an_existing_device_toml_are_named(tmp_path, existing,
     assert [name for name in expected if name not in missing] == []
     assert bool(missing) == bool(expected)
     assert config.read_text() == existing
+
+
+def test_gateway_gets_its_bridge_with_the_invitation(tmp_path, monkeypatch, call):
+    monkeypatch.chdir(tmp_path)
+    assert call("fleet", "init", "shops")[0] == 0
+    gateway = ("fleet", "invite", "lot-3", "--backbone")
+    assert_one_line(call(*gateway, "127.0.0.1"), "no backbone yet")
+    assert call("fleet", "backbone", "127.0.0.1")[0] == 0
+    assert_one_line(call(*gateway, "127.0.0.1", "--role", "viewer"), "only a device")
+    assert_one_line(call(*gateway, "127.0.0.1:x"), "--backbone is not HOST")
+    with inviting("--site", "north", "--backbone", "127.0.0.1:18883") as (process, code, port):
+        assert call("fleet", "enroll", code, "--at", f"127.0.0.1:{port}")[0] == 0
+        assert result_of(process)[0] == 0
+    (bridge,) = load(tmp_path / "device.toml").bridge
+    assert (bridge.host, bridge.port, bridge.sites) == ("127.0.0.1", 18883, True)

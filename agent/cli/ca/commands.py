@@ -1,4 +1,4 @@
-"""Names and options of the commands `flockmq ca ...`."""
+"""Names and options of the commands `flockmq fleet ...` that use the certificate authority."""
 # ruff: noqa: FBT002 - typer makes flags of boolean parameters
 
 from collections.abc import Callable
@@ -175,6 +175,13 @@ def invite(
             help="HOST:PORT of a running device, for the device.toml of the new device; may be repeated."
         ),
     ] = None,
+    backbone: Annotated[
+        str,
+        typer.Option(
+            metavar="HOST[:PORT]",
+            help="Make the new device a gateway: its device.toml names this broker, where sites meet.",
+        ),
+    ] = "",
     host: MemberHosts = None,
     days: Days = LIFE_DAYS,
     listen: Annotated[
@@ -195,7 +202,7 @@ def invite(
     from flockmq.broker.identity.identity import Role
 
     hosts = [host_of("--host", each) for each in host or []]
-    invited = Invited(name, Role(role), site, hosts, seed or [], days)
+    invited = Invited(name, Role(role), site, hosts, seed or [], days, backbone)
     do_invite(directory, invited, host_of("--listen", listen, port), port, minutes, as_json=json)
 
 

@@ -75,6 +75,8 @@ class Invited(NamedTuple):
     """`host:port` of running devices, beside this machine's own."""
     days: float
     """How long each of its certificates is valid."""
+    backbone: str = ""
+    """Address of the broker where sites meet, if it is a gateway."""
 
 
 def invite(
@@ -91,7 +93,7 @@ def invite(
     Raises:
         AuthorityUnusable: There is no authority, or the name is in use.
         SecretUnusable: The disk of the authority cannot be written.
-        ConfigError: The site or a seed is invalid.
+        ConfigError: The site, a seed or the backbone is invalid.
         EnrolmentFailed: No device joined.
     """
     if invited.site and not is_id(invited.site):
@@ -99,6 +101,8 @@ def invite(
     invited = invited._replace(seeds=[_parse_seed(text) for text in invited.seeds])
     now_ms = wall_ms()
     with Authority.at(directory, now_ms) as authority:
+        if invited.backbone:
+            invited = invited._replace(backbone=_parse_backbone(authority, invited))
         own = own_device(authority.pem)
         invited = invited._replace(site=invited.site or (own.site if own else OWN_SITE))
         authority.check_free(invited.name, now_ms, _site_of(authority, invited))
@@ -110,6 +114,23 @@ def invite(
 def _site_of(authority: Authority, invited: Invited) -> str:
     """Return the site for the certificate of a new device; empty if the fleet has only one."""
     return invited.site if authority.names_sites and invited.role is Role.DEVICE else ""
+
+
+def _parse_backbone(authority: Authority, invited: Invited) -> str:
+    """Return the address of the backbone for a gateway's device.toml. Raises ConfigError."""
+    if invited.role is not Role.DEVICE:
+        raise ConfigError("only a device can be a gateway; leave out --backbone or --role")
+    if not authority.names_sites:
+        raise ConfigError(
+            "this fleet has no backbone yet; prepare it first with `flockmq fleet backbone HOST`"
+        )
+    try:
+        address = parse_address(invited.backbone, tls=True)
+    except AddressInvalid as error:
+        raise ConfigError(
+            f"--backbone is not HOST or HOST:PORT: {error}; for example, write 192.0.2.7"
+        ) from None
+    return str(address) if address.port else address.host
 
 
 def _parse_seed(text: str) -> str:
@@ -161,7 +182,6 @@ async def _serve(
             print_json({"code": str(invitation.code), "at": addresses})
         else:
             print_line(f"run this on {invited.name}, within {minutes:g} minutes:")
-            # Without `fleet`, since the new device may have an earlier release.
             print_line(f"  flockmq fleet enroll {invitation.code} --at {Address(first, port)}")
             if is_loopback(first) and not is_loopback(host):
                 print_line("this machine has no network, so only a device on it can join")
@@ -294,7 +314,7 @@ class _EnrolmentServer:
         return self._answer
 
     def _sign(self, question: EnrolmentRequest, here: str, there: str) -> EnrolmentAnswer:
-        name, role, site, hosts, seeds, days = self._invited
+        name, role, site, hosts, seeds, days, backbone = self._invited
         if self._beside is not None:
             seeds = [*seeds, str(Address(here, self._beside))]
         key = certificates.read_request(question.request.encode())
@@ -311,6 +331,7 @@ class _EnrolmentServer:
                 authority=authority.pem.decode(),
                 certificate=issued.pem,
                 fleet_key=authority.key_share(issued, now_ms).decode(),
+                backbone=backbone,
             )
 
     def _finish(self, error: EnrolmentFailed | None) -> None:

@@ -156,4 +156,4 @@ def _store(answer: EnrolmentAnswer, key: bytes, identity: Path, config: Path) ->
     print_line(f"this is {own.role} {own.name} of fleet {own.fleet}; its identity is in {identity}")
     if own.role != "device":
         return
-    configure(own.name, answer.site, answer.seeds, identity, config)
+    configure(own.name, answer.site, answer.seeds, identity, config, answer.backbone)

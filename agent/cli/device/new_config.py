@@ -28,7 +28,9 @@ PAGE: Final = "[http]\n"
 """The device's page, for browsers on the same machine."""
 
 
-def configure(name: str, site: str, seeds: Sequence[str], identity: Path, config: Path) -> None:
+def configure(
+    name: str, site: str, seeds: Sequence[str], identity: Path, config: Path, backbone: str = ""
+) -> None:
     """Create device.toml for a new device, or print what an existing one lacks.
 
     Args:
@@ -37,11 +39,16 @@ def configure(name: str, site: str, seeds: Sequence[str], identity: Path, config
         seeds: `host:port` of devices that it can link to, beside those that it finds by mDNS.
         identity: Its identity folder.
         config: The file.
+        backbone: Address of the broker where sites meet, if it is a gateway.
     """
     where = identity.absolute()
     with contextlib.suppress(ValueError):  # outside the folder of device.toml: keep the full path
         where = where.relative_to(config.absolute().parent)
     tables = _tables(name, site, seeds, where)
+    if backbone:
+        tables["bridge"] = (
+            f'[[bridge]]\nname = "backbone"\nhost = {json.dumps(backbone)}\nsites = true\n'
+        )
     if not path_exists(config):
         _create(config, "\n".join([*tables.values(), PAGE]))
     elif missing := _missing_tables(config, tables, identity):
@@ -84,5 +91,6 @@ def _missing_tables(config: Path, tables: Mapping[str, str], identity: Path) -> 
         "discovery": bool(
             there.neighbour or there.hub or there.discovery.seeds or there.discovery.mdns
         ),
+        "bridge": any(bridge.sites for bridge in there.bridge),
     }
     return "\n".join(text for name, text in tables.items() if not matches[name])
