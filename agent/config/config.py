@@ -37,6 +37,7 @@ from flockmq.agent.config.sharing import (
     ShareConfig,
     sharing_problem,
 )
+from flockmq.agent.config.short_forms import SHORT_FORMS
 from flockmq.agent.config.typed_values import exists
 from flockmq.agent.config.types import ID_PATTERN, ID_WORDS, ConfigTable, FarPort, Id
 from flockmq.agent.config.values import normalize_values
@@ -507,4 +508,5 @@ _EXPLAINER: Final = Explainer(
         FACTORY_PATTERN: 'written as "module:callable"',
         EDGE_TPU_PATTERN: '"auto", "off", or which one: "usb", "pci", "usb:0", ...',
     },
+    more_keys=SHORT_FORMS,
 )

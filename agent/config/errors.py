@@ -13,7 +13,7 @@ import msgspec
 from flockmq.agent.text.written_values import TableNotation
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
 __all__ = ["Explainer", "number_meant", "one_line"]
 
@@ -53,7 +53,8 @@ class Explainer:
     Args:
         tables: The struct of each TOML table, by name; "" for the whole file.
         patterns: By regular expression: what it asks for, in words.
-        above: The tables above these in device.toml, such as `sensor.options.`.
+        above: The tables above these in device.toml, such as `sensor.`.
+        more_keys: By table: keys that it may have beside those of its struct.
     """
 
     def __init__(
@@ -61,8 +62,10 @@ class Explainer:
         tables: Mapping[str, type[msgspec.Struct]],
         patterns: Mapping[str, str],
         above: str = "",
+        more_keys: Mapping[str, Iterable[str]] | None = None,
     ) -> None:
         self._above = above
+        self._more_keys = more_keys or {}
         self._tables = tables
         self._patterns = {repr(pattern): words for pattern, words in patterns.items()}
 
@@ -102,7 +105,8 @@ class Explainer:
     def _advice(self, key: str, place: str) -> str:
         import difflib  # noqa: PLC0415 - few files have errors
 
-        known = self._struct(place).__struct_encode_fields__
+        more = self._more_keys.get(place.partition("[")[0], ())
+        known = (*self._struct(place).__struct_encode_fields__, *more)
         near = difflib.get_close_matches(key, known, n=1)
         if near:
             return f'did you mean "{near[0]}"?'

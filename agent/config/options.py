@@ -45,9 +45,9 @@ def read_options(
         return msgspec.convert(given, form)
     except msgspec.ValidationError as error:
         structs: dict[str, type[msgspec.Struct]] = {"": form, **(tables or {})}
-        explainer = Explainer(structs, {ID_PATTERN: ID_WORDS}, "sensor.options.")
+        explainer = Explainer(structs, {ID_PATTERN: ID_WORDS}, "sensor.")
         explained = explainer.explain(_with_name(str(error), given, form))
-        raise SensorError(f"[sensor.options]: {explained}; see {page}") from None
+        raise SensorError(f"[sensor]: {explained}; see {page}") from None
 
 
 def _with_name(problem: str, options: Mapping[str, Any], form: type[msgspec.Struct]) -> str:

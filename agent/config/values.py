@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.config.addresses import AddressInvalid, asks_for_tls, parse_address
+from flockmq.agent.config.short_forms import expand_short_form
 from flockmq.agent.config.typed_values import beside, exists, expanded, find_nan, whole_numbers
 from flockmq.agent.errors import ConfigError
 from flockmq.earlier_names import current_name
@@ -52,8 +53,10 @@ def normalize_values(table: dict[str, Any], folder: Path) -> dict[str, Any]:
         folder: The folder of device.toml.
 
     Raises:
-        ConfigError: A host, a path or a number is invalid.
+        ConfigError: A host, a path, a number or a short form is invalid.
     """
+    for name, entry in _tables(table, *_DEFAULTS):
+        expand_short_form(name, entry)
     options = [entry.pop("options", None) for _, entry in _tables(table, *_DEFAULTS)]
     plugins = [entry.pop("plugins", None) for _, entry in _tables(table, "broker")]
     if place := find_nan(table):

@@ -2,9 +2,8 @@
 
     [model]
     name = "vibration"
-    features = "flockmq.agent.infer.fields:make"
 
-    [model.options.inputs]
+    [model.inputs]
     state = "sensor/hall/door/state"
     window = { of = "sensor/hall/window/contact", on = "closed", off = "open" }
     room = { value = "{device}" }
@@ -208,7 +207,7 @@ def make(device: str, options: Mapping[str, Any]) -> ValueFields:
         raise ConfigError(f"[model.options]: {unknown[0]} is unknown; write {EXAMPLE}")
     inputs = options.get("inputs")
     if not isinstance(inputs, dict) or not inputs:
-        raise ConfigError(f"[model.options]: inputs names no input of the model; write {EXAMPLE}")
+        raise ConfigError(f"[model]: inputs names no input of the model; write {EXAMPLE}")
     listed = {name: parts if isinstance(parts, list) else [parts] for name, parts in inputs.items()}
     windows = sum(_is_window(part) for parts in listed.values() for part in parts)
     room = VALUES_MAX // max(1, windows)
@@ -216,12 +215,12 @@ def make(device: str, options: Mapping[str, Any]) -> ValueFields:
     count = len(list(_paths(read)))
     if count > PATHS_MAX:
         raise ConfigError(
-            f"[model.options]: inputs has {count} paths, and {PATHS_MAX} are possible; publish the values as an array, "
+            f"[model]: inputs has {count} paths, and {PATHS_MAX} are possible; publish the values as an array, "
             "and name that"
         )
     if not count:
         raise ConfigError(
-            "[model.options]: inputs has only fixed values, so the model would never run; add a path such as "
+            "[model]: inputs has only fixed values, so the model would never run; add a path such as "
             '"sensor/pump/motor/rms"'
         )
     return WindowFields(read) if windows else ValueFields(read)
@@ -233,7 +232,7 @@ def _is_window(part: object) -> bool:
 
 def _read_parts(name: str, parts: list[Any], device: str, room: int) -> list[Part]:
     """Return the parts of an input. Raises ConfigError."""
-    place = f"[model.options]: inputs.{name}"
+    place = f"[model]: inputs.{name}"
     known = all(isinstance(part, str | dict) for part in parts)
     if not parts or not known:
         raise ConfigError(
@@ -262,7 +261,7 @@ def _read_path(place: str, text: str) -> ValuePath:
 
 def _read_table(name: str, table: dict[str, Any], device: str, room: int) -> Part:
     """Return what a table stands for. Raises ConfigError."""
-    place = f"[model.options]: inputs.{name}"
+    place = f"[model]: inputs.{name}"
     if _is_window(table):
         _check_keys(place, table, "last", "of", "every_s", "on", "off")
         return _read_window(f"inputs.{name}", place, table, room)

@@ -108,7 +108,7 @@ class CameraSensor:
     """One camera and its model.
 
     Args:
-        options: `[sensor.options]`.
+        options: The keys of `[sensor]`.
         open_source: Opens a source, for pictures of a width and a height.
 
     Raises:

@@ -29,7 +29,7 @@ REGIONS_MAX: Final = 32
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """`[sensor.options]` of a camera."""
+    """The keys in `[sensor]` of a camera."""
 
     source: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
     """Number of a camera of this machine, `picamera`, a file, or an address such as `rtsp://...`."""
@@ -106,7 +106,7 @@ def read_camera_options(options: Mapping[str, Any]) -> Options:
     chosen = read_options(options, Options, "docs/camera.md")
     if not chosen.model and chosen.detector is None:
         raise SensorError(
-            "[sensor.options]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
+            "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
         )
     _check_regions("zones", chosen.zones)
     _check_regions("lines", chosen.lines)
@@ -118,17 +118,15 @@ def _check_regions(option: str, regions: Mapping[str, Points]) -> None:
     """Raise SensorError if a zone, line or mask cannot be used."""
     if len(regions) > REGIONS_MAX:
         raise SensorError(
-            f"{option} in [sensor.options] has {len(regions)} entries; give at most {REGIONS_MAX}"
+            f"{option} in [sensor] has {len(regions)} entries; give at most {REGIONS_MAX}"
         )
     for name, points in regions.items():
         if not is_id(name):
             raise SensorError(
-                f'{option} in [sensor.options]: the name "{name}" must be {ID_WORDS}; rename it'
+                f'{option} in [sensor]: the name "{name}" must be {ID_WORDS}; rename it'
             )
         if option == "lines" and name == OBSTACLES:
-            raise SensorError(
-                f'lines in [sensor.options]: "{name}" counts something else; rename it'
-            )
+            raise SensorError(f'lines in [sensor]: "{name}" counts something else; rename it')
         flaw = flaw_of(points, is_line=option == "lines")
         if flaw:
-            raise SensorError(f"{option}.{name} in [sensor.options] {flaw}; see docs/camera.md")
+            raise SensorError(f"{option}.{name} in [sensor] {flaw}; see docs/camera.md")

@@ -259,4 +259,4 @@ def _unknown_name(option: str, name: str, labels: Mapping[int, str]) -> str:
     advice = f'did you mean "{near[0]}"?' if near else f"known are: {', '.join(known[:20])}"
     if not labels:
         advice = "set labels to the file with the model's names"
-    return f'{option} in [sensor.options]: no class is called "{name}"; {advice}'
+    return f'{option} in [sensor]: no class is called "{name}"; {advice}'

@@ -61,7 +61,7 @@ class OwnDetector(Detector):
     """Uses a model file on this device.
 
     Args:
-        options: `[sensor.options]`.
+        options: The keys of `[sensor]`.
 
     Raises:
         SensorError: A file cannot be used, or none of `kinds` is a label.

@@ -42,7 +42,7 @@ class LocalModel:
     Each camera calls `start` before its frames, and `stop` after them; the last one ends the worker.
 
     Args:
-        options: `[sensor.options]` of a camera that uses it.
+        options: The keys of `[sensor]` of a camera that uses it.
         files: What its worker loads.
         pixels: How pixels are normalised.
     """

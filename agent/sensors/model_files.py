@@ -80,7 +80,7 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
     data = _read(options.model)
     if data[FILE_IDENTIFIER_AT] != FILE_IDENTIFIER and not facts_of(data).outputs:
         raise SensorError(
-            f"the model {options.model} in [sensor.options] is no ONNX or TFLite file, or damaged; export one of "
+            f"the model {options.model} in [sensor] is no ONNX or TFLite file, or damaged; export one of "
             "PyTorch (.pt) to ONNX first"
         )
     if options.format != "ssd":
@@ -88,7 +88,7 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
         return {Kind.ONNX: ModelFile(data, sha256_of(data))}
     if facts_of(data).inputs:
         raise SensorError(
-            f"the model {options.model} is an ONNX file; set format in [sensor.options] to what it was exported from, "
+            f"the model {options.model} is an ONNX file; set format in [sensor] to what it was exported from, "
             f"one of {', '.join(each for each in Format if each != Format.SSD)}"
         )
     files = {Kind.TFLITE: ModelFile(data, sha256_of(data))}
@@ -125,7 +125,7 @@ def _read(path: str) -> bytes:
         return read_model(Path(path), LOCAL_MODEL_BYTES_MAX)
     except ModelMissing as error:
         raise SensorError(
-            f"the model {path} in [sensor.options]: {error}; give the path of a detection model, such as a TFLite file "
+            f"the model {path} in [sensor]: {error}; give the path of a detection model, such as a TFLite file "
             "of Coral"
         ) from None
 
@@ -134,19 +134,17 @@ def _as_onnx(options: Options, data: bytes) -> bytes:
     """Return an ONNX file with its weights, one input and one output. Raises SensorError."""
     if data[FILE_IDENTIFIER_AT] == FILE_IDENTIFIER:
         raise SensorError(
-            f'format in [sensor.options]: "{options.format}" is for ONNX files, but {options.model} is a TFLite file; '
+            f'format in [sensor]: "{options.format}" is for ONNX files, but {options.model} is a TFLite file; '
             "remove format, or export the model to ONNX"
         )
     try:
         data, _ = embed_weights(Path(options.model), data, LOCAL_MODEL_BYTES_MAX)
         return as_detector(data, Format(options.format), options.size)
     except AgentError as error:
-        raise SensorError(f"the model in [sensor.options]: {error}") from None
+        raise SensorError(f"the model in [sensor]: {error}") from None
     except PictureSizeMisfit as error:
         remedy = error.remedy("size = [640, 640]", "size")
-        raise SensorError(
-            f"the model {options.model} {error}; {remedy}, in [sensor.options]"
-        ) from None
+        raise SensorError(f"the model {options.model} {error}; {remedy}, in [sensor]") from None
 
 
 def as_detector(data: bytes, format_: Format, size: tuple[int, int] | None) -> bytes:

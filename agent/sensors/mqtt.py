@@ -84,7 +84,7 @@ class Mapped(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """`[sensor.options]` of this sensor."""
+    """The keys in `[sensor]` of this sensor."""
 
     readings: Annotated[tuple[Mapped, ...], Meta(min_length=1, max_length=MAPPINGS_MAX)]
     """What becomes a reading."""
@@ -101,7 +101,7 @@ def make(device: str, options: Mapping[str, Any]) -> MqttSensor:
     for number, mapped in enumerate(chosen.readings, 1):
         problem = _problem(mapped)
         if problem:
-            raise SensorError(f"[sensor.options]: entry {number} of readings: {problem}")
+            raise SensorError(f"[sensor]: entry {number} of readings: {problem}")
     return MqttSensor(chosen.readings)
 
 

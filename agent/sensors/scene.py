@@ -42,7 +42,7 @@ class Scene:
     """What one camera sees.
 
     Args:
-        options: `[sensor.options]`.
+        options: The keys of `[sensor]`.
     """
 
     def __init__(self, options: Options) -> None:

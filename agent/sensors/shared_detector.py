@@ -45,7 +45,7 @@ class SharedDetector(Detector):
 
     Args:
         name: Its name.
-        options: `[sensor.options]`.
+        options: The keys of `[sensor]`.
         own: Answers if nobody else does; None if this device has no model.
 
     Raises:
@@ -83,7 +83,7 @@ class SharedDetector(Detector):
         """See `Detector.start`."""
         if self.models is None:
             raise SensorError(
-                f"detector in [sensor.options]: other devices run {self._name}, so add [ask] to device.toml"
+                f"detector in [sensor]: other devices run {self._name}, so add [ask] to device.toml"
             )
         if self._own is not None:
             # Others can answer while this device lacks a runtime or memory.

@@ -43,7 +43,7 @@ class Source(NamedTuple):
 
 
 def source_of(where: int | str) -> Source:
-    """Parse `source` of `[sensor.options]`.
+    """Parse `source` of `[sensor]`.
 
     Raises:
         SensorError: The address cannot be used, or there is no such file.
@@ -63,7 +63,7 @@ def source_of(where: int | str) -> Source:
         return Source(SourceKind.DEVICE, where, where)
     if not Path(where).is_file():
         raise SensorError(
-            f"source in [sensor.options]: there is no file {where}; write a path, the number of a camera, "
+            f"source in [sensor]: there is no file {where}; write a path, the number of a camera, "
             f"{PI_CAMERA}, or an address like rtsp://192.0.2.40/stream"
         )
     # FFmpeg takes what is before a colon for a protocol, as in 10:30.mp4, unless a slash comes first.
@@ -74,7 +74,7 @@ def _pi_camera(where: str) -> Source:
     number = where.removeprefix(PI_CAMERA).removeprefix(":") or "0"
     if not number.isdecimal() or len(number) > 1:
         raise SensorError(
-            f'source in [sensor.options]: {where} is no camera module; write "{PI_CAMERA}", or "{PI_CAMERA}:1" for the '
+            f'source in [sensor]: {where} is no camera module; write "{PI_CAMERA}", or "{PI_CAMERA}:1" for the '
             "second one"
         )
     return Source(SourceKind.PI_CAMERA, int(number), f"{PI_CAMERA}:{number}")
@@ -93,12 +93,12 @@ def _without_secrets(address: str) -> str:
         and address.lower().startswith(tuple(f"{scheme}://" for scheme in SCHEMES))
     ):
         raise SensorError(
-            "source in [sensor.options]: the name or password in the address contains #, / or ?; write %23, %2F or %3F "
+            "source in [sensor]: the name or password in the address contains #, / or ?; write %23, %2F or %3F "
             "instead, as in rtsp://anna:pass%23word@192.0.2.40/stream"
         )
     if parts is None or not host or parts.scheme not in SCHEMES:
         raise SensorError(
-            "source in [sensor.options] is not a valid address; write one that begins with "
+            "source in [sensor] is not a valid address; write one that begins with "
             + " or ".join(f"{scheme}://" for scheme in SCHEMES)
         )
     bracketed = f"[{host}]" if ":" in host else host

@@ -314,7 +314,7 @@ def test_missing_file_is_explained_before_the_start(wrong, reason):
     ],
 )
 def test_invalid_camera_options_are_explained(wrong):
-    with pytest.raises(SensorError, match=r"\[sensor\.options\].*docs/camera\.md"):
+    with pytest.raises(SensorError, match=r"\[sensor\].*docs/camera\.md"):
         make("lot-1", wrong)
 
 
@@ -364,7 +364,7 @@ def test_kinds_and_heights_ignore_case(labels):
 
 def test_height_of_an_unknown_kind_is_reported(labels, caplog):
     CameraSensor(options(labels=labels, heights_m={"cars": 1.4}), None)
-    assert 'heights_m in [sensor.options]: no class is called "cars"' in caplog.text
+    assert 'heights_m in [sensor]: no class is called "cars"' in caplog.text
 
 
 def test_unknown_kind_is_an_error_unless_others_are_known(labels, caplog):

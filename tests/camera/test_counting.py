@@ -201,9 +201,9 @@ SQUARE = [[0.1, 0.1], [0.9, 0.1], [0.9, 0.9], [0.1, 0.9]]
         ),
         ({"lines": {"obstacles": SQUARE[:2]}}, "rename it"),
         ({"lines": {"entry": [[0.1, 0.1], [0.1, 0.1]]}}, "a point twice in a row"),
-        ({"lines": {"entry": [[0.1], [0.2]]}}, r"\[sensor\.options\]"),
+        ({"lines": {"entry": [[0.1], [0.2]]}}, r"\[sensor\]"),
         ({"format": "yolov8"}, "must be one of ssd, yolo, yolo5"),
-        ({"size": [640]}, r"\[sensor\.options\]"),
+        ({"size": [640]}, r"\[sensor\]"),
     ],
 )
 def test_regions_that_cannot_be_used_are_explained(shop, regions, reason):

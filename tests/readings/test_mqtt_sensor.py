@@ -201,7 +201,7 @@ def test_wrong_option_is_explained(mapped, says):
 
 
 def test_single_table_for_readings_is_explained():
-    with pytest.raises(SensorError, match=r"not a table; write \[\[sensor\.options\.readings\]\]"):
+    with pytest.raises(SensorError, match=r"not a table; write \[\[sensor\.readings\]\]"):
         make("a", {"readings": {"topic": "a", "name": "x"}})
 
 

@@ -124,7 +124,7 @@ class PictureRoutes:
         check_reader(client_of(request))
         if self._own is None or sensor not in self._own.sensors:
             raise web.HTTPNotFound(
-                text='there are no such pictures; set pictures = "device" in [sensor.options] of a camera\n'
+                text='there are no such pictures; set pictures = "device" in [sensor] of a camera\n'
             )
         if not self._may_see(request, self._own, sensor):
             raise web.HTTPForbidden(
