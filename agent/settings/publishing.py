@@ -12,7 +12,8 @@ import msgspec
 
 from flockmq.agent.errors import NoDevice, SettingUnusable
 from flockmq.agent.local_topics import SETTINGS_TOPIC
-from flockmq.agent.models.publishing.backbone import (
+from flockmq.agent.settings.setting import Setting, check_name, encode_value, in_words, read_setting
+from flockmq.agent.signed.backbone import (
     SUMMARIES,
     Signatures,
     choose_sites,
@@ -20,8 +21,7 @@ from flockmq.agent.models.publishing.backbone import (
     publish_newest,
     retained_at_backbone,
 )
-from flockmq.agent.models.publishing.retained import fetch_retained, publish_retained
-from flockmq.agent.settings.setting import Setting, check_name, encode_value, in_words, read_setting
+from flockmq.agent.signed.retained import fetch_retained, publish_retained
 from flockmq.agent.signed.signer import (
     SIGNED_TOPICS,
     highest_counter,
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from flockmq.agent.models.publishing.access import FleetAccess
+    from flockmq.agent.signed.access import FleetAccess
 
 __all__ = ["Change", "SetSetting", "publish_setting", "publish_setting_to_sites"]
 

@@ -17,11 +17,11 @@ from flockmq.agent.errors import AgentError, ModelMissing
 from flockmq.agent.models.limits import CHUNK_BYTES_MAX
 from flockmq.agent.models.package.manifest import ManifestInvalid, read_manifest
 from flockmq.agent.models.publishing.node_access import NodeAccess
-from flockmq.agent.models.publishing.retained import fetch_retained
 from flockmq.agent.models.publishing.signing import current_manifest, topics_of
 from flockmq.agent.models.publishing.site_rollout import FILES_PREFIX
 from flockmq.agent.models.publishing.upload import upload
 from flockmq.agent.models.transfer.content import sha256_of
+from flockmq.agent.signed.retained import fetch_retained
 from flockmq.broker.errors import FlockmqError
 from flockmq.broker.signing.model_envelope import SignatureInvalid, manifest_in, read_envelope
 

@@ -202,7 +202,7 @@ def test_watch_fails_when_the_broker_stops():
 
 
 def test_invalid_report_is_a_one_line_error(monkeypatch):
-    monkeypatch.setattr("flockmq.agent.models.publishing.retained.WAIT_S", 0.1)
+    monkeypatch.setattr("flockmq.agent.signed.retained.WAIT_S", 0.1)
     with broker() as (_, port):
         publish(port, "local/flockmq/status", '{"device": 7}', "-r")
         assert_one_line(

@@ -22,8 +22,8 @@ from flockmq.agent.device import Device
 from flockmq.agent.interfaces.sensor import Sensor
 from flockmq.agent.models.package.manifest import encode_manifest, manifest_from_draft
 from flockmq.agent.models.package.package import read_package
-from flockmq.agent.models.publishing.retained import fetch_retained
 from flockmq.agent.reports.report_fields import DeviceReport
+from flockmq.agent.signed.retained import fetch_retained
 from flockmq.broker.signing.model_envelope import write_envelope
 from flockmq.examples.occupancy_features import OccupancyFeatures
 from tests.program import device as running_device

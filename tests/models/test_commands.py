@@ -13,7 +13,7 @@ from flockmq.agent.cli.doctor.runtime_output import without_info_lines
 from flockmq.agent.cli.model import show as model_show
 from flockmq.agent.models.adopt.acceptance import manifest_digest
 from flockmq.agent.models.package.manifest import encode_manifest
-from flockmq.agent.models.publishing.retained import FleetSnapshot
+from flockmq.agent.signed.retained import FleetSnapshot
 from flockmq.broker.signing.model_envelope import write_envelope
 from tests.models.manifests import STAGES, manifest
 from tests.ports import closed_port

@@ -13,9 +13,9 @@ from flockmq.agent.infer.kinds import Kind
 from flockmq.agent.learn.label_space import LabelSpace
 from flockmq.agent.models.package.manifest import encode_manifest, manifest_of_stage, read_manifest
 from flockmq.agent.models.package.package import PACKAGE_FILE, read_package, write_package
-from flockmq.agent.models.publishing.retained import fetch_retained
 from flockmq.agent.models.publishing.upload import upload
 from flockmq.agent.models.transfer.content import content_of
+from flockmq.agent.signed.retained import fetch_retained
 from flockmq.broker.signing.model_envelope import manifest_in, read_envelope
 from tests.models.devices import one, pair, running, state
 from tests.models.follow import DENSE, good, payload

@@ -13,11 +13,11 @@ from flockmq.agent.messages import ModelStatus, encode
 from flockmq.agent.models.package.manifest import Variant
 from flockmq.agent.models.publishing import rollback
 from flockmq.agent.models.publishing.history import remember
-from flockmq.agent.models.publishing.retained import FleetSnapshot
 from flockmq.agent.models.publishing.rollback import PreparedRollback, prepare_rollback
 from flockmq.agent.models.publishing.signing import SignedVersion, sign_version
 from flockmq.agent.models.transfer.content import content_of, sha256_of
 from flockmq.agent.signed.history import TriedVersion
+from flockmq.agent.signed.retained import FleetSnapshot
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.runtime.wall_clock import wall_ms
 from tests.identity.fleet import Fleet

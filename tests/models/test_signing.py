@@ -1,8 +1,8 @@
 """Signs versions when the fleet knows a later model key than the operator's folder has."""
 
 from flockmq.agent.models.package.manifest import encode_manifest
-from flockmq.agent.models.publishing.retained import FleetSnapshot
 from flockmq.agent.models.publishing.signing import sign_version
+from flockmq.agent.signed.retained import FleetSnapshot
 from flockmq.broker.identity.folder import AUTHORITY_FILE, MODEL_KEY_FILE
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.identity.limits import DAY_MS

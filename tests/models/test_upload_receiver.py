@@ -16,13 +16,13 @@ from flockmq.agent.models.package.manifest import Variant, read_manifest
 from flockmq.agent.models.package.package import read_package, write_package
 from flockmq.agent.models.publishing import device_calls
 from flockmq.agent.models.publishing import upload as model_upload
-from flockmq.agent.models.publishing.retained import fetch_retained, publish_retained
 from flockmq.agent.models.publishing.upload import UploadResult, upload
 from flockmq.agent.models.transfer import upload_receiver as handover_module
 from flockmq.agent.models.transfer.chunks import encode_chunk, transfer_id
 from flockmq.agent.models.transfer.content import content_of
 from flockmq.agent.models.transfer.partial_file import PartialFile
 from flockmq.agent.models.transfer.upload_receiver import SERVICE, OfferReply, UploadReceiver
+from flockmq.agent.signed.retained import fetch_retained, publish_retained
 from flockmq.broker.calls.calls import Calls, Request
 from flockmq.broker.signing.model_envelope import manifest_in, read_envelope
 from flockmq.broker.topic_names import chunk_topic

@@ -9,7 +9,7 @@ from flockmq.agent.cli.model import wait as model_wait
 from flockmq.agent.cli.model.wait import wait_for_version
 from flockmq.agent.errors import ModelUnusable
 from flockmq.agent.messages import ModelStatus
-from flockmq.agent.models.publishing.retained import publish_retained
+from flockmq.agent.signed.retained import publish_retained
 from tests.models.devices import one
 from tests.models.follow import TOPIC, good, payload
 

@@ -30,7 +30,7 @@ from flockmq.agent.cli.text import print_line
 from flockmq.agent.config.addresses import parse_address
 from flockmq.agent.config.paths import temporary_folder
 from flockmq.agent.errors import ConfigError
-from flockmq.agent.models.publishing.backbone import (
+from flockmq.agent.signed.backbone import (
     AT_ONCE,
     SAVED_AFTER,
     retained_at_backbone,

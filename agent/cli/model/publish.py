@@ -16,7 +16,6 @@ from flockmq.agent.cli.model.package_names import find_package
 from flockmq.agent.cli.model.wait import wait_for_version
 from flockmq.agent.cli.text import count_of, print_line
 from flockmq.agent.errors import ModelUnusable, NoDevice
-from flockmq.agent.models.publishing.retained import fetch_retained
 from flockmq.agent.models.publishing.rollback import prepare_rollback
 from flockmq.agent.models.publishing.signing import (
     Published,
@@ -29,6 +28,7 @@ from flockmq.agent.models.publishing.signing import (
 from flockmq.agent.models.publishing.site_rollout import publish_to_sites
 from flockmq.agent.models.publishing.upload import upload
 from flockmq.agent.models.transfer.content import sha256_of
+from flockmq.agent.signed.retained import fetch_retained
 from flockmq.broker.errors import IdentityUnusable
 from flockmq.broker.identity.credentials import system_moment
 from flockmq.broker.identity.trust import Trust
@@ -40,9 +40,9 @@ if TYPE_CHECKING:
     from flockmq.agent.cli.client import Target
     from flockmq.agent.models.package.manifest import Draft
     from flockmq.agent.models.package.package import Package
-    from flockmq.agent.models.publishing.retained import FleetSnapshot
     from flockmq.agent.models.publishing.rollback import RolledBack
     from flockmq.agent.models.publishing.signing import SignedVersion
+    from flockmq.agent.signed.retained import FleetSnapshot
 
 __all__ = ["PublishSettings", "Published", "publish", "rollback"]
 

@@ -17,8 +17,8 @@ from flockmq.agent.messages import ModelStatus, PayloadInvalid, decode
 from flockmq.agent.models.adopt.acceptance import ManifestRefused, manifest_digest
 from flockmq.agent.models.package.manifest import ManifestInvalid, status_name
 from flockmq.agent.models.publishing.history import find_superseded
-from flockmq.agent.models.publishing.retained import fetch_retained
 from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
+from flockmq.agent.signed.retained import fetch_retained
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms
 from flockmq.broker.signing.model_envelope import SignatureInvalid
@@ -26,7 +26,7 @@ from flockmq.broker.topics import classify, parse
 
 if TYPE_CHECKING:
     from flockmq.agent.cli.client import Target
-    from flockmq.agent.models.publishing.retained import FleetSnapshot
+    from flockmq.agent.signed.retained import FleetSnapshot
 
 __all__ = ["list_models", "status"]
 

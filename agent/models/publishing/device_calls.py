@@ -25,9 +25,9 @@ from flockmq.broker.topics import classify, parse
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from flockmq.agent.models.publishing.access import Connection, FleetAccess
-    from flockmq.agent.models.publishing.retained import FleetSnapshot
     from flockmq.agent.models.transfer.content import Content
+    from flockmq.agent.signed.access import Connection, FleetAccess
+    from flockmq.agent.signed.retained import FleetSnapshot
 
 __all__ = ["ANSWER_S", "DeviceCalls"]
 

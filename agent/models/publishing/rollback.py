@@ -15,7 +15,6 @@ from flockmq.agent.errors import ModelMissing, ModelUnusable, NoDevice
 from flockmq.agent.local_topics import VERSIONS_TOPIC
 from flockmq.agent.models.package.package import read_package
 from flockmq.agent.models.publishing.history import REJECTED, read_published
-from flockmq.agent.models.publishing.retained import fetch_retained
 from flockmq.agent.models.publishing.signing import (
     Published,
     SignedVersion,
@@ -26,15 +25,16 @@ from flockmq.agent.models.publishing.signing import (
 )
 from flockmq.agent.models.publishing.upload import UploadResult, upload
 from flockmq.agent.signed.history import TriedVersion
+from flockmq.agent.signed.retained import fetch_retained
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq.agent.models.package.manifest import Manifest
     from flockmq.agent.models.package.package import Package
-    from flockmq.agent.models.publishing.access import FleetAccess
     from flockmq.agent.models.publishing.history import PublishedVersion
-    from flockmq.agent.models.publishing.retained import FleetSnapshot
+    from flockmq.agent.signed.access import FleetAccess
+    from flockmq.agent.signed.retained import FleetSnapshot
 
 __all__ = ["ROLLBACK_DAYS", "PreparedRollback", "RolledBack", "prepare_rollback"]
 

@@ -24,9 +24,9 @@ from flockmq.agent.models.package.manifest import (
     manifest_from_draft,
 )
 from flockmq.agent.models.publishing.history import note_states, remember
-from flockmq.agent.models.publishing.retained import publish_retained
 from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
 from flockmq.agent.models.transfer.content import sha256_of
+from flockmq.agent.signed.retained import publish_retained
 from flockmq.agent.signed.signer import (
     SIGNED_TOPICS,
     highest_counter,
@@ -45,8 +45,8 @@ if TYPE_CHECKING:
 
     from flockmq.agent.messages import ModelState
     from flockmq.agent.models.package.manifest import Draft, Manifest
-    from flockmq.agent.models.publishing.access import FleetAccess
-    from flockmq.agent.models.publishing.retained import FleetSnapshot
+    from flockmq.agent.signed.access import FleetAccess
+    from flockmq.agent.signed.retained import FleetSnapshot
 
 __all__ = [
     "Published",

@@ -16,16 +16,7 @@ from msgspec import Meta
 
 from flockmq.agent.errors import ModelUnusable
 from flockmq.agent.models.limits import CHUNKS_MAX
-from flockmq.agent.models.publishing.backbone import (
-    SUMMARIES,
-    Signatures,
-    choose_sites,
-    next_counter,
-    publish_newest,
-    retained_at_backbone,
-)
 from flockmq.agent.models.publishing.history import remember
-from flockmq.agent.models.publishing.retained import FleetSnapshot
 from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
 from flockmq.agent.models.publishing.signing import (
     Published,
@@ -33,6 +24,15 @@ from flockmq.agent.models.publishing.signing import (
     current_manifest,
     sign_version,
 )
+from flockmq.agent.signed.backbone import (
+    SUMMARIES,
+    Signatures,
+    choose_sites,
+    next_counter,
+    publish_newest,
+    retained_at_backbone,
+)
+from flockmq.agent.signed.retained import FleetSnapshot
 from flockmq.broker.errors import IdentityUnusable
 from flockmq.broker.topic_names import model_topic
 from flockmq.broker.topics import parse
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
     from flockmq.agent.models.package.manifest import Draft
     from flockmq.agent.models.package.package import Package
-    from flockmq.agent.models.publishing.access import Connection, FleetAccess
+    from flockmq.agent.signed.access import Connection, FleetAccess
 
 __all__ = ["FILES_PREFIX", "publish_to_sites"]
 

@@ -34,9 +34,9 @@ from flockmq.broker.topic_names import chunk_topic
 
 if TYPE_CHECKING:
     from flockmq.agent.models.package.manifest import Manifest
-    from flockmq.agent.models.publishing.access import Connection, FleetAccess
-    from flockmq.agent.models.publishing.retained import FleetSnapshot
     from flockmq.agent.models.transfer.content import Content
+    from flockmq.agent.signed.access import Connection, FleetAccess
+    from flockmq.agent.signed.retained import FleetSnapshot
 
 __all__ = ["UploadResult", "upload"]
 

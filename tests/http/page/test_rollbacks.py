@@ -16,8 +16,8 @@ from flockmq.agent.errors import NoDevice
 from flockmq.agent.models.publishing import rollback, signing
 from flockmq.agent.models.publishing.history import read_published
 from flockmq.agent.models.publishing.node_access import NodeAccess
-from flockmq.agent.models.publishing.retained import fetch_retained
 from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
+from flockmq.agent.signed.retained import fetch_retained
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms

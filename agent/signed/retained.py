@@ -19,7 +19,7 @@ from flockmq.broker.topics import parse
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq.agent.models.publishing.access import FleetAccess
+    from flockmq.agent.signed.access import FleetAccess
 
 __all__ = ["FleetSnapshot", "fetch_retained", "publish_retained"]
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
-    from flockmq.agent.models.publishing.access import Connection, FleetAccess, Message
+    from flockmq.agent.signed.access import Connection, FleetAccess, Message
 
 __all__ = [
     "AT_ONCE",
