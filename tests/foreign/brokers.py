@@ -33,7 +33,7 @@ NATS = """
 server_name: foreign
 listen: 127.0.0.1:-1
 jetstream {{ store_dir: "{directory}" }}
-mqtt {{ listen: "127.0.0.1:{port}" }}
+mqtt {{ listen: "127.0.0.1:{port}", ack_wait: "{ack_wait_s}s" }}
 """
 MOSQUITTO = """
 listener {port} 127.0.0.1
@@ -52,14 +52,17 @@ def free_port():
 class Foreign:
     """A Mosquitto or nats-server in a process of its own."""
 
-    def __init__(self, kind, directory, extra=""):
+    def __init__(self, kind, directory, extra="", ack_wait_s=30):
+        """`ack_wait_s` is when nats-server repeats a message that was not acknowledged."""
         self.kind = kind
         self.directory = directory / kind
         self.directory.mkdir()
         self.port = self._own_port = free_port()
         text = (NATS if kind == "nats" else MOSQUITTO) + extra
         self._file = self.directory / "broker.conf"
-        self._file.write_text(text.format(port=self.port, directory=self.directory))
+        self._file.write_text(
+            text.format(port=self.port, directory=self.directory, ack_wait_s=ack_wait_s)
+        )
         self._process = None
 
     async def start(self):
@@ -89,8 +92,8 @@ class Foreign:
 
 
 @contextlib.asynccontextmanager
-async def foreign(kind, directory, extra=""):
-    broker = Foreign(kind, directory, extra)
+async def foreign(kind, directory, extra="", **options):
+    broker = Foreign(kind, directory, extra, **options)
     try:
         await broker.start()
         if kind == OLD_MOSQUITTO:
@@ -110,6 +113,7 @@ class Cable:
         self._port = broker.port
         self._ends = []
         self._connected = True
+        self._silent = []
 
     async def __aenter__(self):
         self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
@@ -117,9 +121,16 @@ class Cable:
         return self
 
     async def __aexit__(self, *_):
+        self._ends += self._silent
         self.cut()
         self._server.close()
         await self._server.wait_closed()
+
+    def fall_silent(self):
+        """Lose all bytes of the present connections and tell neither end, as a failing Wi-Fi does."""
+        self._connected = False
+        self._silent += self._ends
+        self._ends.clear()
 
     def cut(self):
         self._connected = False
@@ -147,9 +158,11 @@ class Cable:
     async def _carry(self, reader, writer):
         with contextlib.suppress(OSError):
             while data := await reader.read(65_536):
-                writer.write(data)
-                await writer.drain()
-        writer.close()
+                if writer not in self._silent:
+                    writer.write(data)
+                    await writer.drain()
+        if writer not in self._silent:
+            writer.close()
 
 
 class StartingProxy(Cable):

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import time
 
 import aiomqtt
@@ -153,6 +154,38 @@ def test_changes_during_a_disconnection_reach_the_other_side_and_the_meshs_win(t
             await change_at_broker(broker)
             cable.mend()
             await until_both_have(node, broker, AFTER)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_both_sides_agree_after_connections_that_were_lost_silently(tmp_path, kind, monkeypatch):
+    """The broker sends its value into the lost connection, and nats-server repeats it during a later round."""
+    monkeypatch.setattr(mqtt_client, "PING_S", 0.2)
+    monkeypatch.setattr(mqtt_client, "SILENCE_S", 0.5)
+
+    async def scenario():
+        async with (
+            foreign(kind, tmp_path, ack_wait_s=2) as broker,
+            Cable(broker) as cable,
+            bridged(tmp_path, cable.port) as node,
+        ):
+            wanted = {}
+            for number in range(int(os.environ.get("BRIDGE_ROUNDS", "3"))):
+                topics = f"both/{number}", "both/always"
+                cable.fall_silent()
+                await set_at_broker(broker, dict.fromkeys(topics, b"broker %d" % number))
+                wanted |= dict.fromkeys(topics, b"mesh %d" % number)
+                await set_in_mesh(node, {topic: wanted[topic] for topic in topics})
+                await until(lambda: node.statistics().bridges[0].state == "away", "the loss")
+                cable.mend()
+                await until_both_have(node, broker, wanted)
+            await until(
+                lambda: "in_outdated" in node.statistics().bridges[0].counters,
+                "the broker's outdated values",
+            )
+            await until_both_have(node, broker, wanted)
 
     asyncio.run(scenario())
 
