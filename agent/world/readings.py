@@ -68,8 +68,8 @@ class Readings:
 
     def put(
         self, key: Key, reading: Reading | Measurement, payload: bytes, now_ns: int, clock: int
-    ) -> None:
-        """Replace a reading.
+    ) -> str | None:
+        """Replace a reading. Return the name of the one that has made room for it; None if none has.
 
         Args:
             key: Its device and name.
@@ -94,6 +94,7 @@ class Readings:
             self.others.set(key, None)
             self.junctions.set(key, Heard(reading, now_ns, clock))
             self.everything.set(key, Heard(Fields(reading, payload), now_ns, clock))
+        return gone
 
     def remove(self, key: Key) -> None:
         """Remove a reading. Harmless if there is none."""

@@ -61,6 +61,7 @@ from flockmq.agent.world.snapshot import Heard, Seen, Snapshot
 from flockmq.agent.world.view import View
 from flockmq.agent.world.writers import OTHERS, ROOMS, Writers
 from flockmq.broker.mesh.clock import LOGICAL_BITS
+from flockmq.broker.topic_names import sensor_topic
 from flockmq.broker.topics import TABLE, classify, parse
 
 __all__ = ["Applied", "Invalid", "Outcome", "Statistics", "World"]
@@ -201,7 +202,7 @@ class World:
         device = f"{ids['site']}/{ids['device']}"
         self._readings.put((device, ids["name"]), value, payload, now_ns, 0)
         if self._writers.hold(topic, device, "sensor", ROOMS["sensor"].cost(payload)):
-            for excess in self._writers.excess(device, "sensor", lambda _: 0):
+            for excess in self._writers.excess(device, "sensor", lambda _: (0, 0)):
                 self._writers.release((excess,))
                 self._readings.remove((device, parse(excess)["name"]))
 
@@ -230,6 +231,11 @@ class World:
     def result(self, device: str, model: str) -> Heard[Inference] | None:
         """Return the newest result of a model; None if there is none."""
         return self._inferences.get((device, model))
+
+    def is_deleted(self, topic: str) -> bool:
+        """Return whether somebody has deleted a retained value. One that was left out for lack of room is not."""
+        register = self._kept.get(topic)
+        return register is not None and register.value is None
 
     def crowd(self) -> str:
         """Return who has taken all places for readings of this device; empty if some are free."""
@@ -381,7 +387,7 @@ class World:
         place.cost = ROOMS.get(place.name, OTHERS).cost(message.payload)
         origin, writers = message.origin, self._writers
         if writers.hold(message.topic, origin, place.name, place.cost):
-            excess = writers.excess(origin, place.name, lambda topic: _clock(pool.get(topic)))
+            excess = writers.excess(origin, place.name, lambda topic: _worth(pool.get(topic)))
             pool.remove(excess)
             self._evicted += self._forget(excess)
 
@@ -401,7 +407,11 @@ class World:
             case TaskSet():
                 self._join_tasks(ids, task_set_of(value))
             case Reading() | Measurement():
-                self._readings.put(place.key, value, message.payload, now_ns, message.clock)
+                gone = self._readings.put(place.key, value, message.payload, now_ns, message.clock)
+                if gone is not None:  # or passing phones would push out others by their memory
+                    topics = [sensor_topic(site=self.site, device=ids["device"], name=gone)]
+                    self._fresh.remove(topics)
+                    self._forget(topics)
             case Inference() | Resources() | Link() | Alert():
                 if isinstance(value, Inference) and ids["device"] == self.device:
                     value = self._with_own_label(value)
@@ -490,8 +500,12 @@ def _key(ids: dict[str, str]) -> str | tuple[str, ...]:
     return rest[0] if len(rest) == 1 else tuple(rest)
 
 
-def _clock(register: Register[Payload] | None) -> int:
-    return 0 if register is None else register.stamp[1]
+def _worth(register: Register[Payload] | None) -> tuple[int, int]:
+    """Return what orders messages if some have to go: deletions first, alerts that are on last, else by age."""
+    if register is None:
+        return 0, 0
+    is_on = isinstance(register.value, Alert) and register.value.state == "on"
+    return bool(register.payload) + is_on, register.stamp[1]
 
 
 def _expiry(register: Register[Payload]) -> int:

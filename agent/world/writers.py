@@ -95,12 +95,12 @@ class Writers:
                 if not held:
                     del self._held[owner], self._sizes[owner]
 
-    def excess(self, device: str, name: str, age: Callable[[str], int]) -> list[str]:
-        """Return which topics of a device that has too much have to go, the oldest first, and count them."""
+    def excess(self, device: str, name: str, worth: Callable[[str], tuple[int, int]]) -> list[str]:
+        """Return which topics of a device that has too much have to go, those worth least first, and count them."""
         owner = device, name
         held, bytes_max = self._held[owner], ROOMS.get(name, OTHERS).bytes_max
         excess, found = self._sizes[owner] - bytes_max + bytes_max // LEFT_SHARE, []
-        for topic in sorted(held, key=age):
+        for topic in sorted(held, key=worth):
             if excess <= 0:
                 break
             excess -= held[topic]

@@ -117,3 +117,13 @@ def test_usual_device_meets_no_limit():
             message = costly("inference", number, b"[%s]" % b",".join([b"0.0137"] * 4_096))
             subject.apply(message, 1)
     assert not subject.statistics().left_out
+
+
+def test_passing_phones_do_not_push_out_a_door_by_their_memory():
+    subject = World(SITE, "j-1")
+    for at, now_ns in ((1, 1), (2, 1_000_000)):
+        subject.apply(measurement("j-2", "door", at, is_open=True), now_ns)
+    for number in range(3, 2_000):
+        subject.apply(measurement("j-2", f"phone-{number}", number, rssi=-70), 1_000_000 + number)
+    assert subject.reading("j-2", "door") is not None
+    assert not subject.statistics().left_out
