@@ -7,7 +7,7 @@ from msgspec import Meta
 
 from flockmq.agent.payloads.base import AtMs, Id, Payload
 
-__all__ = ["VALUE_CHARACTERS_MAX", "Alert", "Call", "State", "Value"]
+__all__ = ["VALUE_CHARACTERS_MAX", "Alert", "Call", "State", "Value", "number_of"]
 
 VALUE_CHARACTERS_MAX: Final = 200
 """Longer text is cut."""
@@ -58,3 +58,8 @@ class Alert(Payload, frozen=True, omit_defaults=True):
     """The rule's limit in words, such as `above 40`."""
     done: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
     """What was published, in words."""
+
+
+def number_of(alert_id: str) -> int:
+    """Return the number of an alert, by which those of one rule are ordered."""
+    return int(alert_id.rpartition("-")[2])

@@ -9,6 +9,8 @@ next device continues where a lost one stopped.
     does not hold   on              publishes commands and alert `off`
     otherwise                       does nothing
 
+A command `off` that is the same for all values, such as that of a fan for two rooms, comes with the last alert to end.
+
 Each command carries the mark of its alert. If the acting device dies between commands and alert, the next one knows
 the marks, publishes what is missing under the same id, and repeats nothing. After a start or a pause of its process a
 device waits for WAIT_NS, so that it knows what others have done. What it knew of its values before a restart counts
@@ -23,14 +25,15 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from flockmq.agent.payloads.alert import CALLS_MAX, VALUE_CHARACTERS_MAX, Alert, Call
+from flockmq.agent.payloads.alert import CALLS_MAX, VALUE_CHARACTERS_MAX, Alert, Call, number_of
 from flockmq.agent.rules.memory import Remembered
 from flockmq.agent.rules.rule import shown_value
+from flockmq.agent.text.written_values import says_nothing
 from flockmq.agent.world.value_paths import entry, holding
 from flockmq.broker.mesh.clock import wall_ms_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 
     from flockmq.agent.payloads.alert import State
     from flockmq.agent.rules.rule import Command, Rule
@@ -54,6 +57,8 @@ UNHEARD_NS: Final = 60 * _S
 """After a start, most sensors have reported by then. Guess."""
 BEGUN_MAX: Final = 4_096
 """Commands whose alert has not arrived. Usually it arrives with them."""
+DISPLACED_MAX: Final = 1_024
+"""Values that are watched although their readings have lost their places: those of four full devices. Guess."""
 MATCHING_MAX: Final = 16_384
 """Values whose rules are remembered. Emptied when full."""
 
@@ -99,10 +104,18 @@ class Decisions:
         device: Its name.
         rules: Its rules.
         now_ns: When it starts.
+        is_deleted: Returns whether an alert that the world no longer has was deleted; else it found no room there.
     """
 
-    def __init__(self, device: str, rules: Sequence[Rule], now_ns: int) -> None:
+    def __init__(
+        self,
+        device: str,
+        rules: Sequence[Rule],
+        now_ns: int,
+        is_deleted: Callable[[Key], bool] = lambda _: True,
+    ) -> None:
         self._device = device
+        self._is_deleted = is_deleted
         self._rules = {rule.name: rule for rule in rules}
         self._by_kind: dict[str, list[Rule]] = {}
         for rule in rules:
@@ -114,6 +127,10 @@ class Decisions:
         self._watched: dict[Key, _Watched] = {}
         self._unheard: dict[Key, Remembered] = {}
         """Values that have not come since the start."""
+        self._displaced: dict[Key, None] = {}
+        """Values whose readings have made room for others, the oldest first."""
+        self._obsolete: list[Key] = []
+        """Those that are watched no more, and have an alert."""
         self._listed: Mapping[str, Any] = {}
         """The devices that have a status."""
         self.has_changed = False
@@ -152,6 +169,8 @@ class Decisions:
             watched.deaf_ns = off_ns + int(each.deaf_s * _S)
             self._unheard[key] = each
             self._unsettled[key] = None
+            if each.on_s is not None:
+                self._on_ns[key] = before_ns - int(each.on_s * _S)
             if rule.silent_ns is None and each.value is not None:
                 self._compare(rule, key, watched, now_ns)  # its limit may be another one now
 
@@ -165,9 +184,13 @@ class Decisions:
                 heard_s=(now_ns - watched.heard_ns) / _S,
                 deaf_s=watched.deaf_ns / _S,
                 is_listed=device in self._listed,
+                on_s=self._on_s((rule, device, name), now_ns),
             )
             for (rule, device, name), watched in self._watched.items()
         ]  # fmt: skip
+
+    def _on_s(self, key: Key, now_ns: int) -> float | None:
+        return (now_ns - self._on_ns[key]) / _S if key in self._on_ns else None
 
     # What happens.
 
@@ -200,11 +223,11 @@ class Decisions:
         """Take in that a command was published, by this device or another one."""
         key = (mark.rule, mark.device, mark.name)
         alert, begun = self._alerts.get(key), self._begun.get(key)
-        if mark.rule not in self._rules or _number(mark.id) >= NUMBER_MAX:
+        if mark.rule not in self._rules or number_of(mark.id) >= NUMBER_MAX:
             return
-        if alert is not None and _number(alert.id) >= _number(mark.id):
+        if alert is not None and number_of(alert.id) >= number_of(mark.id):
             return
-        if begun is not None and _number(begun.id) > _number(mark.id):
+        if begun is not None and number_of(begun.id) > number_of(mark.id):
             return
         done = begun.done if begun is not None and begun.id == mark.id else frozenset()
         self._begun.pop(key, None)  # so that the first one is the oldest
@@ -219,6 +242,11 @@ class Decisions:
         if not alert.again:
             self._told_ns[key] = now_ns
         self._take_alert(key, alert, self._on_ns.get(key, now_ns) if alert.again else now_ns)
+
+    def take_obsolete(self) -> list[Key]:
+        """Return the alerts to delete: their values have made room for others, as those of passing phones do."""
+        obsolete, self._obsolete = self._obsolete, []
+        return [key for key in obsolete if self.acts(key[0])]
 
     # Webhooks.
 
@@ -312,7 +340,7 @@ class Decisions:
             return
         for key, each in heard.items():
             alert = each.message
-            is_new = before.get(key) is not each and _number(alert.id) < NUMBER_MAX
+            is_new = before.get(key) is not each and number_of(alert.id) < NUMBER_MAX
             if is_new and key[0] in self._rules:
                 known = self._alerts.get(key)
                 if known is None or known.id != alert.id:
@@ -323,24 +351,29 @@ class Decisions:
                 else:
                     self._take_alert(key, alert, self._on_ns.get(key, now_ns))
         for key in before.keys() - heard.keys():
-            if self._alerts.pop(key, None) is not None:  # someone deleted it
-                self._on_ns.pop(key, None)
-                self._told_ns.pop(key, None)
-                self._calling.pop(key, None)
-                self._unsettled[key] = None
+            # One that found no room is still known here, or it would be published again and again.
+            if key in self._alerts and (key not in self._watched or self._is_deleted(key)):
+                self._forget_alert(key)
+                if key in self._unheard or key in self._displaced:
+                    self._forget(key)  # its sensor was taken away
+
+    def _forget_alert(self, key: Key) -> None:
+        for known in (self._alerts, self._on_ns, self._told_ns, self._calling):
+            known.pop(key, None)
+        self._unsettled[key] = None
 
     def _take_alert(self, key: Key, alert: Alert, at_ns: int) -> None:
         self._alerts[key] = alert
         if alert.state == "on":
             self._on_ns[key] = at_ns
         begun = self._begun.get(key)
-        if begun is not None and _number(begun.id) <= _number(alert.id):
+        if begun is not None and number_of(begun.id) <= number_of(alert.id):
             del self._begun[key]
         if alert.webhook == "waiting":  # else earlier ones would be told too late
             self._calling[key] = None
         else:
             self._calling.pop(key, None)
-        self._last_number = max(self._last_number, _number(alert.id))
+        self._last_number = max(self._last_number, number_of(alert.id))
         self._unsettled[key] = None
 
     def _take_values(self, world: Snapshot, now_ns: int) -> None:
@@ -359,10 +392,39 @@ class Decisions:
                         if value is not None:
                             about = (rule.name, each.device, each.name)
                             self._take_value(rule, about, value, heard_ns)
-            for key in before.keys() - now.keys():
+            gone = before.keys() - now.keys()
+            if gone and kind == "sensor":
+                self._take_gone_readings(gone, {device for device, _ in now})
+                continue
+            for key in gone:
                 device, name, *_ = entry(kind, key, before[key])
                 for rule in self._rules_for(kind, device, name):
                     self._forget((rule.name, device, name))
+
+    def _take_gone_readings(self, gone: Iterable[tuple[str, str]], staying: Container[str]) -> None:
+        """Forget readings of removed devices. Those of others have made room, but may yet be silent or stay open."""
+        for key in [key for key in self._displaced if key[1] not in staying]:
+            self._forget(key)
+        for device, name in gone:
+            for rule in self._rules_for("sensor", device, name):
+                key = (rule.name, device, name)
+                watched = self._watched.get(key)
+                if watched is None or device not in staying:
+                    self._forget(key)
+                elif rule.silent_ns or watched.holds or self._is_on(key) or key in self._calling:
+                    self._displaced[key] = None
+                else:
+                    self._give_up(key)
+        while len(self._displaced) > DISPLACED_MAX:
+            self._give_up(next(iter(self._displaced)))
+
+    def _give_up(self, key: Key) -> None:
+        if key in self._alerts:
+            self._obsolete.append(key)
+        self._forget(key)
+
+    def _is_on(self, key: Key) -> bool:
+        return key in self._alerts and self._alerts[key].state == "on"
 
     def _forget_removed(self) -> None:
         """Forget values from before the start whose device was removed."""
@@ -374,6 +436,9 @@ class Decisions:
         self._watched.pop(key, None)
         self._unfit.pop(key, None)
         self._unheard.pop(key, None)
+        self._displaced.pop(key, None)
+        if key not in self._heard:
+            self._forget_alert(key)
         self.has_changed = True
 
     def _rules_for(self, kind: str, device: str, name: str) -> tuple[Rule, ...]:
@@ -390,7 +455,10 @@ class Decisions:
         if watched is None:
             watched = self._watched[key] = _Watched(heard_ns)
             self.has_changed = True
+        elif rule.silent_ns is not None and says_nothing(value):
+            return
         watched.value, watched.heard_ns, watched.deaf_ns = value, heard_ns, 0
+        self._displaced.pop(key, None)
         self._unheard.pop(key, None)
         if rule.silent_ns is None:
             self._compare(rule, key, watched, heard_ns)
@@ -428,15 +496,14 @@ class Decisions:
 
     def _settle(self, key: Key, now_ns: int, clock: int) -> Act | None:
         """Return what is to be done about a value now."""
-        rule, alert = self._rules[key[0]], self._alerts.get(key)
+        rule = self._rules[key[0]]
         acts = self.acts(rule.name)
         begun = self._begun.get(key)
         if begun is not None:
             return self._act(key, begun, clock) if acts else None
         watched = self._watched.get(key)
         holds = None if watched is None else watched.holds
-        is_on = alert is not None and alert.state == "on"
-        if holds is None or holds is is_on:
+        if holds is None or holds is self._is_on(key):
             del self._unsettled[key]
             return None
         if not acts or watched is None:
@@ -467,12 +534,23 @@ class Decisions:
             earlier=earlier[-CALLS_MAX:] if rule.webhook else (),
         )  # fmt: skip
         commands = rule.commands(alert)
+        if (
+            begun.state == "off"
+            and any(each.is_common for each in commands)
+            and self._others_are_on(key)
+        ):
+            commands = [each for each in commands if not each.is_common]
         if commands:
             done = f"published {', '.join(each.topic for each in commands)}"
             alert = msgspec.structs.replace(alert, done=done[:VALUE_CHARACTERS_MAX])
         return Act([each for each in commands if each.mark.number not in begun.done], alert)
 
-
-def _number(alert_id: str) -> int:
-    """Return the number of an alert, by which alerts about one value are ordered."""
-    return int(alert_id.rpartition("-")[2])
+    def _others_are_on(self, key: Key) -> bool:
+        """Return whether the same rule has another alert that stays on, and that a value can end."""
+        return any(
+            other[0] == key[0]
+            and other != key
+            and self._is_on(other)
+            and self._watched[other].holds is not False
+            for other in self._watched.keys() - self._displaced.keys()
+        )

@@ -59,7 +59,10 @@ class DeviceRules:
         """By rule: why its setting is not used."""
         self.names = tuple(self._rules)
         self._decisions = Decisions(
-            publisher.device, tuple(self._rules.values()), time.monotonic_ns()
+            publisher.device,
+            tuple(self._rules.values()),
+            time.monotonic_ns(),
+            lambda key: world.is_deleted(self._topic(*key)),
         )
         self._memory = Memory(folder)
         self._webhooks: dict[str, Webhook] = {}
@@ -142,6 +145,8 @@ class DeviceRules:
         for act in self._decisions.look(world, now_ns, clock):
             if not self._publish(act):
                 return  # the mesh is full, or the disk; the next round continues
+        for key in self._decisions.take_obsolete():
+            self._publisher.delete(self._topic(*key))
 
     def _tune(self, settings: Mapping[str, Any], now_ns: int) -> None:
         """Change the limits of rules whose settings have changed."""
@@ -166,12 +171,13 @@ class DeviceRules:
         alert = act.alert
         try:
             payload = encode(alert)  # before the commands, which must not be sent without it
-            for topic, text, retained, mark in act.commands:
+            for topic, text, retained, mark, _ in act.commands:
                 self._publisher.node.publish_nowait(
                     topic, text, qos=1, retained=retained, properties=mark.encoded()
                 )
                 self._decisions.note(mark)
-            self._publisher.node.publish_nowait(self._topic(alert), payload, qos=1, retained=True)
+            topic = self._topic(alert.rule, alert.device, alert.name)
+            self._publisher.node.publish_nowait(topic, payload, qos=1, retained=True)
         except (Refused, PayloadInvalid) as error:
             logger.warning(
                 "%s: alert %s was not published: %s", self._publisher.device, alert.id, error
@@ -180,9 +186,9 @@ class DeviceRules:
         self._decisions.published(alert, time.monotonic_ns())
         return True
 
-    def _topic(self, alert: Alert) -> str:
+    def _topic(self, rule: str, device: str, name: str) -> str:
         return topic_names.alert_topic(
-            site=self._publisher.site, rule=alert.rule, device=alert.device, name=alert.name
+            site=self._publisher.site, rule=rule, device=device, name=name
         )
 
     def _deliver(self, batch: list[Delivered]) -> None:

@@ -54,6 +54,8 @@ class Remembered(msgspec.Struct, frozen=True):
     """For how long after that the device heard nothing, as it was off."""
     is_listed: bool = False
     """Whether its device had a status, so that one without was removed meanwhile."""
+    on_s: float | None = None
+    """When its last alert began, from which `pause_s` counts."""
 
 
 class _File(msgspec.Struct):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq.agent.config.rules import PLACEHOLDERS
 from flockmq.agent.payloads.alert import VALUE_CHARACTERS_MAX
-from flockmq.agent.text.written_values import Notation, value_of
+from flockmq.agent.text.written_values import UNAVAILABLE, Notation, value_of
 from flockmq.agent.world.value_paths import parse_path
 from flockmq.broker.alert_mark import Mark
 
@@ -24,6 +24,8 @@ _S: Final = 1_000_000_000
 SHOWN_CHARACTERS: Final = 32
 """Of a value, in a message."""
 _PLACEHOLDER: Final = re.compile(r"\{(rule|device|name|state|value|id)\}")
+_OF_A_VALUE: Final = re.compile(r"\{(device|name|id)\}")
+"""Placeholders that tell a receiver which value is meant."""
 _IN_JSON: Final = re.compile(r'"(?:[^"\\]|\\.)*"|' + _PLACEHOLDER.pattern, re.DOTALL)
 """A text of a JSON message, or a placeholder outside of any."""
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
@@ -37,6 +39,8 @@ class Command(NamedTuple):
     payload: str
     retained: bool
     mark: Mark
+    is_common: bool
+    """Whether it is the same for all values of its rule."""
 
 
 class Rule:
@@ -68,6 +72,8 @@ class Rule:
         It does not between `until` and the limit, and if it is no number.
         """
         config, equals, value = self._config, self._equals, _meaning(value)
+        if value == UNAVAILABLE != equals:
+            return None
         if equals is not None:
             return isinstance(value, bool) is isinstance(equals, bool) and bool(value == equals)
         if isinstance(value, bool) or not isinstance(value, int | float):
@@ -82,6 +88,8 @@ class Rule:
     def misfit(self, value: Any) -> str:
         """Return why a value is not what the condition expects; empty if it may be."""
         equals = self._equals
+        if isinstance(equals, str) and value == UNAVAILABLE != equals:
+            return UNAVAILABLE
         if self.silent_ns is not None or isinstance(equals, str):
             return ""  # a sensor may send "error" instead of a number
         if _type_of(_meaning(value)) is _type_of(0.0 if equals is None else equals):
@@ -126,7 +134,8 @@ class Rule:
                 mark = Mark(alert.id, alert.by, alert.device, alert.name, alert.state, len(found))
                 topic = _filled(command.topic, values)
                 filled = _filled(_as_text(payload), values)
-                found.append(Command(topic, filled, command.retain, mark))
+                is_common = not _OF_A_VALUE.search(f"{command.topic} {payload}")
+                found.append(Command(topic, filled, command.retain, mark, is_common))
         return found
 
 
@@ -156,7 +165,7 @@ def _filled_json(text: str, values: Mapping[str, Value]) -> str:
         if found[1] is None:
             return _PLACEHOLDER.sub(within, found[0])
         value = values[found[1]]
-        is_number = isinstance(value, str) and _NUMBER.fullmatch(value)
+        is_number = isinstance(value, str) and _NUMBER.fullmatch(value) and _meaning(value) != value
         return str(value) if is_number else json.dumps(value, ensure_ascii=False)
 
     return _IN_JSON.sub(replaced, text)

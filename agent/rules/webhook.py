@@ -1,9 +1,10 @@
 """Calls the webhook of one rule, one alert after the other, until it answers.
 
-The alerts about one value are sent in their order, so what it is told last is what holds now. On failure: it tries
-again after 1 s, then after twice as long each time, up to a minute, and at once when there is news. An alert that a
-newer one has replaced is given up after an hour, the newest never. Redirects are not followed, so alerts only go to the
-address in device.toml. That is often a secret, so no problem contains it.
+Alerts are sent in their order, so what it is told last is what holds now. On failure: it tries again after 1 s, then
+after twice as long each time, up to a minute, and at once when there is news. Alerts about other values wait, unless it
+refuses this one, or has failed on it for a minute although it runs. An alert that a newer one has replaced is given up
+after an hour, the newest never. Redirects are not followed, so alerts only go to the address in device.toml. That is
+often a secret, so no problem contains it.
 """
 
 from __future__ import annotations
@@ -15,12 +16,13 @@ from typing import TYPE_CHECKING, Final
 import aiohttp
 
 from flockmq.agent.messages import encode
+from flockmq.agent.payloads.alert import number_of
 from flockmq.broker.mqtt.client.tls import explain
 from flockmq.broker.runtime.os_errors import error_text
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Container, Iterator
 
     from flockmq.agent.payloads.alert import Alert
 
@@ -36,18 +38,8 @@ GIVE_UP_S: Final = 3_600.0
 """Alerts that are over would only confuse."""
 REFUSED_S: Final = 60.0
 """The same if it refuses this one (status 4xx): a program that has just started may refuse everything. Guess."""
-_BUSY: Final = frozenset({408, 425, 429})
-"""Status codes that mean "later"."""
-
-
-class _Tries:
-    """The attempts to send one alert."""
-
-    __slots__ = ("first_s", "next_s", "pause_s")
-
-    def __init__(self, now_s: float) -> None:
-        self.first_s = self.next_s = now_s
-        self.pause_s = RETRY_S_MIN
+_AWAY: Final = frozenset({0, 408, 425, 429, 502, 503, 504})
+"""Status codes that mean "later", whatever was sent; 0: there was no answer."""
 
 
 class Webhook:
@@ -71,7 +63,8 @@ class Webhook:
         self._tls = tls
         self._waiting = waiting
         self._answered = answered
-        self._tries: dict[str, _Tries] = {}
+        self._since_s: dict[str, float] = {}
+        """By id: since when an alert waits."""
         self.problem = ""
         """Why the last call failed; empty if it did not."""
 
@@ -81,34 +74,44 @@ class Webhook:
         async with aiohttp.ClientSession(
             timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
         ) as session:
+            pause_s, next_s = RETRY_S_MIN, 0.0
             while True:
-                alert = self._next(time.monotonic())
-                if alert is None:
-                    await asyncio.sleep(LOOK_S)
-                else:
-                    status, self.problem = await self._call(session, alert)
-                    refuses = 400 <= status < 500 and status not in _BUSY
-                    self._settle(alert, time.monotonic(), REFUSED_S if refuses else GIVE_UP_S)
+                if self._take_news():
+                    pause_s, next_s = RETRY_S_MIN, 0.0
+                if self._since_s and time.monotonic() >= next_s:
+                    await self._call_all(session)
+                    next_s = time.monotonic() + pause_s
+                    pause_s = min(2 * pause_s, RETRY_S_MAX)
+                await asyncio.sleep(LOOK_S)
 
-    def _next(self, now_s: float) -> Alert | None:
-        """Return the alert that has waited longest of those that are due: the oldest about each value."""
+    def _take_news(self) -> bool:
+        """Note since when each alert waits. Return whether there is a new one."""
+        before, now_s = self._since_s, time.monotonic()
+        self._since_s = {alert.id: before.get(alert.id, now_s) for alert in self._waiting()}
+        return not self._since_s.keys() <= before.keys()
+
+    async def _call_all(self, session: aiohttp.ClientSession) -> None:
+        """Send each waiting alert once, the oldest first, until one fails for which the others must wait."""
+        tried: set[str] = set()
+        while (alert := self._next(tried)) is not None:
+            tried.add(alert.id)
+            status, self.problem = await self._call(session, alert)
+            now_s = time.monotonic()
+            waited_s = now_s - self._since_s.setdefault(alert.id, now_s)
+            refuses = 400 <= status < 500 and status not in _AWAY
+            is_old = waited_s >= (REFUSED_S if refuses else GIVE_UP_S)
+            if not self.problem or (is_old and self._is_over(alert)):
+                self._answered(alert)
+            elif not refuses and waited_s < (GIVE_UP_S if status in _AWAY else REFUSED_S):
+                return
+
+    def _next(self, tried: Container[str]) -> Alert | None:
+        """Return the oldest alert, unless it or an earlier one about its value was tried."""
         oldest: dict[tuple[str, str], Alert] = {}
-        tries: dict[str, _Tries] = {}
         for alert in self._waiting():
-            first = oldest.setdefault((alert.device, alert.name), alert)
-            tries[alert.id] = self._tries.get(alert.id) or _Tries(now_s)
-            if alert.id not in self._tries:
-                tries[first.id].next_s = now_s
-        self._tries = tries
-        due = [each for each in oldest.values() if tries[each.id].next_s <= now_s]
-        return min(due, key=lambda each: tries[each.id].next_s, default=None)
-
-    def _settle(self, alert: Alert, now_s: float, give_up_s: float) -> None:
-        tries = self._tries[alert.id]
-        tries.next_s = now_s + tries.pause_s
-        tries.pause_s = min(2 * tries.pause_s, RETRY_S_MAX)
-        if not self.problem or (now_s - tries.first_s >= give_up_s and self._is_over(alert)):
-            self._answered(alert)
+            oldest.setdefault((alert.device, alert.name), alert)
+        untried = (each for each in oldest.values() if each.id not in tried)
+        return min(untried, key=lambda each: number_of(each.id), default=None)
 
     def _is_over(self, alert: Alert) -> bool:
         """Return whether there is a newer alert about the same value."""

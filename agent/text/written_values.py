@@ -22,13 +22,25 @@ from typing import Any, Final
 
 import orjson
 
-__all__ = ["Notation", "TableNotation", "may_have_long_number", "read_json", "value_of"]
+__all__ = [
+    "UNAVAILABLE",
+    "Notation",
+    "TableNotation",
+    "may_have_long_number",
+    "read_json",
+    "says_nothing",
+    "value_of",
+]
 
 _SWITCHES: Final = {"ON": True, "OFF": False}
 _MODES_MIN: Final = 2
 """Other words in capitals that make ON and OFF modes. A single one may say that a switch is not reached. Guess."""
 _MISSING: Final = frozenset({"", "nan", "-nan", "inf", "-inf", "+inf", "infinity", "null", "none"})
 """What C, JSON and Python write for a number that does not exist."""
+UNAVAILABLE: Final = "unavailable"
+"""What Home Assistant and Node-RED send for a sensor that they do not reach."""
+_NOTHING: Final = (_MISSING - {"none"}) | {UNAVAILABLE, "unknown"}
+"""`none` is a state as well, such as that of a button."""
 _MODE_CHARACTERS_MAX: Final = 32
 _APART: Final = "\u00a0\u202f\u2009'\u2019"
 """Between thousands: spaces at which no line breaks, and apostrophes. They have no other meaning between digits."""
@@ -171,6 +183,11 @@ def value_of(text: str, notation: Notation | None = None) -> str | float | bool 
         return text if notation.has_modes else _SWITCHES[stripped]
     number = notation.number(stripped)
     return text if number is None else number
+
+
+def says_nothing(value: object) -> bool:
+    """Return whether a value is a text that only says that there is none."""
+    return isinstance(value, str) and value.strip().lower() in _NOTHING
 
 
 def may_have_long_number(text: str) -> bool:

@@ -28,6 +28,10 @@ def gas(**changes):
     return RuleConfig(**settings | changes)
 
 
+def alert_topic(rule, device, name):
+    return topic_names.alert_topic(site=SITE, rule=rule, device=device, name=name)
+
+
 class RuleFleet:
     """Devices that share everything at once, unless one is dead."""
 
@@ -51,8 +55,13 @@ class RuleFleet:
     def boot(self, device):
         """Start a device that gets what it missed, as after a restart."""
         self.dead.discard(device)
-        self.worlds[device] = World(SITE, device)
-        self.decisions[device] = Decisions(device, [Rule(r) for r in self.rules], self.now_ns)
+        world = self.worlds[device] = World(SITE, device)
+        self.decisions[device] = Decisions(
+            device,
+            [Rule(r) for r in self.rules],
+            self.now_ns,
+            lambda key: world.is_deleted(alert_topic(*key)),
+        )
         for mark in self.marks:
             self.decisions[device].note(mark)
         for message in self.alerts:
@@ -119,11 +128,13 @@ class RuleFleet:
                 return
             self.publish(device, act.alert)
             decisions.published(act.alert, self.now_ns)
+        for key in decisions.take_obsolete():
+            topic = alert_topic(*key)
+            last = next(each for each in reversed(self.alerts) if each.topic == topic)
+            self.tell(replace(last, payload=b""))
 
     def publish(self, device, alert):
-        topic = topic_names.alert_topic(
-            site=SITE, rule=alert.rule, device=alert.device, name=alert.name
-        )
+        topic = alert_topic(alert.rule, alert.device, alert.name)
         self.alerts.append(self.tell(delivered(device, 1, topic, alert)))
 
     def states(self):

@@ -192,6 +192,28 @@ def test_silent_value():
     assert fleet.payloads() == ["ON", "OFF"]
 
 
+@pytest.mark.parametrize("word", ["unavailable", "unknown", "NaN", ""])
+def test_sensor_that_says_it_has_no_value_is_silent(word):
+    fleet = RuleFleet("a", rules=[gas(above=None, until=None, silent_s=30)])
+    for value in (1, word, word, word):
+        fleet.measure(value)
+        fleet.run(8)
+    assert fleet.payloads() == ["ON"]
+
+
+def test_door_is_not_shut_because_its_sensor_is_unavailable():
+    fleet = RuleFleet("a", rules=[gas(above=None, until=None, equals="open")])
+    for value in ("open", "unavailable"):
+        fleet.measure(value)
+        fleet.run(1)
+    assert fleet.payloads() == ["ON"]
+    assert fleet.decisions["a"].problem("gas") == "pump/air is unavailable"
+    fleet = RuleFleet("a", rules=[gas(above=None, until=None, equals="unavailable")])
+    fleet.measure("unavailable")
+    fleet.run(1)
+    assert fleet.payloads() == ["ON"]
+
+
 def test_total_of_the_fleet_and_state_of_a_device():
     inside = gas(name="full", when="count/entry", above=2, until=None)
     lost = gas(name="lost", when="status/+/state", above=None, until=None, equals="lost")
@@ -235,6 +257,7 @@ def test_placeholders_are_replaced_as_text():
 @pytest.mark.parametrize(
     ("template", "value", "payload"),
     [
+        ('{"card": {value}}', "83120E45", '{"card": "83120E45"}'),
         ('{"door": "{value}"}', 'shut", "siren": "on', '{"door": "shut\\", \\"siren\\": \\"on"}'),
         ('{"size": "{value}"}', '3"', '{"size": "3\\""}'),
         ('["\\"{value}\\""]', "a\\b", '["\\"a\\\\b\\""]'),

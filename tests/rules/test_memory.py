@@ -4,6 +4,7 @@ import asyncio
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from flockmq.agent.rules.memory import FILE, VALUES_MAX, Memory, Remembered
 from tests.rules.fleets import RuleFleet, gas
@@ -89,6 +90,33 @@ def test_alert_without_a_value_is_named():
     fleet.measure(20_000, device="a")
     fleet.run(1)
     assert not fleet.decisions["a"].problem("gas")
+
+
+def test_sensor_that_was_taken_away_is_forgotten_with_its_alert():
+    fleet = RuleFleet("a", rules=[gas(**SILENT)])
+    fleet.measure(1, device="a")
+    fleet.run(35)
+    fleet.restart("a", off_s=5)
+    fleet.run(1)
+    fleet.tell(replace(fleet.alerts[0], payload=b""))
+    fleet.run(70)
+    assert fleet.payloads() == ["ON"]
+    assert fleet.decisions["a"].counted("gas") == (0, 0)
+
+
+def test_pause_lasts_over_a_restart():
+    fleet = RuleFleet("a", rules=[gas(pause_s=100)])
+    for value in (20_000, 0):
+        fleet.measure(value, device="a")
+        fleet.run(1)
+    del fleet.alerts[0]  # only the newest is retained
+    fleet.restart("a", off_s=50)
+    fleet.run(1)
+    fleet.measure(20_000, device="a")
+    fleet.run(45)
+    assert fleet.payloads() == ["ON", "OFF"]
+    fleet.run(5)
+    assert fleet.payloads() == ["ON", "OFF", "ON"]
 
 
 def test_values_of_removed_devices_and_changed_rules_are_forgotten():

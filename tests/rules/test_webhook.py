@@ -66,6 +66,41 @@ def test_what_holds_is_told_last_however_many_calls_fail():
     assert [state for name, state in told if name == "cellar"] == ["on", "off"]
 
 
+@pytest.mark.parametrize("status", [500, 503])
+@pytest.mark.parametrize("failures", [1, 2, 3, 4])
+def test_alerts_about_several_values_come_in_their_order(status, failures):
+    """A siren for all rooms follows the last call."""
+    tried = []
+
+    async def answer(request):
+        tried.append((await request.json())["id"])
+        return web.Response(status=status if len(tried) <= failures else 200)
+
+    async def story():
+        waiting = [alert(9, "on"), alert(10, "off"), alert(11, "on", "cellar")]
+        async with server(answer) as address, called(address, waiting):
+            await until(lambda: not waiting, "all answers")
+
+    asyncio.run(story())
+    assert tried[failures:] == ["gas-9", "gas-10", "gas-11"]
+
+
+@pytest.mark.parametrize("status", [422, 500])
+def test_value_that_is_refused_does_not_hold_up_others(status, monkeypatch):
+    if status == 500:
+        monkeypatch.setattr("flockmq.agent.rules.webhook.REFUSED_S", 0)
+
+    async def answer(request):
+        return web.Response(status=status if (await request.json())["name"] == "air" else 200)
+
+    async def story():
+        waiting = [alert(1, "on"), alert(2, "on", "cellar")]
+        async with server(answer) as address, called(address, waiting):
+            await until(lambda: waiting == [alert(1, "on")], "the other one")
+
+    asyncio.run(story())
+
+
 def test_alert_that_is_refused_does_not_delay_the_newest_for_long(monkeypatch):
     monkeypatch.setattr("flockmq.agent.rules.webhook.REFUSED_S", 0)
 
