@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,8 +17,8 @@ from flockmq.agent.models.content_store import ContentStore
 from flockmq.agent.models.device_models import DeviceModels
 from flockmq.agent.models.errors import TransferError
 from flockmq.agent.models.package.package_folder import PackageFolder
-from flockmq.agent.signed.history import FILE, ManifestHistory
-from flockmq.agent.signed.rivals import Rivals
+from flockmq.agent.signed.device_documents import DeviceDocuments
+from flockmq.agent.signed.kinds import MODEL
 from flockmq.agent.world.outcomes import Outcome
 from flockmq.broker import topic_names
 from flockmq.broker.identity.identity import Moment
@@ -73,18 +72,10 @@ class DeviceInference:
         self._publisher = publisher
         self._tls = tls
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
-        self._history = ManifestHistory(Path(config.state) / FILE, self._is_revoked)
-        self.rivals = Rivals(
-            "model",
-            publisher,
-            self._history,
-            self._trust,
-            lambda: len(world.snapshot().alive(time.monotonic_ns())),
-            lambda name, version: note(
-                f"{version.operator or 'a program'} published version {version.version} of {name} at the same time as "
-                "another one, which counts"
-            ),
+        self._documents = DeviceDocuments(
+            MODEL, publisher, world, self._trust, Path(config.state), note
         )
+        self.rivals = self._documents.rivals
         self._forecasting: Forecasting | None = None
         directory = config.model.directory if config.model is not None else None
         packages = PackageFolder(directory)
@@ -92,7 +83,14 @@ class DeviceInference:
             self._forecasting = Forecasting(config.device, config.model, world, observer)
         self.calls = calls
         self.models = DeviceModels(
-            publisher, self.calls, world, _content_store(config), packages, self._rules, observer
+            publisher,
+            self.calls,
+            world,
+            _content_store(config),
+            packages,
+            self._documents,
+            self._rules,
+            observer,
         )
         if self._forecasting is not None:
             self._forecasting.attach(publisher, self.models)
@@ -128,7 +126,7 @@ class DeviceInference:
 
     def versions(self) -> bytes:
         """Return which versions of each model this device has accepted, as JSON."""
-        return msgspec.json.encode(self._history.tried())
+        return msgspec.json.encode(self._documents.history.tried())
 
     def on_lesson(self) -> None:
         """Take in what another device has learnt."""
@@ -152,7 +150,7 @@ class DeviceInference:
 
     async def stop(self) -> None:
         """Stop the workers, and stop fetching and serving files."""
-        self.rivals.close()
+        self._documents.close()
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -225,11 +223,14 @@ class DeviceInference:
         # 32-bit systems have no ONNX Runtime. A version that cannot run must not count as failed.
         kinds = KINDS if is_installed() else (Kind.TFLITE,)
         return Acceptance(
-            topic, self._trust, self._history, moment, kinds, unsigned=unsigned, stage=stage
+            topic,
+            self._trust,
+            self._documents.history,
+            moment,
+            kinds,
+            unsigned=unsigned,
+            stage=stage,
         )
-
-    def _is_revoked(self, serial: int) -> bool:
-        return self._trust is not None and self._trust.is_revoked(serial)
 
     def _moment(self) -> Moment:
         return Moment(self._publisher.now_ms(), synchronised=False)

@@ -7,8 +7,8 @@ which is called `{model}-{stage}` on `model-status/`.
 from __future__ import annotations
 
 import contextlib
-import logging
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -23,7 +23,6 @@ from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.models.transfer.transfers import Transfers
 from flockmq.agent.models.transfer.upload_receiver import UploadReceiver
 from flockmq.broker import topic_names
-from flockmq.broker.errors import NotBelieved, Refused
 from flockmq.broker.signing.model_envelope import SignatureInvalid, manifest_in, read_envelope
 
 if TYPE_CHECKING:
@@ -37,14 +36,13 @@ if TYPE_CHECKING:
     from flockmq.agent.models.package.package_folder import PackageFolder
     from flockmq.agent.observer import Observer
     from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.signed.device_documents import DeviceDocuments
     from flockmq.agent.world.world import World
     from flockmq.broker.calls.calls import Calls
 
     Accepts = Callable[[str, str], Acceptance]
 
 __all__ = ["DeviceModels", "find_holders"]
-
-logger = logging.getLogger(__name__)
 
 HOLDING: Final = RUNNING | {"waiting", "held"}
 """States of a version whose files the device has."""
@@ -95,6 +93,7 @@ class DeviceModels:
         world: Its world.
         store: Its store for the files of models.
         packages: Its folder of packages.
+        documents: The manifests that it has accepted.
         accepts: Returns the rules for the manifests of a model, or of one of its stages.
         observer: Is notified of versions that start to run.
     """
@@ -106,11 +105,13 @@ class DeviceModels:
         world: World,
         store: ContentStore,
         packages: PackageFolder,
+        documents: DeviceDocuments,
         accepts: Accepts,
         observer: Observer | None = None,
     ) -> None:
         self._publisher = publisher
         self._world = world
+        self._documents = documents
         self._accepts = accepts
         self._observer = observer
         transfers = Transfers(publisher.node, calls, store, publisher.site, self._holders)
@@ -161,7 +162,7 @@ class DeviceModels:
             self._publisher.now_ms,
             lambda: self._fleet(name),
             describe_misfit,
-            lambda payload: self._restore_manifest(topic, payload),
+            partial(self._documents.restore, topic),
             protect,
         )
         follower = ModelFollower(client, self.library, self._accepts(model, stage), context)
@@ -231,9 +232,3 @@ class DeviceModels:
         self._publisher.publish(topic, status)
         if status.state in RUNNING and self._observer is not None:
             self._observer.model_active(status.name, status.version, status.sha256)
-
-    def _restore_manifest(self, topic: str, payload: bytes) -> None:
-        try:
-            self._publisher.node.publish_nowait(topic, payload)
-        except (Refused, NotBelieved) as error:
-            logger.warning("%s: %s was not restored: %s", self._publisher.device, topic, error)

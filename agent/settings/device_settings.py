@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from flockmq.agent.local_topics import SETTINGS_TOPIC
+from flockmq.agent.signed.kinds import SETTING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -16,9 +17,6 @@ if TYPE_CHECKING:
     from flockmq.broker.identity.trust import TlsAt
 
 __all__ = ["DeviceSettings"]
-
-FILE: Final = "settings.json"
-"""Name of the file in a device's state directory."""
 
 
 class DeviceSettings:
@@ -43,7 +41,7 @@ class DeviceSettings:
         self._publisher = publisher
         self._world = world
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
-        self._file = Path(state) / FILE
+        self._state = Path(state)
         self._note = note
         self._settings: Settings | None = None
 
@@ -52,7 +50,7 @@ class DeviceSettings:
         if self._trust is not None:  # a key that was replaced for a model counts for no setting
             for topic, payload, _ in self._publisher.node.retained_entries("flock/v1/+/model/+"):
                 self._trust.learn_key(topic, payload)
-        if self._file.exists():
+        if (self._state / SETTING.file).exists():
             self._loaded()
         for kind in ("setting", "device-setting"):
             topics = f"flock/v1/{self._publisher.site}/{kind}/#"
@@ -61,7 +59,7 @@ class DeviceSettings:
 
     def take(self, topic: str, payload: bytes) -> None:
         """Take in a message on a topic of class `setting` or `device-setting`."""
-        if payload:
+        if payload or self._settings is not None:
             self._loaded().take(topic, payload)
 
     def take_outdone(self, topic: str, payload: bytes) -> None:
@@ -86,6 +84,6 @@ class DeviceSettings:
             from flockmq.agent.settings.settings import Settings  # noqa: PLC0415 - most fleets have none
 
             self._settings = Settings(
-                self._publisher, self._world, self._trust, self._file, self._note
+                self._publisher, self._world, self._trust, self._state, self._note
             )
         return self._settings

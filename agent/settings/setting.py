@@ -20,7 +20,7 @@ from flockmq.agent.text.written_values import value_of
 from flockmq.broker.topic_names import Id, is_id
 from flockmq.broker.topics import COUNTER_MAX
 
-__all__ = ["VALUE_BYTES_MAX", "Setting", "check_name", "encode_value", "in_words", "read_setting"]
+__all__ = ["VALUE_BYTES_MAX", "Setting", "check_name", "encode_value", "read_setting"]
 
 VALUE_BYTES_MAX: Final = 16 * 1024
 """Every device keeps all settings in memory, and each change crosses all links. Guess."""
@@ -63,12 +63,6 @@ class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
     def shown(self) -> str:
         """The beginning of the value, for people."""
         return _shortened(bytes(self.value).decode())
-
-
-def in_words(key: str) -> str:
-    """Return the key of a setting for people: `speed`, or `speed for till-1`."""
-    device, _, name = key.rpartition("/")
-    return f"{name} for {device}" if device else name
 
 
 _decode: Final = msgspec.json.Decoder(Setting).decode

@@ -1,7 +1,8 @@
 """The settings of one device: takes what operators sign, and passes the values to programs.
 
-`agent/signed/documents.py` has the rules by which settings are accepted, like all that operators sign. One
-that lost against another is remembered as outdone. Without identities a device accepts them from every program.
+`agent/signed/documents.py` has the rules by which settings are accepted, like all that operators sign. One that lost
+against another is remembered as outdone. That of a revoked operator ends at once, and the last one of another operator
+counts again. Without identities a device accepts them from every program.
 
 Values are in `Snapshot.settings`, and retained on `local/flockmq/setting/{name}`. On failure: what is invalid is logged
 and changes nothing. A value that cannot be stored counts, and is stored as soon as the disk takes it.
@@ -9,10 +10,9 @@ and changes nothing. A value that cannot be stored counts, and is stored as soon
 
 from __future__ import annotations
 
-import asyncio
 import logging
-import time
 from collections import deque
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -20,19 +20,20 @@ import msgspec
 
 from flockmq.agent.errors import SettingUnusable
 from flockmq.agent.local_topics import SETTING_TOPIC
-from flockmq.agent.settings.setting import Setting, in_words, read_setting
-from flockmq.agent.signed.documents import DocumentRefused, Outdone, SignedDocuments
-from flockmq.agent.signed.history import ManifestHistory, PastVersion
+from flockmq.agent.settings.setting import Setting, read_setting
+from flockmq.agent.signed.device_documents import DeviceDocuments
+from flockmq.agent.signed.documents import DocumentRefused, Outdone, SignedDocuments, read_document
+from flockmq.agent.signed.history import PastVersion  # noqa: TC001 - msgspec reads the annotations
+from flockmq.agent.signed.kinds import SETTING, in_words, key_of
 from flockmq.agent.signed.late_writes import LateWrites
-from flockmq.agent.signed.restorer import ManifestRestorer
-from flockmq.agent.signed.rivals import Rivals
-from flockmq.broker.errors import NotBelieved, Refused, SecretUnusable
+from flockmq.broker.errors import Refused
 from flockmq.broker.runtime.tasks import start_task
-from flockmq.broker.signing.model_envelope import SignatureInvalid, manifest_in, read_envelope
+from flockmq.broker.signing.model_envelope import SignatureInvalid
 from flockmq.broker.topic_names import setting_topic
 from flockmq.broker.topics import classify
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import Callable
     from pathlib import Path
 
@@ -57,6 +58,8 @@ class KnownSetting(msgspec.Struct, frozen=True):
     value: msgspec.Raw
     history: list[PastVersion]
     """Newest last."""
+    counter: int = 0
+    """That of the value; 0: it has none, or the device runs release 0.3.0."""
 
 
 class _Held(NamedTuple):
@@ -73,7 +76,7 @@ class Settings:
         publisher: The device's publisher.
         world: Gets the values.
         trust: Verifies signatures; None if there are no identities.
-        file: Remembers them.
+        state: The device's state folder.
         note: Is called with a sentence about each change, for the events of the live page.
     """
 
@@ -82,7 +85,7 @@ class Settings:
         publisher: Publisher,
         world: World,
         trust: ModelTrust | None,
-        file: Path,
+        state: Path,
         note: Callable[[str], None],
     ) -> None:
         self._publisher = publisher
@@ -90,21 +93,19 @@ class Settings:
         self._world = world
         self._trust = trust
         self._note = note
-        self._history = ManifestHistory(file, self._is_revoked)
-        self._documents = SignedDocuments(self._history, trust)
+        self._documents = DeviceDocuments(SETTING, publisher, world, trust, state, note)
+        self._documents.rivals.start()
+        self._history = self._documents.history
+        self._rules = SignedDocuments(self._history, trust)
         self._held: dict[str, _Held] = {}
         """By `Setting.key`, as all others here. Each device keeps the settings of all, for the history."""
-        self._rivals = Rivals(
-            "setting", publisher, self._history, trust, self._others, self._on_outdone
-        )
-        self._rivals.start()
-        self._restorers: dict[str, ManifestRestorer] = {}
-        """By name."""
         self._waiting: deque[tuple[str, bytes]] = deque(maxlen=WAITING_MAX)
         self._task: asyncio.Task[None] | None = None
         """Stores what waits."""
         self._late_writes = LateWrites()
-        self._load()
+        self._recall()
+        if trust is not None:
+            trust.on_revocation.append(self._on_revocation)
 
     def take(self, topic: str, payload: bytes) -> None:
         """Take in a message on a topic of class `setting`, `device-setting` or `outdone`."""
@@ -115,46 +116,62 @@ class Settings:
     def report(self) -> bytes:
         """Return all settings with their history, as JSON."""
         past = self._history.past()
-        known = {
-            name: KnownSetting(held.setting.value, past.get(name, []))
-            for name, held in sorted(self._held.items())
-        }
-        return msgspec.json.encode(known)
+        known = {key: KnownSetting(msgspec.Raw(b"null"), past[key]) for key in past}
+        for key, (setting, _) in self._held.items():
+            known[key] = KnownSetting(setting.value, past.get(key, []), setting.counter)
+        return msgspec.json.encode(dict(sorted(known.items())))
 
     def close(self) -> None:
         """Stop."""
         if self._task is not None:
             self._task.cancel()
         self._late_writes.close()
-        for restorer in self._restorers.values():
-            restorer.close()
-        self._rivals.close()
+        self._documents.close()
 
     # Inside.
 
-    def _load(self) -> None:
-        """Resume the settings from before a restart."""
-        for name in self._history.past():
-            for payload in self._history.taken(name)[:1]:
-                try:
-                    held = self._decode(name, payload, manifest_in(read_envelope(payload)))
-                except (SettingUnusable, SignatureInvalid):
-                    continue  # the device belongs to another site now
-                self._use(name, held)
+    def _recall(self) -> None:
+        """Use the stored settings that count, where there is none."""
+        for key in sorted(self._history.past().keys() - self._held.keys()):
+            floor = self._history.floor(key)
+            for payload in self._history.taken(key):
+                with suppress(SettingUnusable, SignatureInvalid):  # it may be of another site now
+                    document = read_document(None, self._topic(key), payload)
+                    if floor is not None and document.version.sha256 == floor.sha256:
+                        self._held[key] = self._decode(key, payload, document.data)
+            self._show(key)
+            if self._trust is not None:
+                self._restore(key, b"")
+
+    def _on_revocation(self) -> None:
+        """End the settings of revoked operators."""
+        for key in [key for key, held in self._held.items() if self._is_revoked(key, held)]:
+            ended = self._held.pop(key).setting.shown
+            text = f"{in_words(key)} is no longer {ended}, since its operator is revoked"
+            logger.warning("%s: setting %s", self._node.device, text)
+            self._note(text)
+        self._recall()
+
+    def _is_revoked(self, key: str, held: _Held) -> bool:
+        try:
+            read_document(self._trust, self._topic(key), held.payload)
+        except SignatureInvalid as error:
+            return error.reason == "operator revoked"
+        return False
 
     async def _work(self) -> None:
         while self._waiting:
             topic, payload = self._waiting.popleft()
+            key = key_of(topic)
             if classify(topic).name == "outdone":  # behind the setting that has won
-                self._rivals.take(topic, payload)
-                continue
-            name = _key(topic)
-            try:
-                document = self._documents.read(topic, payload)
-                new = self._decode(name, payload, document.data)
-                await self._compare(name, new, document)
-            except (SettingUnusable, SignatureInvalid, DocumentRefused) as error:
-                logger.warning("%s: setting %s: %s", self._node.device, name, error)
+                self._documents.rivals.take(topic, payload)
+            elif payload:
+                try:
+                    await self._compare(key, read_document(self._trust, topic, payload))
+                except (SettingUnusable, SignatureInvalid, DocumentRefused) as error:
+                    logger.warning("%s: setting %s: %s", self._node.device, key, error)
+            elif self._trust is not None:  # the mesh has dropped that of a revoked operator
+                self._restore(key, b"")
 
     def _decode(self, name: str, payload: bytes, data: bytes) -> _Held:
         """Return the setting in what was signed.
@@ -167,54 +184,40 @@ class Settings:
             raise SettingUnusable(f"it is for {setting.key} of site {setting.site}")
         return _Held(setting, payload)
 
-    async def _compare(self, name: str, new: _Held, document: Document) -> None:
+    async def _compare(self, key: str, document: Document) -> None:
         """Use a setting if it is newer than those before.
 
         Raises:
             DocumentRefused: Its key was replaced.
-            SettingUnusable: There are too many.
+            SettingUnusable: It is invalid, or there are too many.
         """
-        held = self._held.get(name)
+        new, held = self._decode(key, document.payload, document.data), self._held.get(key)
         if held is not None and held.payload == new.payload:
             return
         try:
-            self._documents.was_accepted(name, document)
-        except Outdone as error:
-            await self._remember_outdone(name, new, document.version, is_rival=bool(error.winner))
+            self._rules.was_accepted(key, document)
+        except Outdone:
+            self._restore(key, new.payload)
+            await self._documents.rivals.learn(key, new.payload)
             return
         if held is None and len(self._held) >= SETTINGS_MAX:
             raise SettingUnusable(f"there are {SETTINGS_MAX} others already")
-        self._use(name, new)
+        self._held[key] = new
+        self._show(key)
         who = document.version.operator or "a program"
-        self._note(f"{who} set {in_words(name)} to {new.setting.shown}")
-        store = partial(self._documents.store, name, document, counts_at_once=True)
-        await self._late_writes.write(name, store, f"setting {name} is lost at a restart")
+        self._note(f"{who} set {in_words(key)} to {new.setting.shown}")
+        store = partial(self._rules.store, key, document, counts_at_once=True)
+        await self._late_writes.write(key, store, f"setting {key} is lost at a restart")
 
-    async def _remember_outdone(
-        self, name: str, new: _Held, version: PastVersion, *, is_rival: bool
-    ) -> None:
-        """Note a setting that another operator made at the same time, and restore the winner on the topic."""
-        try:
-            is_new = await asyncio.to_thread(self._history.store_outdone, name, version)
-        except SecretUnusable:
-            is_new = False
-        if is_new:
-            self._on_outdone(name, version)
-        held = self._held.get(name)
-        if is_rival and held is not None:
-            self._restorer(name).restore(held.payload, new.payload)
+    def _restore(self, key: str, lesser: bytes) -> None:
+        """Publish the setting that counts again, while its topic has a lesser one."""
+        if key in self._held:
+            self._documents.restore(self._topic(key), self._held[key].payload, lesser)
 
-    def _on_outdone(self, name: str, version: PastVersion) -> None:
-        who, held = version.operator or "a program", self._held.get(name)
-        now = held.setting.shown if held is not None else "another value"
-        about = in_words(name)
-        self._note(f"{who} set {about} to {version.version} at the same time, but {now} counts")
-
-    def _use(self, name: str, held: _Held) -> None:
-        """Let a setting count."""
-        self._held[name] = held
-        name = held.setting.name
-        own, general = (self._held.get(key) for key in (f"{self._node.device}/{name}", name))
+    def _show(self, key: str) -> None:
+        """Give programs the value of a setting that has changed, for all devices or for one."""
+        name = key.rpartition("/")[2]
+        own, general = (self._held.get(each) for each in (f"{self._node.device}/{name}", name))
         counting = own if own is not None and own.setting.read() is not None else general
         value = None if counting is None else counting.setting.read()
         self._world.settings.set(name, value)
@@ -224,31 +227,6 @@ class Settings:
         except Refused as error:
             logger.warning("%s: setting %s is not shown: %s", self._node.device, name, error)
 
-    def _restorer(self, name: str) -> ManifestRestorer:
-        restorer = self._restorers.get(name)
-        if restorer is None:
-            device, _, last = name.rpartition("/")
-            topic = setting_topic(site=self._publisher.site, name=last, device=device)
-            restorer = self._restorers[name] = ManifestRestorer(
-                self._others,
-                lambda payload: self._restore(topic, payload),
-                lambda: self._node.retained_value(topic) or b"",
-            )
-        return restorer
-
-    def _restore(self, topic: str, payload: bytes) -> None:
-        try:
-            self._node.publish_nowait(topic, payload)
-        except (Refused, NotBelieved) as error:
-            logger.warning("%s: %s was not restored: %s", self._node.device, topic, error)
-
-    def _others(self) -> int:
-        return len(self._world.snapshot().alive(time.monotonic_ns()))
-
-    def _is_revoked(self, serial: int) -> bool:
-        return self._trust is not None and self._trust.is_revoked(serial)
-
-
-def _key(topic: str) -> str:
-    """Return the key of the setting on a topic."""
-    return "/".join(topic.split("/")[4:])
+    def _topic(self, key: str) -> str:
+        device, _, name = key.rpartition("/")
+        return setting_topic(site=self._publisher.site, name=name, device=device)

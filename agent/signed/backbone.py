@@ -2,11 +2,11 @@
 
 Several operators may publish the same at once. The value with the highest counter counts, and each has the same counter
 for all its sites (`next_counter`), so all sites end on the value of one operator. But the broker keeps what came last.
-So whoever published after a newer value puts that back, also for sites that are away (`publish_newest`).
+So whoever published after a newer value puts that back, also for sites that are away (`Sites.publish`).
 
 Mosquitto keeps its values in memory, and forgets the newest ones if it is killed. `save` prevents that.
 
-Only counters that an operator has signed are believed: a gateway may write anything for its own site.
+Only counters that an operator has signed are believed, and none of one who is revoked.
 """
 
 from __future__ import annotations
@@ -14,38 +14,27 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+from contextlib import asynccontextmanager
 from secrets import randbelow
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.errors import NoDevice
-from flockmq.broker.identity.folder import AUTHORITY_FILE
-from flockmq.broker.identity.pem import read_authority
+from flockmq.agent.signed.signer import SIGNED_TOPICS, Signer
+from flockmq.broker.errors import IdentityUnusable
 from flockmq.broker.runtime.wall_clock import wall_ms
-from flockmq.broker.signing.model_envelope import SignatureInvalid
 from flockmq.broker.signing.model_key import read_operator
-from flockmq.broker.signing.model_signature import verify_manifest
+from flockmq.broker.topic_names import is_id
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from pathlib import Path
+    from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 
     from flockmq.agent.signed.access import Connection, FleetAccess, Message
+    from flockmq.agent.signed.kinds import Kind
 
-__all__ = [
-    "AT_ONCE",
-    "SAVED_AFTER",
-    "SUMMARIES",
-    "Signatures",
-    "choose_sites",
-    "next_counter",
-    "publish_newest",
-    "retained_at_backbone",
-    "save",
-]
+__all__ = ["AT_ONCE", "SAVED_AFTER", "Sites", "meet_sites", "retained_at_backbone", "save"]
 
 _ASKING: Final = "flock/v1/all/asking"
-SUMMARIES: Final = "flock/v1/+/summary"
-"""What `choose_sites` needs."""
+_READ: Final = ("flock/v1/+/summary", "flock/v1/+/revocation/+", *SIGNED_TOPICS)
 WAIT_S: Final = 10.0
 ATTEMPTS: Final = 8
 """How often values are published. A second time is for another operator who published at the same time. Guess."""
@@ -59,56 +48,103 @@ SPREAD: Final = 1_000_000
 """Range of the random part of a counter: a second."""
 
 
-def choose_sites(
-    access: FleetAccess, retained: Mapping[str, bytes], sites: Sequence[str]
-) -> tuple[list[str], set[str]]:
-    """Return the chosen sites, and all that are known.
+class Sites:
+    """An operator at the broker where sites meet; `meet_sites` makes it."""
 
-    Raises:
-        NoDevice: One of them is not known at this broker.
-    """
-    known = {topic.split("/")[2] for topic in retained if topic.endswith("/summary")}
-    chosen = sorted(known) if "all" in sites else list(dict.fromkeys(sites))
-    unknown = [site for site in chosen if site not in known]
-    if unknown or not chosen:
-        raise NoDevice(
-            f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known are: "
-            f"{', '.join(sorted(known)) or 'none'}"
-        )
-    return chosen, known
+    def __init__(
+        self, client: Connection, retained: dict[str, bytes], signer: Signer, chosen: list[str]
+    ) -> None:
+        self.client = client
+        self.retained = retained
+        """What the broker had at the beginning."""
+        self.signer = signer
+        self.chosen = chosen
+        """The sites that the operator has named."""
+
+    @property
+    def are_all(self) -> bool:
+        """Whether these are all that the broker knows."""
+        return set(self.chosen) == _sites_in(self.retained)
+
+    def next_counter(self, topics: Iterable[str]) -> int:
+        """Return the counter for what the operator publishes now on these topics.
+
+        It has the microseconds since 1970, and so exceeds what a site has counted itself, which the broker does not
+        know. The random part lets two operators never have the same one, also if a clock was wrong.
+        """
+        current = max(map(self.signer.highest_counter, topics))
+        return max(current, wall_ms() * 1_000) + 1 + randbelow(SPREAD)
+
+    async def publish(self, values: Mapping[str, bytes]) -> None:
+        """Publish signed values, on the same topic of each site. Newer ones of another operator are put back.
+
+        Raises:
+            NoDevice: The broker does not keep them.
+            AgentError: Another operator has published at the same time, and devices take that.
+        """
+        newest, missing, counter = dict(values), dict(values), self.signer.counter
+        filters = {re.sub(r"^flock/v1/[^/]+/", "flock/v1/+/", topic) for topic in values}
+        for _ in range(ATTEMPTS):
+            for topic, payload in missing.items():
+                await self.client.publish(topic, payload, retained=True)
+            kept = {}
+            for message in await _heard(self.client, *filters):
+                topic, payload = message.topic, message.payload
+                kept[topic] = payload
+                known = newest.get(topic, payload)
+                if payload != known and counter(topic, payload) > counter(topic, known):
+                    newest[topic] = payload
+            missing = {topic: each for topic, each in newest.items() if kept.get(topic) != each}
+            if not missing:
+                break
+        else:
+            raise NoDevice(
+                f"the broker does not keep what an operator publishes on {next(iter(missing))}; see its access rules"
+            )
+        await save(self.client)
+        for topic, payload in values.items():
+            self.signer.check_rivals(topic, payload, [newest[topic]])
 
 
-def next_counter(current: int) -> int:
-    """Return the counter for what an operator publishes now in one or more sites.
-
-    It has the microseconds since 1970, and so exceeds what a site has counted itself, which the backbone does not know.
-    The random part lets two operators never have the same one, also if a clock was wrong.
-    """
-    return max(current, wall_ms() * 1_000) + 1 + randbelow(SPREAD)
-
-
-class Signatures:
-    """Tells which values at the broker an operator of the fleet has signed.
+@asynccontextmanager
+async def meet_sites(
+    access: FleetAccess, kind: Kind, sites: Sequence[str], *filters: str
+) -> AsyncIterator[Sites]:
+    """Connect to the broker, and read what operators have signed.
 
     Args:
-        identity: Identity folder of an operator.
+        access: Connects to it.
+        kind: What the operator wants to publish.
+        sites: Their names; `all` means every site that has written a summary.
+        filters: Further topics to read.
 
     Raises:
-        IdentityUnusable: It is not an operator's, or not valid now. The broker would only hang up.
+        IdentityUnusable: There is no identity, or it is not an operator's, or not valid now.
         SecretUnusable: Other users of this machine may read the key.
+        NoDevice: The broker does not answer, or knows no such site.
     """
+    if access.identity is None:
+        raise IdentityUnusable(
+            f"sites accept only signed {kind.noun}s; add --identity, an operator's"
+        )
+    read_operator(access.identity, wall_ms())  # the broker would only hang up
+    async with access.connect() as client:
+        retained = await retained_at_backbone(client, *_READ, *filters)
+        known = _sites_in(retained)
+        chosen = sorted(known) if "all" in sites else list(dict.fromkeys(sites))
+        unknown = [site for site in chosen if site not in known]
+        if unknown or not chosen:
+            raise NoDevice(
+                f"the broker on {access} knows no site {', '.join(unknown) or 'at all'}; known are: "
+                f"{', '.join(sorted(known)) or 'none'}"
+            )
+        yield Sites(client, retained, Signer(access.identity, retained), chosen)
 
-    def __init__(self, identity: Path) -> None:
-        certificate, _, _ = read_operator(identity, wall_ms())
-        self._fleet = certificate.identity.fleet
-        self._authority = read_authority(identity / AUTHORITY_FILE)
 
-    def counter(self, topic: str, payload: bytes) -> int:
-        """Return the counter of a value; 0 if nobody has signed it for this topic."""
-        try:
-            return verify_manifest(payload, topic, self._fleet, self._authority).head.counter
-        except SignatureInvalid:
-            return 0
+def _sites_in(retained: Iterable[str]) -> set[str]:
+    """Return the sites that have written a summary."""
+    levels = (topic.split("/") for topic in retained)
+    return {each[2] for each in levels if each[3:] == ["summary"] and is_id(each[2])}
 
 
 async def retained_at_backbone(client: Connection, *filters: str) -> dict[str, bytes]:
@@ -118,40 +154,6 @@ async def retained_at_backbone(client: Connection, *filters: str) -> dict[str, b
         NoDevice: It does not answer as Mosquitto does.
     """
     return {message.topic: message.payload for message in await _heard(client, *filters)}
-
-
-async def publish_newest(
-    client: Connection, values: Mapping[str, bytes], signatures: Signatures
-) -> dict[str, bytes]:
-    """Publish signed values, and return those that count: another operator may have published newer ones.
-
-    Args:
-        client: Subscribed to the topics since before it read the current counters.
-        values: By topic; the same topic in each site.
-        signatures: Check them.
-
-    Raises:
-        NoDevice: The broker does not keep them.
-    """
-    newest, missing, counter = dict(values), dict(values), signatures.counter
-    filters = {re.sub(r"^flock/v1/[^/]+/", "flock/v1/+/", topic) for topic in values}
-    for _ in range(ATTEMPTS):
-        for topic, payload in missing.items():
-            await client.publish(topic, payload, retained=True)
-        kept = {}
-        for message in await _heard(client, *filters):
-            topic, payload = message.topic, message.payload
-            kept[topic] = payload
-            known = newest.get(topic, payload)
-            if payload != known and counter(topic, payload) > counter(topic, known):
-                newest[topic] = payload
-        missing = {topic: each for topic, each in newest.items() if kept.get(topic) != each}
-        if not missing:
-            await save(client)
-            return newest
-    raise NoDevice(
-        f"the broker does not keep what an operator publishes on {next(iter(missing))}; see its access rules"
-    )
 
 
 async def save(client: Connection) -> None:

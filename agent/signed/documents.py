@@ -10,10 +10,12 @@ Without identities nobody can sign, and everything counts as signed by nobody.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
 
 from flockmq.agent.signed.history import Floor, KeySeen, PastVersion
-from flockmq.agent.signed.rivals import past_version
 from flockmq.broker.signing.model_envelope import (
     SignatureInvalid,
     manifest_in,
@@ -28,7 +30,10 @@ if TYPE_CHECKING:
     from flockmq.broker.signing.model_signature import ManifestSignature
     from flockmq.broker.signing.model_trust import ModelTrust
 
-__all__ = ["Document", "DocumentRefused", "Outdone", "SignedDocuments"]
+__all__ = ["Document", "DocumentRefused", "Outdone", "SignedDocuments", "read_document"]
+
+VALUE_CHARACTERS: Final = 100
+"""Of a setting's value, in its history."""
 
 
 class DocumentRefused(Exception):
@@ -67,11 +72,56 @@ class Document(NamedTuple):
     version: PastVersion
     """Its counter, digest and operator, and what it replaces."""
     signature: ManifestSignature | None
-    """None: there are no identities."""
+    """None: it was not verified, as there are no identities."""
+    device: str
+    """The only device that it is for; empty: all."""
+
+    @property
+    def signer(self) -> str:
+        """Who has signed it, in words."""
+        if self.signature is not None:
+            return f"operator {self.signature.operator}"
+        return "an operator (not checked)" if read_envelope(self.payload).signature else "nobody"
+
+
+class _Head(msgspec.Struct):
+    """What all documents have in common."""
+
+    counter: int
+    made_ms: int
+    version: str = ""
+    value: msgspec.Raw = msgspec.Raw(b"")
+    replaces: str = ""
+    device: str = ""
+
+
+_read_head: Final = msgspec.json.Decoder(_Head).decode
+
+
+def read_document(trust: ModelTrust | None, topic: str, payload: bytes) -> Document:
+    """Decode a published document, and verify it unless `trust` is None.
+
+    Raises:
+        SignatureInvalid: It cannot be decoded, nobody has signed it for this topic, or its operator is revoked.
+    """
+    signature = None if trust is None else trust.verify(topic, payload)
+    data = manifest_in(read_envelope(payload))
+    try:
+        head = _read_head(data)
+    except (ValueError, RecursionError) as error:
+        raise SignatureInvalid("unreadable", one_line(error)) from None
+    value = bytes(head.value).decode()
+    if len(value) > VALUE_CHARACTERS:
+        value = f"{value[:VALUE_CHARACTERS]}…"
+    operator, digest = "" if signature is None else signature.operator, sha256(data).hexdigest()
+    version = PastVersion(
+        head.version or value, head.counter, operator, head.made_ms, digest, head.replaces
+    )
+    return Document(payload, data, version, signature, head.device)
 
 
 class SignedDocuments:
-    """The documents of one kind on one device.
+    """The rules for the documents of one kind on one device.
 
     Args:
         history: Remembers them.
@@ -81,20 +131,9 @@ class SignedDocuments:
     def __init__(self, history: ManifestHistory, trust: ModelTrust | None) -> None:
         self._history = history
         self._trust = trust
-
-    def read(self, topic: str, payload: bytes) -> Document:
-        """Verify a document.
-
-        Raises:
-            SignatureInvalid: It cannot be decoded, nobody has signed it for this topic, or its operator is revoked.
-        """
-        signature = None if self._trust is None else self._trust.verify(topic, payload)
-        data = manifest_in(read_envelope(payload))
-        try:
-            version = past_version(data, "" if signature is None else signature.operator)
-        except (ValueError, RecursionError) as error:
-            raise SignatureInvalid("unreadable", one_line(error)) from None
-        return Document(payload, data, version, signature)
+        if trust is not None:
+            for operator, seen in history.keys.items():
+                trust.recall_key(operator, seen.number, seen.key, seen.serial)
 
     def was_accepted(
         self, name: str, document: Document, gives_way: Callable[[str], bool] = lambda _: False
@@ -124,7 +163,8 @@ class SignedDocuments:
             and not gives_way(floor.sha256)
         ):
             raise Outdone("counter used twice", f"another one has {floor.counter}", floor.sha256)
-        if self._is_superseded(document.signature):
+        signature, trust = document.signature, self._trust
+        if signature is not None and trust is not None and trust.is_superseded(signature):
             raise DocumentRefused(
                 "superseded key",
                 f"{version.operator} has signed with a newer key; if that is lost, run `flockmq fleet revoke "
@@ -139,23 +179,9 @@ class SignedDocuments:
             SecretUnusable: It cannot be stored. With `counts_at_once`, it counts until a restart.
         """
         version, signature = document.version, document.signature
-        serial, key = 0, None
-        if signature is not None:
-            serial, known = signature.serial, self._history.key(signature.operator)
-            if known is None or signature.keys[-1][0] > known.number:
-                key = KeySeen(*signature.keys[-1], serial)
-        floor = Floor(version.counter, version.sha256, serial)
+        floor = Floor(version.counter, version.sha256, 0 if signature is None else signature.serial)
+        newest = {} if self._trust is None else self._trust.newest_keys()
+        keys = {operator: KeySeen(*each) for operator, each in newest.items()}
         self._history.store_accepted(
-            name,
-            version.operator,
-            floor,
-            key,
-            document.payload,
-            version,
-            counts_at_once=counts_at_once,
+            name, floor, keys, document.payload, version, counts_at_once=counts_at_once
         )
-
-    def _is_superseded(self, signature: ManifestSignature | None) -> bool:
-        if signature is None or self._trust is None:
-            return False
-        return self._history.is_superseded(signature) or self._trust.is_superseded(signature)

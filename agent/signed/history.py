@@ -15,6 +15,7 @@ Source: TUF, whose clients must remember the last trusted version (a client that
 from __future__ import annotations
 
 import threading
+from hashlib import sha256
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
@@ -22,17 +23,14 @@ from msgspec import Meta
 from msgspec.structs import asdict, replace
 
 from flockmq.broker.errors import SecretUnusable
-from flockmq.broker.signing.model_envelope import is_superseded
+from flockmq.broker.signing.model_envelope import manifest_in, read_envelope
 from flockmq.broker.store.state_file import StateFile
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from flockmq.broker.signing.model_signature import ManifestSignature
-
 __all__ = [
-    "FILE",
     "FailedManifest",
     "Floor",
     "KeySeen",
@@ -42,8 +40,6 @@ __all__ = [
     "did_not_know",
 ]
 
-FILE: Final = "manifests.json"
-"""Name of the file in a device's state directory."""
 OPERATORS_MAX: Final = 64
 """Operators whose counters are remembered. Only the fleet's authority can certify more. Guess."""
 BAD_MAX: Final = 16
@@ -97,6 +93,11 @@ class PastVersion(msgspec.Struct, frozen=True):
     replaces: str = ""
     """Digest of the manifest that its operator replaced."""
 
+    @property
+    def order(self) -> tuple[int, str]:
+        """Of two manifests, the one for which this is greater counts."""
+        return self.counter, self.sha256
+
 
 class TriedVersion(PastVersion, frozen=True):
     """The same, with what became of it on this device."""
@@ -132,6 +133,8 @@ class _History(msgspec.Struct):
     """By model, then by operator."""
     taken: dict[str, bytes] = {}
     """By model: the last accepted manifest, as published."""
+    earlier: dict[str, dict[str, bytes]] = {}
+    """By model, then by operator: the same of those whose manifest another one has replaced, who may be revoked."""
     good: dict[str, bytes] = {}
     """By model: the last manifest whose version proved itself, as published."""
     bad: dict[str, Annotated[list[FailedManifest], Meta(max_length=BAD_MAX)]] = {}
@@ -158,15 +161,10 @@ class ManifestHistory:
         self.on_rival: Callable[[str, bytes], None] = lambda _, __: None
         """Is called in the thread of `store_accepted` with a name, and the manifest that its new one did not know."""
 
-    def key(self, operator: str) -> KeySeen | None:
-        """Return an operator's newest key; None if there is no valid one."""
-        seen = self._history.keys.get(operator)
-        return None if seen is None or self._is_revoked(seen.serial) else seen
-
-    def is_superseded(self, signature: ManifestSignature) -> bool:
-        """Return whether the operator has signed with a newer key since."""
-        known = self.key(signature.operator)
-        return known is not None and is_superseded(signature.keys, known.number, known.key)
+    @property
+    def keys(self) -> Mapping[str, KeySeen]:
+        """The newest key of each operator when a manifest was last stored."""
+        return self._history.keys
 
     def floor(self, model: str) -> Floor | None:
         """Return a model's highest counter, or None. If two manifests share it, return the greater digest."""
@@ -175,8 +173,10 @@ class ManifestHistory:
         return max(counting, key=lambda floor: (floor.counter, floor.sha256), default=None)
 
     def taken(self, model: str) -> tuple[bytes, ...]:
-        """Return the stored manifests of a model, as published: the last accepted and the last good one."""
-        held = (self._history.taken.get(model), self._history.good.get(model))
+        """Return the stored manifests of a model, as published: each operator's last one, and the last good one."""
+        history = self._history
+        earlier = history.earlier.get(model, {}).values()
+        held = (history.taken.get(model), history.good.get(model), *earlier)
         return tuple(payload for payload in held if payload is not None)
 
     def past(self) -> dict[str, list[PastVersion]]:
@@ -196,36 +196,44 @@ class ManifestHistory:
     def store_accepted(
         self,
         model: str,
-        operator: str,
         floor: Floor,
-        key: KeySeen | None,
+        keys: Mapping[str, KeySeen],
         payload: bytes,
-        version: PastVersion | None = None,
+        version: PastVersion,
         *,
         counts_at_once: bool = False,
     ) -> None:
-        """Store the counter, key and payload of an accepted manifest. Older ones are refused from now on.
+        """Store an accepted manifest, and the newest keys of all operators. Older ones are refused from now on.
 
         Raises:
             SecretUnusable: It cannot be stored. With `counts_at_once`, it is remembered until a restart.
         """
         with self._lock:
             old = self._history
-            floors = {**old.floors.get(model, {}), operator: floor}
-            keys = old.keys if key is None else {**old.keys, operator: key}
-            for oldest in [*keys][: max(0, len(keys) - OPERATORS_MAX)]:
-                keys = {name: seen for name, seen in keys.items() if name != oldest}
-                floors.pop(oldest, None)
-            floors_now, taken = {**old.floors, model: floors}, {**old.taken, model: payload}
-            past = old.past
-            known = past.get(model, [])
-            if version is not None and all(each.sha256 != version.sha256 for each in known):
-                past = {**past, model: [*known, version][-PAST_MAX:]}
-            new = replace(old, keys=keys, floors=floors_now, taken=taken, past=past)
+            floors = dict(old.floors.get(model, {}))
+            earlier = dict(old.earlier.get(model, {}))
+            if before := old.taken.get(model):
+                digest = sha256(manifest_in(read_envelope(before))).hexdigest()
+                earlier |= {who: before for who, each in floors.items() if each.sha256 == digest}
+            floors.pop(version.operator, None)
+            floors = dict([*floors.items(), (version.operator, floor)][-OPERATORS_MAX:])
+            past = known = old.past.get(model, [])
+            if all(each.sha256 != version.sha256 for each in known):
+                past = _latest([*known, version], floors)
+            others = floors.keys() - {version.operator}
+            earlier = {who: each for who, each in earlier.items() if who in others}
+            new = replace(
+                old,
+                keys=dict([*keys.items()][-OPERATORS_MAX:]),
+                floors={**old.floors, model: floors},
+                taken={**old.taken, model: payload},
+                earlier={**old.earlier, model: earlier},
+                past={**old.past, model: past},
+            )
             if counts_at_once:
                 self._history = new
             self._keep(new)
-        if version is not None and known and did_not_know(version, known[-1]):
+        if past is not known and known and did_not_know(version, known[-1]):
             self.on_rival(model, old.taken.get(model, b""))
 
     def store_outdone(self, model: str, version: PastVersion) -> bool:
@@ -239,9 +247,11 @@ class ManifestHistory:
             known = old.past.get(model, [])
             if any(each.sha256 == version.sha256 for each in known):
                 return False
-            earlier = [each for each in known if _order(each) < _order(version)]
+            earlier = [each for each in known if each.order < version.order]
             past = [*earlier, version, *(each for each in known if each not in earlier)]
-            self._keep(replace(old, past={**old.past, model: past[-PAST_MAX:]}))
+            self._keep(
+                replace(old, past={**old.past, model: _latest(past, old.floors.get(model, {}))})
+            )
             return True
 
     def good(self, model: str) -> bytes | None:
@@ -326,5 +336,8 @@ class ManifestHistory:
             return _History()
 
 
-def _order(version: PastVersion) -> tuple[int, str]:
-    return version.counter, version.sha256
+def _latest(past: list[PastVersion], floors: Mapping[str, Floor]) -> list[PastVersion]:
+    """Return PAST_MAX versions. Each operator's last one stays longest: the next counter must exceed it."""
+    last = {floor.sha256 for floor in floors.values()}
+    leaving = sorted(past, key=lambda each: each.sha256 in last)[:-PAST_MAX]
+    return [each for each in past if each not in leaving]

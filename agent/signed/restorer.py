@@ -1,7 +1,7 @@
 """Restores the winning manifest where another one with the same counter is retained on the topic.
 
 The retained map orders manifests by counter and then by time. Devices order them by counter and then by digest
-(`acceptance.py`). So after two operators used the same counter, the topic may show the manifest that devices do not
+(`documents.py`). So after two operators used the same counter, the topic may show the manifest that devices do not
 run, and a new device would adopt it. Each device that has the winning manifest therefore publishes it again. The
 greater digest always replaces the lesser one, so this ends.
 
@@ -18,12 +18,17 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["ManifestRestorer"]
+__all__ = ["ManifestRestorer", "random_pause_s"]
 
 PAUSE_S: Final = 0.05
 """Maximum delay for each device alive. A publish reaches the others in about this time. Guess."""
 REPEAT_S: Final = 60.0
 """Longer than a busy link delays a message. Guess."""
+
+
+def random_pause_s(others: int) -> float:
+    """Return how long to wait whether one of so many other devices publishes the same."""
+    return PAUSE_S * (1 + others) * random()  # noqa: S311 - jitter, nothing secret
 
 
 class ManifestRestorer:
@@ -48,8 +53,7 @@ class ManifestRestorer:
 
     def restore(self, payload: bytes, lesser: bytes) -> None:
         """Publish this manifest after a delay, if the lesser one is still on the topic by then."""
-        devices = 1 + self._others()
-        self._later(PAUSE_S * devices * random(), payload, lesser)  # noqa: S311 - jitter, nothing secret
+        self._later(random_pause_s(self._others()), payload, lesser)
 
     def close(self) -> None:
         """Cancel the next publish."""

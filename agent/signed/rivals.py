@@ -11,15 +11,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from hashlib import sha256
-from random import random
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
-from flockmq.agent.signed.history import PastVersion
+from flockmq.agent.signed.documents import read_document
+from flockmq.agent.signed.restorer import random_pause_s
 from flockmq.broker.errors import Refused, SecretUnusable
 from flockmq.broker.runtime.tasks import start_task
-from flockmq.broker.signing.model_envelope import SignatureInvalid, manifest_in, read_envelope
+from flockmq.broker.signing.model_envelope import SignatureInvalid
 from flockmq.broker.topic_names import outdone_topic
 from flockmq.broker.topics import classify, parse
 
@@ -27,56 +25,22 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from flockmq.agent.publishing.publisher import Publisher
-    from flockmq.agent.signed.history import ManifestHistory
+    from flockmq.agent.signed.history import ManifestHistory, PastVersion
     from flockmq.broker.signing.model_trust import ModelTrust
 
-__all__ = ["Rivals", "are_rivals", "outdone_topic_of", "past_version"]
+__all__ = ["Rivals", "are_rivals", "outdone_topic_of"]
 
-PAUSE_S: Final = 0.05
-"""Maximum delay for each device alive. A publish reaches the others in about this time. Guess."""
-VALUE_CHARACTERS: Final = 100
-"""Of a setting's value, in its history."""
 TASKS_MAX: Final = 64
 """Manifests that are stored or published at once. People publish fewer."""
 
 logger = logging.getLogger(__name__)
 
 
-class _Manifest(msgspec.Struct):
-    """What the manifests of models and settings have in common."""
-
-    counter: int
-    made_ms: int
-    version: str = ""
-    value: msgspec.Raw = msgspec.Raw(b"")
-    replaces: str = ""
-    device: str = ""
-
-
-_decode: Final = msgspec.json.Decoder(_Manifest).decode
-
-
-def past_version(manifest: bytes, operator: str) -> PastVersion:
-    """Describe a manifest for the history.
-
-    Raises:
-        ValueError: It is invalid.
-    """
-    read = _decode(manifest)
-    value = bytes(read.value).decode()
-    if len(value) > VALUE_CHARACTERS:
-        value = f"{value[:VALUE_CHARACTERS]}…"
-    digest = sha256(manifest).hexdigest()
-    return PastVersion(
-        read.version or value, read.counter, operator, read.made_ms, digest, read.replaces
-    )
-
-
-def are_rivals(*payloads: bytes) -> bool:
+def are_rivals(topic: str, *payloads: bytes) -> bool:
     """Return whether all these published manifests replaced the same one: no operator knew of the others."""
     try:
-        return len({_decode(manifest_in(read_envelope(each))).replaces for each in payloads}) == 1
-    except (SignatureInvalid, ValueError, RecursionError):
+        return len({read_document(None, topic, each).version.replaces for each in payloads}) == 1
+    except SignatureInvalid:
         return False
 
 
@@ -129,12 +93,29 @@ class Rivals:
         ids = parse(topic)
         if (ids["site"], ids["kind"]) != (self._publisher.site, self._kind):
             return
-        name = _key(ids["name"], payload)
+        try:
+            device = read_document(None, topic, payload).device
+        except SignatureInvalid:
+            return
+        name = f"{device}/{ids['name']}" if device else ids["name"]
         if name in self._history.past():
             self._heard[sha256(payload).hexdigest()] = None
             while len(self._heard) > TASKS_MAX:
                 del self._heard[next(iter(self._heard))]
-            self._spawn(self._learn(name, payload))
+            self._spawn(self.learn(name, payload))
+
+    async def learn(self, name: str, payload: bytes) -> None:
+        """Store a manifest that lost, if an operator has signed it."""
+        kind = f"device-{self._kind}" if "/" in name else self._kind
+        topic = f"flock/v1/{self._publisher.site}/{kind}/{name}"
+        try:
+            version = read_document(self._trust, topic, payload).version
+            is_new = await asyncio.to_thread(self._history.store_outdone, name, version)
+        except (SignatureInvalid, SecretUnusable) as error:
+            logger.warning("%s: %s that lost: %s", self._publisher.device, topic, error)
+            return
+        if is_new:
+            self._on_learnt(name, version)
 
     def close(self) -> None:
         """Stop."""
@@ -157,7 +138,7 @@ class Rivals:
         task.add_done_callback(self._tasks.discard)
 
     async def _tell(self, name: str, payload: bytes) -> None:
-        await asyncio.sleep(PAUSE_S * (1 + self._others()) * random())  # noqa: S311 - jitter, nothing secret
+        await asyncio.sleep(random_pause_s(self._others()))
         if sha256(payload).hexdigest() in self._heard:
             return
         last = name.rpartition("/")[2]
@@ -166,28 +147,3 @@ class Rivals:
             self._publisher.node.publish_nowait(topic, payload, qos=1)
         except Refused as error:
             logger.warning("%s: %s was not published: %s", self._publisher.device, topic, error)
-
-    async def _learn(self, name: str, payload: bytes) -> None:
-        """Store a manifest that lost, if an operator has signed it."""
-        operator = ""
-        kind = f"device-{self._kind}" if "/" in name else self._kind
-        topic = f"flock/v1/{self._publisher.site}/{kind}/{name}"
-        try:
-            if self._trust is not None:
-                operator = self._trust.verify(topic, payload).operator
-            version = past_version(manifest_in(read_envelope(payload)), operator)
-            is_new = await asyncio.to_thread(self._history.store_outdone, name, version)
-        except (SignatureInvalid, SecretUnusable, ValueError) as error:
-            logger.warning("%s: %s that lost: %s", self._publisher.device, topic, error)
-            return
-        if is_new:
-            self._on_learnt(name, version)
-
-
-def _key(name: str, payload: bytes) -> str:
-    """Return the name in the history of a manifest that lost: a setting may be for a single device."""
-    try:
-        device = _decode(manifest_in(read_envelope(payload))).device
-    except (SignatureInvalid, ValueError, RecursionError):
-        return name
-    return f"{device}/{name}" if device else name

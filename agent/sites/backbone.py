@@ -381,7 +381,7 @@ class Backbone:
                 return
             known = self._node.retained_value(topic) or b""
             if _rank(topic, known) >= _rank(topic, payload):
-                if are_rivals(known, payload):
+                if are_rivals(topic, known, payload):
                     self._publish(outdone_topic_of(topic), payload)
                 return
             if classify(topic).name != "model":

@@ -17,11 +17,12 @@ from flockmq.agent.errors import AgentError, ModelMissing
 from flockmq.agent.models.limits import CHUNK_BYTES_MAX
 from flockmq.agent.models.package.manifest import ManifestInvalid, read_manifest
 from flockmq.agent.models.publishing.node_access import NodeAccess
-from flockmq.agent.models.publishing.signing import current_manifest, topics_of
+from flockmq.agent.models.publishing.signing import topics_of
 from flockmq.agent.models.publishing.site_rollout import FILES_PREFIX
 from flockmq.agent.models.publishing.upload import upload
 from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.signed.retained import fetch_retained
+from flockmq.agent.signed.signer import Signer
 from flockmq.broker.errors import FlockmqError
 from flockmq.broker.signing.model_envelope import SignatureInvalid, manifest_in, read_envelope
 
@@ -96,8 +97,8 @@ class Rollout:
         if self._access is None:
             self._access = NodeAccess(self._node, None)
         fleet = await fetch_retained(self._access, topics_of(manifest.name))
-        current = current_manifest(fleet, manifest.name, None)
-        if current is not None and current.counter >= manifest.counter:
+        current = Signer(None, fleet.retained).current(topic)
+        if current is not None and current.version.counter >= manifest.counter:
             return
         files = _Files(self, manifest)
         await upload(self._access, fleet, payload, manifest, files)

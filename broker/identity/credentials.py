@@ -107,10 +107,7 @@ class Credentials:
         self._revocation_topic = revocation_topic(site=site, fleet=fleet)
         self._fleet_key_topic = fleet_key_topic(site=site, fleet=fleet)
         self._adopters: dict[str, tuple[str, Callable[[bytes], bool]]] = {
-            self._revocation_topic: (
-                "revocation list",
-                lambda pem: trust.adopt_revocations(pem, site),
-            ),
+            self._revocation_topic: ("revocation list", self._adopt_revocations),
             certificate_topic(site=site, device=node.device): (
                 "renewed certificate",
                 self._adopt_certificate,
@@ -218,6 +215,17 @@ class Credentials:
             self.refused += 1
             self.last_refused = f"{what} on {topic}: {error}"
             logger.warning("%s: cannot apply a %s", self._node.device, self.last_refused)
+
+    def _adopt_revocations(self, pem: bytes) -> bool:
+        before = self._trust.revocations_pem
+        try:
+            return self._trust.adopt_revocations(pem, self._site)
+        finally:  # also if they cannot be stored
+            if self._trust.revocations_pem != before:
+                self._node.judge_again()
+                self._lacks.set()  # then its certificate is stored, by which it is known after a restart
+                for forget in self._seals.models.on_revocation if self._seals else ():
+                    forget()
 
     def _adopt_certificate(self, pem: bytes) -> bool:
         before = self._trust.certificate

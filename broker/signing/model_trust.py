@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.broker.signing.model_envelope import SignatureInvalid, is_superseded
 from flockmq.broker.signing.model_signature import ManifestSignature, verify_manifest
@@ -28,6 +28,15 @@ RESULTS_MAX: Final = 256
 
 OPERATORS_MAX: Final = 64
 """Operators whose newest keys are remembered. Only the fleet's authority can certify more. Guess."""
+
+
+class _Newest(NamedTuple):
+    """The newest key of an operator."""
+
+    keys: tuple[tuple[int, bytes], ...]
+    """Its chain, as far as it is known."""
+    serial: int
+    """Of the operator's certificate."""
 
 
 class ModelTrust:
@@ -47,8 +56,10 @@ class ModelTrust:
         self._revoked = revoked
         self._results: dict[tuple[str, bytes], ManifestSignature | SignatureInvalid] = {}
         """By topic, and digest of the payload."""
-        self._newest: dict[str, ManifestSignature] = {}
-        """By operator: a signature with the newest key; the last one used at the end."""
+        self._newest: dict[str, _Newest] = {}
+        """By operator; the last one used at the end."""
+        self.on_revocation: list[Callable[[], None]] = []
+        """Are called when somebody was revoked."""
         self._refused: dict[str, Counter[str]] = {}
         """By topic: the counters of `watch`."""
 
@@ -72,6 +83,19 @@ class ModelTrust:
         with suppress(SignatureInvalid):
             self.verify(topic, payload)
 
+    def newest_keys(self) -> dict[str, tuple[int, bytes, int]]:
+        """Return what to store for `recall_key`, by operator."""
+        return {name: (*each.keys[-1], each.serial) for name, each in self._newest.copy().items()}
+
+    def recall_key(self, operator: str, number: int, key: bytes, serial: int) -> None:
+        """Remember an operator's newest key from before a restart."""
+        known = self._newest.get(operator)
+        is_newer = (
+            known is None or self.is_revoked(known.serial) or is_superseded(known.keys, number, key)
+        )
+        if is_newer and not self.is_revoked(serial):
+            self._newest[operator] = _Newest(((number, key),), serial)
+
     def is_superseded(self, signature: ManifestSignature) -> bool:
         """Return whether the operator has signed anything with a newer key, whether this device uses it or not."""
         known = self._newest.get(signature.operator)
@@ -84,8 +108,9 @@ class ModelTrust:
     def _see_key(self, signature: ManifestSignature) -> None:
         """Remember an operator's newest key, unless somebody made it who has only a replaced one."""
         is_older = self.is_superseded(signature)
-        known = self._newest.pop(signature.operator, signature)
-        self._newest[signature.operator] = known if is_older else signature
+        seen = _Newest(signature.keys, signature.serial)
+        known = self._newest.pop(signature.operator, seen)
+        self._newest[signature.operator] = known if is_older else seen
         if len(self._newest) > OPERATORS_MAX:
             del self._newest[next(iter(self._newest))]
 

@@ -26,7 +26,9 @@ from flockmq.agent.models.package.package import write_package
 from flockmq.agent.models.package.package_folder import PackageFolder
 from flockmq.agent.models.package.packing import VersionDescription, pack
 from flockmq.agent.models.transfer.content import content_of
-from flockmq.agent.signed.history import FILE, ManifestHistory
+from flockmq.agent.signed.history import ManifestHistory
+from flockmq.agent.signed.kinds import MODEL
+from flockmq.agent.signed.restorer import ManifestRestorer
 from flockmq.broker.identity.identity import Moment, Role
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.signing.model_envelope import write_envelope
@@ -184,7 +186,7 @@ class FollowerHarness:
         self.store = ContentStore(directory / "models-store")
         self.neighbours = NoNeighbours(self.store)
         library = ModelLibrary(PackageFolder(str(models)), self.store, self.neighbours)
-        self.memory = ManifestHistory(directory / FILE, lambda _: False)
+        self.memory = ManifestHistory(directory / MODEL.file, lambda _: False)
         acceptance = Acceptance(
             TOPIC,
             trust,
@@ -199,7 +201,11 @@ class FollowerHarness:
             lambda: 1,
             lambda: self.fleet,
             lambda _: self.misfit,
-            self.put_back.append,
+            ManifestRestorer(
+                lambda: len(self.fleet.alive),
+                self.put_back.append,
+                lambda: self.follower._topic_payload,
+            ).restore,
             library.protect,
         )
         self.follower = ModelFollower(self.client, library, acceptance, around)

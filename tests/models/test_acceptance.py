@@ -21,6 +21,7 @@ from flockmq.agent.signed.history import (
     Floor,
     KeySeen,
     ManifestHistory,
+    PastVersion,
 )
 from flockmq.broker.identity.identity import Moment, Role
 from flockmq.broker.identity.limits import DAY_MS
@@ -48,9 +49,9 @@ def device(fleet, tmp_path):
     """Return a device whose restarts, time and revocations are set by tests."""
     it = SimpleNamespace(now_ms=T_MS, revoked=set())
     authority = (fleet.directory / "ca" / "ca.pem").read_bytes()
-    trust = ModelTrust("town", authority, lambda: it.revoked)
 
-    def boot(*, trust=trust, unsigned=False):
+    def boot(*, secured=True, unsigned=False):
+        trust = ModelTrust("town", authority, lambda: it.revoked) if secured else None
         memory = ManifestHistory(tmp_path / "manifests.json", trust.is_revoked if trust else bool)
         it.acceptance = Acceptance(
             TOPIC,
@@ -289,9 +290,9 @@ def test_preferred_variant_is_selected(device, key):
 
 def test_unsigned_manifest_is_accepted_only_if_configured(device):
     payload = write_envelope(encode_manifest(manifest(counter=2, made_ms=T_MS)))
-    device.boot(trust=None)
+    device.boot(secured=False)
     assert device.refusal(payload) == "unsigned"
-    device.boot(trust=None, unsigned=True)
+    device.boot(secured=False, unsigned=True)
     assert device.take(payload).manifest.counter == 2
     lower = write_envelope(encode_manifest(manifest(counter=1, made_ms=T_MS)))
     assert device.refusal(lower) == "lower counter"
@@ -329,10 +330,11 @@ def test_damaged_history_file_is_renamed(device, key):
 
 def test_number_of_remembered_operators_is_limited(device, key):
     memory = device.acceptance._history
+    keys = {}
     for number in range(OPERATORS_MAX + 9):
-        memory.store_accepted(
-            "forecast", f"o-{number}", Floor(1, "a", number), KeySeen(1, bytes(32), number), b""
-        )
+        keys[f"o-{number}"] = KeySeen(1, bytes(32), number)
+        version = PastVersion("1", 1, f"o-{number}", 0, "a")
+        memory.store_accepted("forecast", Floor(1, "a", number), keys, b"", version)
     assert len(memory._history.keys) == len(memory._history.floors["forecast"])
     assert len(memory._history.keys) == OPERATORS_MAX
 

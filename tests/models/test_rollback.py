@@ -18,6 +18,7 @@ from flockmq.agent.models.publishing.signing import SignedVersion, sign_version
 from flockmq.agent.models.transfer.content import content_of, sha256_of
 from flockmq.agent.signed.history import TriedVersion
 from flockmq.agent.signed.retained import FleetSnapshot
+from flockmq.agent.signed.signer import Signer
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.runtime.wall_clock import wall_ms
 from tests.identity.fleet import Fleet
@@ -40,7 +41,10 @@ class Desk:
         """Publish a version; the device then reports this state about it."""
         variant = Variant(kind=Kind.TFLITE, content=content_of(version.encode()))
         draft = manifest(version=version, variants=(variant,))
-        self.add(sign_version(draft, self.fleet, self.identity, days=1), state)
+        self.add(
+            sign_version(draft, self.fleet, Signer(self.identity, self.fleet.retained), days=1),
+            state,
+        )
 
     def add(self, signed, state):
         remember(self.identity, signed.manifest, signed.data, None)
@@ -125,7 +129,7 @@ def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
         async def publish(self, *_, **__):
             raise NoDevice("the broker closed the connection")
 
-    earlier = (SignedVersion(manifest(version="1"), b"", b""), None, None)
+    earlier = (SignedVersion(manifest(version="1"), b"", b"", Signer(None, {})), None, None)
     prepared = PreparedRollback(Access(), earlier, 1.0, None, "")
     with pytest.raises(NoDevice) as told:
         asyncio.run(prepared.publish())

@@ -3,6 +3,7 @@
 from flockmq.agent.models.package.manifest import encode_manifest
 from flockmq.agent.models.publishing.signing import sign_version
 from flockmq.agent.signed.retained import FleetSnapshot
+from flockmq.agent.signed.signer import Signer
 from flockmq.broker.identity.folder import AUTHORITY_FILE, MODEL_KEY_FILE
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.identity.limits import DAY_MS
@@ -23,7 +24,7 @@ def test_lost_key_is_replaced_under_a_higher_number(tmp_path):
     (identity / MODEL_KEY_FILE).unlink()
 
     def keys_of_next_version():
-        signed = sign_version(manifest(), fleet, identity, days=1)
+        signed = sign_version(manifest(), fleet, Signer(identity, fleet.retained), days=1)
         topic, authority = "flock/v1/town/model/forecast", (identity / AUTHORITY_FILE).read_bytes()
         fleet.retained[topic] = signed.payload
         return verify_manifest(signed.payload, topic, "town", authority).keys

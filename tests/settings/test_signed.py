@@ -53,8 +53,8 @@ def test_operators_set_show_and_trace_a_setting(here, call):
         assert call("ca", "revoke", "bert", "--via", f"127.0.0.1:{secured}")[0] == 0
         poll_until(lambda: report(plain)["identity"]["revoked"], lambda revoked: revoked == 1)
         assert json.loads(output_of("setting", "show", "-p", plain, "--json")) == {
-            "max-speed": "slow"
-        }, "what a revoked operator has set counts until somebody changes it"
+            "max-speed": -5
+        }, "what a revoked operator has set counts no more"
         output_of("setting", "set", "max-speed", "9", *desk)
         poll_until(
             lambda: json.loads(output_of("setting", "show", "-p", plain, "--json")),

@@ -19,8 +19,6 @@ from flockmq.agent.errors import ModelUnusable, NoDevice
 from flockmq.agent.models.publishing.rollback import prepare_rollback
 from flockmq.agent.models.publishing.signing import (
     Published,
-    check_after,
-    current_manifest,
     publish_signed,
     sign_version,
     topics_of,
@@ -29,6 +27,7 @@ from flockmq.agent.models.publishing.site_rollout import publish_to_sites
 from flockmq.agent.models.publishing.upload import upload
 from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.signed.retained import fetch_retained
+from flockmq.agent.signed.signer import Signer
 from flockmq.broker.errors import IdentityUnusable
 from flockmq.broker.identity.credentials import system_moment
 from flockmq.broker.identity.trust import Trust
@@ -92,8 +91,6 @@ def publish(package: str, target: Target, settings: PublishSettings) -> Publishe
         return Published(found.draft.name, fleet.site)
     rollout = msgspec.structs.replace(found.draft.rollout, **settings.rollout)
     draft = msgspec.structs.replace(found.draft, rollout=rollout)
-    current = current_manifest(fleet, draft.name, target.identity)
-    check_after(current, draft.name, settings.after)
     signed = _sign(draft, fleet, target, settings)
     uploaded_bytes = 0
     if settings.upload:
@@ -107,10 +104,11 @@ def publish(package: str, target: Target, settings: PublishSettings) -> Publishe
         if uploaded_bytes:
             print_line(f"uploaded {uploaded_bytes:,} bytes to {result.device}")
             fleet = asyncio.run(fetch_retained(target, topics_of(draft.name)))
-            current = current_manifest(fleet, draft.name, target.identity)
-            if current is not None and current.counter >= signed.manifest.counter:
+            if (
+                signed.signer.counter(topic, fleet.retained.get(topic, b""))
+                >= signed.manifest.counter
+            ):
                 # Another operator has published during the upload.
-                check_after(current, draft.name, settings.after)
                 signed = _sign(draft, fleet, target, settings)
     published = asyncio.run(publish_signed(signed, target, found.folder))
     print_line(published.describe(settings.days))
@@ -184,7 +182,9 @@ def _sign(
     draft: Draft, fleet: FleetSnapshot, target: Target, settings: PublishSettings
 ) -> SignedVersion:
     """Sign a version, and warn if there is no identity."""
-    signed = sign_version(draft, fleet, target.identity, settings.days, settings.counter)
+    signer = Signer(target.identity, fleet.retained)
+    signer.check_after(model_topic(site=fleet.site, name=draft.name), settings.after)
+    signed = sign_version(draft, fleet, signer, settings.days, settings.counter)
     if target.identity is None:
         print_line(UNSIGNED)
     return signed

@@ -21,8 +21,8 @@ from flockmq.agent.settings.publishing import (
     publish_setting,
     publish_setting_to_sites,
 )
-from flockmq.agent.settings.setting import in_words
 from flockmq.agent.settings.settings import KnownSetting
+from flockmq.agent.signed.kinds import in_words
 from flockmq.broker.identity.credentials import system_moment
 from flockmq.broker.identity.trust import Trust
 
@@ -75,7 +75,7 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
         return
     table = Table("setting", "device", "counter", "value", box=None, pad_edge=False)
     for each, setting in chosen.items():
-        counter = setting.history[-1].counter if setting.history else ""
+        counter = setting.counter or (setting.history[-1].counter if setting.history else "")
         device, _, about = each.rpartition("/")
         value = bytes(setting.value).decode()
         table.add_row(escaped(about), escaped(device) or "all", str(counter), escaped(value))

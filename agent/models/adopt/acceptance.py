@@ -1,14 +1,9 @@
 """Checks whether a device accepts a manifest. This is the last check before content is fetched.
 
-A device accepts a manifest if an operator of the fleet has signed it (`broker/signing/model_trust.py`); its counter is
-not below the highest one seen; its signing key has not been superseded; it has not expired, unless this device accepted
-the same manifest before; and it has a variant that runs here. They are checked in this order. The new counter is stored
-before anything else happens, so it survives a crash. Failed manifests are remembered too: the same manifest is not
-tried again, and its version only under a higher counter.
-
-Two operators who publish at the same time, or on both sides of a partition, use the same counter. Then the manifest
-with the greater digest wins on every device, in whatever order they arrive (`CounterConflict`), unless it has expired
-or failed here.
+`agent/signed/documents.py` has the rules for all that operators sign. Beyond them, a manifest must not have expired,
+unless this device accepted it before, and must have a variant that runs here. The new counter is stored before anything
+else happens, so it survives a crash. Failed manifests are remembered too: the same manifest is not tried again, and its
+version only under a higher counter. One that has expired or failed here lets another with its counter win.
 
 A fleet without identities has no operators and no signatures. There a device accepts manifests only if its
 configuration sets `unsigned`, and then from any client that reaches its broker.
@@ -30,7 +25,7 @@ from flockmq.agent.models.package.manifest import (
     manifest_of_stage,
     read_manifest,
 )
-from flockmq.agent.signed.documents import DocumentRefused, Outdone, SignedDocuments
+from flockmq.agent.signed.documents import DocumentRefused, Outdone, SignedDocuments, read_document
 from flockmq.agent.signed.history import FailedManifest
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.signing.model_envelope import (
@@ -266,7 +261,7 @@ class Acceptance:
         if self._trust is None and not self._unsigned:
             raise ManifestRefused("unsigned", UNSIGNED_ADVICE)
         try:
-            return self._documents.read(self._topic, payload)
+            return read_document(self._trust, self._topic, payload)
         except SignatureInvalid as error:
             raise ManifestRefused(error.reason, error.detail) from None
 

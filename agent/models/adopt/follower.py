@@ -45,7 +45,6 @@ from flockmq.agent.models.errors import RetryLater
 from flockmq.agent.models.package.library import FETCH_RETRY_S
 from flockmq.agent.models.package.version_fetcher import VersionFetcher
 from flockmq.agent.signed.late_writes import LateWrites
-from flockmq.agent.signed.restorer import ManifestRestorer
 from flockmq.broker.runtime.tasks import start_task
 
 if TYPE_CHECKING:
@@ -126,11 +125,7 @@ class ModelFollower:
         """The running version, if it had made no inference at the last check."""
         self._canary_gate = CanaryGate(context, self._reporter, lambda: self._switcher.inferences)
         self._trials = TrialRunner(client, acceptance, self._reporter, context)
-        self._restorer = ManifestRestorer(
-            lambda: len(context.fleet().alive),
-            context.publish_manifest,
-            lambda: self._topic_payload,
-        )
+        self._restore = context.restore
 
     @property
     def active(self) -> AcceptedManifest | None:
@@ -210,7 +205,6 @@ class ModelFollower:
                             await self._changed.wait()
                     self._changed.set()
         finally:
-            self._restorer.close()
             for task in beside:
                 task.cancel()
             await asyncio.gather(*beside, return_exceptions=True)
@@ -310,7 +304,7 @@ class ModelFollower:
         # The published status stays about the winning manifest.
         self._reporter.report_refusal(outdone, announce=outdone.other is None and pending is None)
         if outdone.other is not None:
-            self._restorer.restore(outdone.other.payload, payload)
+            self._restore(outdone.other.payload, payload)
 
     async def _adopt(self, accepted: AcceptedManifest) -> None:
         """Fetch, try and use the version of an accepted manifest.

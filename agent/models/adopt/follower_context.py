@@ -32,7 +32,7 @@ class FollowerContext(NamedTuple):
     fleet: Callable[[], FleetStatus]
     describe_misfit: Callable[[ModelInfo], str]
     """Returns why the device's features do not fit a model; empty if they do."""
-    publish_manifest: Callable[[bytes], None]
-    """Publishes a manifest, exactly as received, on the model's topic."""
+    restore: Callable[[bytes, bytes], None]
+    """Publishes a manifest again while the model's topic has the second one, which lost against it."""
     protect: Callable[..., Awaitable[None]]
     """Keeps the files with these digests on disk, since the running version needs them."""

@@ -26,6 +26,7 @@ from flockmq.agent.models.publishing.signing import (
 from flockmq.agent.models.publishing.upload import UploadResult, upload
 from flockmq.agent.signed.history import TriedVersion
 from flockmq.agent.signed.retained import fetch_retained
+from flockmq.agent.signed.signer import Signer
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -151,7 +152,8 @@ def _sign_earlier(
 ) -> _Earlier:
     """Find the version to go back to, and sign it with a new counter."""
     known = _with_states(read_published(identity, fleet.site, name), fleet, name)
-    current = current_manifest(fleet, name, identity) or known[-1].manifest
+    signer = Signer(identity, fleet.retained)
+    current = current_manifest(signer, fleet.site, name) or known[-1].manifest
     if replaces is not None and current.version != replaces:
         raise ModelUnusable(
             f"version {current.version} of {name} is current, no longer {replaces}; check whether to roll that back"
@@ -167,7 +169,7 @@ def _sign_earlier(
         )
     package = _package_of(old, folder)
     draft = old if package is not None else msgspec.structs.replace(old, deltas=())
-    return _Earlier(sign_version(draft, fleet, identity, days), folder, package)
+    return _Earlier(sign_version(draft, fleet, signer, days), folder, package)
 
 
 def _with_states(

@@ -5,11 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq.agent.models.package.manifest import Manifest, read_manifest
-from flockmq.broker.identity.credentials import system_moment
-from flockmq.broker.identity.folder import AUTHORITY_FILE
-from flockmq.broker.identity.pem import read_authority
-from flockmq.broker.identity.trust import Trust
-from flockmq.broker.signing.model_envelope import manifest_in, read_envelope
+from flockmq.agent.signed.documents import read_document
+from flockmq.agent.signed.signer import trust_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -37,15 +34,5 @@ def read_signed_manifest(payload: bytes, topic: str, identity: Path | None) -> S
         SignatureInvalid: The signature is invalid or not from this fleet, or the payload cannot be decoded.
         ManifestInvalid: The manifest is invalid.
     """
-    signer = _check_signer(payload, topic, identity)
-    return SignedManifest(read_manifest(manifest_in(read_envelope(payload))), signer)
-
-
-def _check_signer(payload: bytes, topic: str, identity: Path | None) -> str:
-    if identity is None:
-        return "an operator (not checked)" if read_envelope(payload).signature else "nobody"
-    from flockmq.broker.signing.model_signature import verify_manifest  # noqa: PLC0415 - cryptography takes 40 ms
-
-    trust = Trust(identity, system_moment)
-    authority = read_authority(identity / AUTHORITY_FILE)
-    return f"operator {verify_manifest(payload, topic, trust.identity.fleet, authority).operator}"
+    document = read_document(trust_of(identity, {}), topic, payload)
+    return SignedManifest(read_manifest(document.data), document.signer)

@@ -17,41 +17,33 @@ import msgspec
 from flockmq.agent.errors import ModelUnusable
 from flockmq.agent.local_topics import VERSIONS_TOPIC
 from flockmq.agent.messages import ModelStatus, PayloadInvalid, decode
-from flockmq.agent.models.adopt.acceptance import ManifestRefused, manifest_digest
 from flockmq.agent.models.package.manifest import (
     ManifestInvalid,
     encode_manifest,
     manifest_from_draft,
+    read_manifest,
 )
 from flockmq.agent.models.publishing.history import note_states, remember
-from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
-from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.signed.retained import publish_retained
-from flockmq.agent.signed.signer import (
-    SIGNED_TOPICS,
-    highest_counter,
-    sign_document,
-)
+from flockmq.agent.signed.signer import SIGNED_TOPICS
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms
-from flockmq.broker.signing.model_envelope import SignatureInvalid
 from flockmq.broker.topic_names import model_topic
 from flockmq.broker.topics import classify, parse
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
     from pathlib import Path
 
     from flockmq.agent.messages import ModelState
     from flockmq.agent.models.package.manifest import Draft, Manifest
     from flockmq.agent.signed.access import FleetAccess
     from flockmq.agent.signed.retained import FleetSnapshot
+    from flockmq.agent.signed.signer import Signer
 
 __all__ = [
     "Published",
     "SignedVersion",
-    "check_after",
     "current_manifest",
     "publish_signed",
     "sign_version",
@@ -87,6 +79,7 @@ class SignedVersion(NamedTuple):
     """The encoded manifest that was signed."""
     payload: bytes
     """The manifest with its signature, as published."""
+    signer: Signer
 
 
 def topics_of(name: str) -> list[str]:
@@ -99,45 +92,18 @@ def topics_of(name: str) -> list[str]:
     ]
 
 
-def current_manifest(fleet: FleetSnapshot, name: str, identity: Path | None) -> Manifest | None:
+def current_manifest(signer: Signer, site: str, name: str) -> Manifest | None:
     """Return the manifest that is published now; None without one, or if its signature is invalid."""
-    topic = model_topic(site=fleet.site, name=name)
-    payload = fleet.retained.get(topic)
-    if payload is None:
-        return None
-    try:
-        return read_signed_manifest(payload, topic, identity).manifest
-    except (SignatureInvalid, ManifestInvalid):
-        return None
-
-
-def check_after(
-    current: Manifest | None, name: str, after: int | None, counter_within: int = 0
-) -> None:
-    """Refuse to publish if somebody else has done so since the operator looked. Raises ModelUnusable.
-
-    Args:
-        current: The published version; None if there is none.
-        name: The model.
-        after: The counter that the operator expects; None: any.
-        counter_within: The counter that a site reports, for a publisher at the broker where sites meet.
-    """
-    counter = max(0 if current is None else current.counter, counter_within)
-    if after in {None, counter}:
-        return
-    found = f"a version published within the site has {counter}" if counter else "there is none"
-    if current is not None and current.counter == counter:
-        found = f"version {current.version} has {counter} at site {current.site}"
-    raise ModelUnusable(
-        f"--after {after}: that is not the current counter of {name}, since {found}; `flockmq model history` shows who "
-        "published it"
-    )
+    current = signer.current(model_topic(site=site, name=name))
+    with contextlib.suppress(ManifestInvalid):
+        return None if current is None else read_manifest(current.data)
+    return None
 
 
 def sign_version(
     draft: Draft,
     fleet: FleetSnapshot,
-    identity: Path | None,
+    signer: Signer,
     days: float,
     counter: int | None = None,
 ) -> SignedVersion:
@@ -148,7 +114,7 @@ def sign_version(
     Args:
         draft: The version.
         fleet: What a device has retained on `topics_of` the model.
-        identity: The operator's identity folder.
+        signer: The operator.
         days: For how long devices may adopt the version.
         counter: The value of --counter; None: one above the current counter.
 
@@ -159,10 +125,7 @@ def sign_version(
     """
     now_ms = wall_ms()
     topic = model_topic(site=fleet.site, name=draft.name)
-    current = current_manifest(fleet, draft.name, identity)
-    current_counter = highest_counter(fleet.retained.get(VERSIONS_TOPIC), draft.name)
-    if current is not None:
-        current_counter = max(current.counter, current_counter)
+    current_counter = signer.highest_counter(topic)
     if counter is None:
         counter = current_counter + 1
     elif counter <= current_counter:
@@ -176,24 +139,23 @@ def sign_version(
             counter=counter,
             made_ms=now_ms,
             expires_ms=now_ms + int(days * DAY_MS),
-            replaces="" if current is None else manifest_digest(fleet.retained[topic]),
+            replaces=signer.replaces(topic),
         )
         data = encode_manifest(manifest)
     except ValueError as error:
         raise ModelUnusable(f"{draft.name} version {draft.version}: {error}") from None
-    payload = sign_document(identity, data, "model", fleet.retained, now_ms)
-    if identity is not None and current is not None:
-        note_states(identity, current, _states(fleet, current))
-    return SignedVersion(manifest, data, payload)
+    payload = signer.sign(topic, data, now_ms)
+    current = current_manifest(signer, fleet.site, draft.name)
+    if signer.identity is not None and current is not None:
+        note_states(signer.identity, current, _states(fleet, current.name, manifest.replaces))
+    return SignedVersion(manifest, data, payload, signer)
 
 
-def _states(fleet: FleetSnapshot, manifest: Manifest) -> list[ModelState]:
+def _states(fleet: FleetSnapshot, name: str, digest: str) -> list[ModelState]:
     """Return what each device that follows the model reports about a version; `missing` if it is about another one."""
-    published = fleet.retained[model_topic(site=fleet.site, name=manifest.name)]
-    digest = manifest_digest(published)
     states: list[ModelState] = []
     for topic, payload in fleet.retained.items():
-        if classify(topic).name == "model-status" and parse(topic)["name"] == manifest.name:
+        if classify(topic).name == "model-status" and parse(topic)["name"] == name:
             with contextlib.suppress(PayloadInvalid):
                 status = decode("model-status", payload)
                 assert isinstance(status, ModelStatus)
@@ -218,33 +180,12 @@ async def publish_signed(
     manifest = signed.manifest
     topic = model_topic(site=manifest.site, name=manifest.name)
     others = await publish_retained(access, topic, signed.payload)
-    await asyncio.to_thread(_finish, signed, topic, others, access.identity, folder)
-    return Published(manifest.name, manifest.site, manifest.version, manifest.counter)
-
-
-def _finish(
-    signed: SignedVersion,
-    topic: str,
-    others: Iterable[bytes],
-    identity: Path | None,
-    folder: Path | None,
-) -> None:
-    """Remember a published version, and check that no other one with its counter wins."""
-    manifest = signed.manifest
-    if identity is not None:
+    if access.identity is not None:
         try:
-            remember(identity, manifest, signed.data, folder)
+            await asyncio.to_thread(remember, access.identity, manifest, signed.data, folder)
         except SecretUnusable as error:
             raise ModelUnusable(
                 f"the version was published, but not stored for a rollback: {error}"
             ) from None
-    for other in others:
-        with contextlib.suppress(SignatureInvalid, ManifestInvalid, ManifestRefused):
-            rival, signer = read_signed_manifest(other, topic, identity)
-            if rival.counter == manifest.counter and manifest_digest(other) > sha256_of(
-                signed.data
-            ):
-                raise ModelUnusable(
-                    f"version {rival.version} of {manifest.name}, signed by {signer}, was published at the same time, "
-                    f"and devices run that one; to replace it, publish version {manifest.version} again"
-                )
+    await asyncio.to_thread(signed.signer.check_rivals, topic, signed.payload, others)
+    return Published(manifest.name, manifest.site, manifest.version, manifest.counter)

@@ -14,32 +14,19 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from flockmq.agent.errors import ModelUnusable
 from flockmq.agent.models.limits import CHUNKS_MAX
 from flockmq.agent.models.publishing.history import remember
-from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
 from flockmq.agent.models.publishing.signing import (
     Published,
-    check_after,
-    current_manifest,
     sign_version,
 )
-from flockmq.agent.signed.backbone import (
-    SUMMARIES,
-    Signatures,
-    choose_sites,
-    next_counter,
-    publish_newest,
-    retained_at_backbone,
-)
+from flockmq.agent.signed.backbone import meet_sites, retained_at_backbone
+from flockmq.agent.signed.kinds import MODEL
 from flockmq.agent.signed.retained import FleetSnapshot
-from flockmq.broker.errors import IdentityUnusable
 from flockmq.broker.topic_names import model_topic
-from flockmq.broker.topics import parse
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
-    from pathlib import Path
 
     from flockmq.agent.models.package.manifest import Draft
     from flockmq.agent.models.package.package import Package
@@ -88,26 +75,19 @@ async def publish_to_sites(
         IdentityUnusable: There is no identity, or it is not an operator's.
         NoDevice: No such site is known at this broker.
     """
-    if access.identity is None:
-        raise IdentityUnusable("sites accept only signed versions; add --identity, an operator's")
-    signatures = Signatures(access.identity)
-    async with access.connect() as client:
-        retained = await retained_at_backbone(client, SUMMARIES, "flock/v1/+/model/+", f"{_LISTS}+")
-        chosen, known = choose_sites(access, retained, sites)
+    async with meet_sites(access, MODEL, sites, f"{_LISTS}+") as at:
+        client, retained = at.client, at.retained
         lists = {
             topic: _listed(each) for topic, each in retained.items() if topic.startswith(_LISTS)
         }
         before = lists.pop(f"{_LISTS}{draft.name}", {})
-        fleets = [_snapshot(site, retained) for site in chosen]
-        versions = [current_manifest(fleet, draft.name, access.identity) for fleet in fleets]
-        for site, current in zip(chosen, versions, strict=True):
-            check_after(current, draft.name, after, _counter_within(site, retained, draft.name))
-        counter = next_counter(max(0 if each is None else each.counter for each in versions))
+        topics = {site: model_topic(site=site, name=draft.name) for site in at.chosen}
+        for site, topic in topics.items():
+            at.signer.check_after(topic, after, _counter_within(site, retained, draft.name))
+        counter = at.next_counter(topics.values())
         signed = {
-            model_topic(site=fleet.site, name=draft.name): sign_version(
-                draft, fleet, access.identity, days, counter
-            )
-            for fleet in fleets
+            topic: sign_version(draft, FleetSnapshot(site, "", {}), at.signer, days, counter)
+            for site, topic in topics.items()
         }
         contents = {each.sha256: each for each in next(iter(signed.values())).manifest.contents}
         now = {sha256: content.count for sha256, content in contents.items()}
@@ -115,35 +95,18 @@ async def publish_to_sites(
         for sha256 in await _incomplete(client, now):
             data = await asyncio.to_thread(package.read_content, sha256)
             await _put(client, sha256, data, contents[sha256].chunk_bytes)
-        payloads = {topic: each.payload for topic, each in signed.items()}
-        newest = await publish_newest(client, payloads, signatures)
+        assert access.identity is not None, "sites accept nobody without one"
         for each in signed.values():
             await asyncio.to_thread(
                 remember, access.identity, each.manifest, each.data, package.folder
             )
-        _check_rivals(payloads, newest, access.identity)
-        if set(chosen) == known:
+        await at.publish({topic: each.payload for topic, each in signed.items()})
+        if at.are_all:
             for sha256 in before.keys() - now.keys() - set().union(*lists.values()):
                 for index in reversed(range(before[sha256])):
                     await client.publish(f"{FILES_PREFIX}{sha256}/{index}", b"", retained=True)
             await _list(client, draft.name, now)
-    return [Published(draft.name, fleet.site, draft.version, counter) for fleet in fleets]
-
-
-def _check_rivals(own: Mapping[str, bytes], newest: Mapping[str, bytes], identity: Path) -> None:
-    """Raise `ModelUnusable` if another operator's version counts at a site."""
-    for topic, payload in newest.items():
-        if payload != own[topic]:
-            rival, signer = read_signed_manifest(payload, topic, identity)
-            raise ModelUnusable(
-                f"version {rival.version} of {rival.name}, signed by {signer}, was published at the same time, and "
-                f"site {rival.site} runs that one; to replace it, publish yours again"
-            )
-
-
-def _snapshot(site: str, retained: Mapping[str, bytes]) -> FleetSnapshot:
-    values = {topic: each for topic, each in retained.items() if parse(topic).get("site") == site}
-    return FleetSnapshot(site, "operator", values)
+    return [Published(draft.name, site, draft.version, counter) for site in topics]
 
 
 def _counter_within(site: str, retained: Mapping[str, bytes], name: str) -> int:

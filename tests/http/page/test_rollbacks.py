@@ -18,6 +18,7 @@ from flockmq.agent.models.publishing.history import read_published
 from flockmq.agent.models.publishing.node_access import NodeAccess
 from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
 from flockmq.agent.signed.retained import fetch_retained
+from flockmq.agent.signed.signer import Signer
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms
@@ -51,7 +52,7 @@ class Here(NamedTuple):
             models = self.fleet.directory / "models"
             draft = good(models, version, OTHER if version == "2" else DENSE)
             seen = await fetch_retained(access, signing.topics_of("occupancy"))
-            signed = signing.sign_version(draft, seen, desk, days=1)
+            signed = signing.sign_version(draft, seen, Signer(desk, seen.retained), days=1)
             await signing.publish_signed(signed, access, models / f"occupancy-{version}")
 
     async def roll_back(self, model="occupancy", version="2"):

@@ -1,0 +1,91 @@
+"""The documents of one kind on one device: remembers them, and helps all devices to end on the same one."""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING
+
+from flockmq.agent.signed.history import ManifestHistory
+from flockmq.agent.signed.kinds import in_words
+from flockmq.agent.signed.restorer import ManifestRestorer
+from flockmq.agent.signed.rivals import Rivals
+from flockmq.broker.errors import NotBelieved, Refused
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.signed.history import PastVersion
+    from flockmq.agent.signed.kinds import Kind
+    from flockmq.agent.world.world import World
+    from flockmq.broker.signing.model_trust import ModelTrust
+
+__all__ = ["DeviceDocuments"]
+
+logger = logging.getLogger(__name__)
+
+
+class DeviceDocuments:
+    """The versions of models of one device, or its settings.
+
+    Args:
+        kind: Which of them.
+        publisher: The device's publisher.
+        world: Its world.
+        trust: Verifies signatures; None if there are no identities.
+        state: The device's state folder.
+        note: Is called with a sentence about each one that has lost, for the events of the live page.
+    """
+
+    def __init__(
+        self,
+        kind: Kind,
+        publisher: Publisher,
+        world: World,
+        trust: ModelTrust | None,
+        state: Path,
+        note: Callable[[str], None],
+    ) -> None:
+        self._kind = kind
+        self._node = publisher.node
+        self._world = world
+        self._note = note
+        self.trust = trust
+        self.history = ManifestHistory(state / kind.file, self._is_revoked)
+        self.rivals = Rivals(kind.name, publisher, self.history, trust, self._others, self._on_lost)
+        self._restorers: dict[str, ManifestRestorer] = {}
+        """By topic."""
+
+    def restore(self, topic: str, payload: bytes, lesser: bytes) -> None:
+        """Publish the document that counts again, if a topic keeps a lesser one; empty: none."""
+        if topic not in self._restorers:
+            self._restorers[topic] = ManifestRestorer(
+                self._others,
+                lambda payload: self._publish(topic, payload),
+                lambda: self._node.retained_value(topic) or b"",
+            )
+        self._restorers[topic].restore(payload, lesser)
+
+    def close(self) -> None:
+        """Publish nothing any more."""
+        self.rivals.close()
+        for restorer in self._restorers.values():
+            restorer.close()
+
+    def _publish(self, topic: str, payload: bytes) -> None:
+        try:
+            self._node.publish_nowait(topic, payload)
+        except (Refused, NotBelieved) as error:
+            logger.warning("%s: %s was not restored: %s", self._node.device, topic, error)
+
+    def _on_lost(self, key: str, version: PastVersion) -> None:
+        by = version.operator or "a program"
+        self._note(self._kind.has_lost.format(by=by, version=version.version, about=in_words(key)))
+
+    def _others(self) -> int:
+        return len(self._world.snapshot().alive(time.monotonic_ns()))
+
+    def _is_revoked(self, serial: int) -> bool:
+        return self.trust is not None and self.trust.is_revoked(serial)

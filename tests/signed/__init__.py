@@ -1,0 +1,1 @@
+"""What operators sign: the same for versions of models and for settings."""

@@ -1,0 +1,107 @@
+"""What a revoked operator has signed counts for nothing, and can be replaced, whatever counter it has."""
+
+import asyncio
+import contextlib
+import json
+
+import msgspec
+import pytest
+
+from flockmq.agent.config.config import BrokerConfig, Config, NeighbourConfig, TlsConfig
+from flockmq.agent.device import Device
+from flockmq.agent.local_topics import SETTINGS_TOPIC
+from flockmq.agent.models.package.manifest import encode_manifest
+from flockmq.agent.settings.setting import Setting
+from flockmq.agent.signed.documents import SignedDocuments, read_document
+from flockmq.agent.signed.history import PAST_MAX, ManifestHistory
+from flockmq.agent.signed.kinds import key_of, kind_of
+from flockmq.agent.signed.signer import Signer, trust_of
+from flockmq.broker.identity.credentials import pem_payload
+from flockmq.broker.identity.identity import Role
+from flockmq.broker.runtime.wall_clock import wall_ms
+from flockmq.broker.topics import COUNTER_MAX
+from tests.identity.fleet import Fleet
+from tests.models.manifests import manifest
+from tests.waiting import until
+
+MODEL, SPEED = "flock/v1/town/model/forecast", "flock/v1/town/setting/speed"
+REVOKED = "flock/v1/town/revocation/town"
+
+
+@pytest.fixture
+def fleet(tmp_path):
+    made = Fleet(tmp_path, now_ms=wall_ms())
+    for name in ("anna", "bert"):
+        made.join(name, Role.OPERATOR)
+    return made
+
+
+def signed(fleet, who, topic, counter, value=1):
+    now_ms = wall_ms()
+    if topic == MODEL:
+        data = encode_manifest(manifest(counter=counter, made_ms=now_ms, expires_ms=now_ms + 1))
+    else:
+        raw = msgspec.Raw(b"%d" % value)
+        data = msgspec.json.encode(Setting("town", key_of(topic), counter, now_ms, raw))
+    return Signer(fleet.directory / who, {}).sign(topic, data, now_ms)
+
+
+@contextlib.asynccontextmanager
+async def running(fleet, name, *others):
+    if not (fleet.directory / name).exists():
+        fleet.join(name)
+    config = Config(
+        device=name,
+        site="town",
+        state=str(fleet.directory / f"state-{name}"),
+        broker=BrokerConfig(port=0),
+        tls=TlsConfig(identity=str(fleet.directory / name), host="127.0.0.1", port=0),
+        neighbour=tuple(
+            NeighbourConfig(name=each.node.device, host="127.0.0.1", port=each.node.link_port)
+            for each in others
+        ),
+    )
+    async with Device(config) as device:
+        yield device
+
+
+@pytest.mark.parametrize("topic", [MODEL, SPEED])
+def test_next_counter_follows_the_others_although_a_thief_used_the_highest_ones(fleet, topic):
+    """There are so many that they fill the history of a device."""
+    trust = trust_of(fleet.directory / "anna", {})
+    history = ManifestHistory(fleet.directory / "history.json", trust.is_revoked)
+    rules = SignedDocuments(history, trust)
+    rules.store(key_of(topic), read_document(trust, topic, signed(fleet, "anna", topic, 7)))
+    for counter in range(COUNTER_MAX - PAST_MAX, COUNTER_MAX + 1):
+        last = signed(fleet, "bert", topic, counter)
+        rules.store(key_of(topic), read_document(trust, topic, last))
+    at_device = {kind_of(topic).report_topic: msgspec.json.encode(history.past())}
+    assert Signer(fleet.directory / "anna", at_device).highest_counter(topic) == 7
+
+    at_broker = {topic: last}  # which keeps it, since it checks nothing
+    assert Signer(fleet.directory / "anna", at_broker).highest_counter(topic) == COUNTER_MAX
+    at_broker["flock/v1/other/revocation/town"] = pem_payload(fleet.revoke("bert"))
+    assert Signer(fleet.directory / "anna", at_broker).highest_counter(topic) == 0
+
+
+def test_setting_before_returns_also_for_devices_that_never_had_it(fleet):
+    async def story():
+        async with running(fleet, "a") as a:
+            await a.node.publish(SPEED, signed(fleet, "anna", SPEED, 1, 10))
+            await until(lambda: a.setting("speed") == 10, "the value of anna")
+            await a.node.publish(SPEED, signed(fleet, "bert", SPEED, COUNTER_MAX, 99))
+            door = SPEED.replace("speed", "door")
+            await a.node.publish(door, signed(fleet, "bert", door, 1, 1))
+            async with running(fleet, "b", a) as b:
+                await until(lambda: (b.setting("speed"), b.setting("door")) == (99, 1), "bert's")
+                await b.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+                await until(lambda: (a.setting("speed"), b.setting("speed")) == (10, 10), "anna's")
+                assert (a.setting("door"), b.setting("door")) == (None, None)
+                shown = [each for _, each, _ in b.node.retained_matching("local/flockmq/setting/+")]
+                assert shown == [b"10"]
+        async with running(fleet, "a") as a:
+            assert (a.setting("speed"), a.setting("door")) == (10, None), "also after a restart"
+            report = await anext(a.messages(SETTINGS_TOPIC))
+            assert json.loads(report.payload)["speed"]["counter"] == 1
+
+    asyncio.run(story())
