@@ -75,16 +75,14 @@ class LinkTopics:
                 wanted = topic_names.wanted_topic(site=site, device=device)
                 if self._publisher.node.retained_value(wanted):
                     topics.append(wanted)
-            topics += [
-                topic_names.model_status_topic(site=site, device=device, name=model)
-                for of, model in world.model_status
-                if of == device
-            ]
-            topics += [
-                topic_names.hourly_topic(site=site, device=device, name=name)
-                for of, name in world.hourly
-                if of == device
-            ]
+            for published, topic in (
+                (world.model_status, topic_names.model_status_topic),
+                (world.hourly, topic_names.hourly_topic),
+                (world.lessons, topic_names.lesson_topic),
+            ):
+                topics += [
+                    topic(site=site, device=of, name=name) for of, name in published if of == device
+                ]
         removed = sum(self._publisher.delete(topic) for topic in topics)
         return {"device": device, "topics": removed, "alive": alive}
 
