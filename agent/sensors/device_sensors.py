@@ -183,11 +183,11 @@ class _OneSensor:
                 f"{observation.name} comes from the sensor {giver} already; give one of them another name",
             )
             observation = observation._replace(reading=None)
-        if observation.reading is not None:
-            self.silence.hear(str(observation.name), time.monotonic())
         observation = self._observations.with_valid_counts(observation)
-        appeared = obstacles.appeared
+        appeared, rejected = obstacles.appeared, self.runner.readings_rejected
         published = self._observations.publish(observation)
+        if observation.reading is not None and self.runner.readings_rejected == rejected:
+            self.silence.hear(str(observation.name), time.monotonic())
         device.on_observation(observation, obstacles.appeared - appeared)
         if published and device.observer is not None:
             await device.publisher.node.committed()

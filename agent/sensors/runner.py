@@ -2,7 +2,7 @@
 
 A sensor that raises an exception is restarted after a pause, so that it continues when a serial port or a camera is
 back. The pause doubles each time, and is short again once the sensor has worked for longer than it. After `SensorError`
-it stays off.
+it stays off. An observation whose reading is rejected, as with NaN, is no sign of health.
 """
 
 from __future__ import annotations
@@ -65,6 +65,8 @@ class SensorRunner:
         """Whether it has given an observation."""
         self._heard_s = time.monotonic()
         """When it gave the last one, or was created."""
+        self._rejected_s = self._heard_s
+        """When it gave the last one whose reading was rejected."""
         self._last_problem = ""
         self._logged: deque[str] = deque(maxlen=PROBLEMS_REMEMBERED)
         """Why values were rejected, as logged."""
@@ -114,7 +116,14 @@ class SensorRunner:
 
     @property
     def _default_state(self) -> str:
+        if self._rejected_s - self._heard_s > QUIET_S:
+            return "away"
         return "delivering" if self._heard else "starting"
+
+    @property
+    def readings_rejected(self) -> int:
+        """How many readings could not be published."""
+        return self._counted["readings rejected"]
 
     def report(self) -> dict[str, Any] | None:
         """Return the sensor's state for `flockmq status`; None if there is nothing to report."""
@@ -159,8 +168,11 @@ class SensorRunner:
         observations = self._sensor.observations()
         try:
             async for observation in observations:
+                before, rejected = (self._heard, self._heard_s), self.readings_rejected
                 self._state, self._heard, self._heard_s = "", True, time.monotonic()
                 await self._take(observation)
+                if self.readings_rejected > rejected:
+                    self._rejected_s, (self._heard, self._heard_s) = self._heard_s, before
         finally:
             if isinstance(observations, AsyncGenerator):
                 # Close its files and ports now, not at garbage collection.

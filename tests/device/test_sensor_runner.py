@@ -1,6 +1,7 @@
 """A sensor that fails is restarted, and its problems are reported."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
@@ -181,3 +182,26 @@ def test_sensor_that_gives_nothing_is_not_called_delivering(monkeypatch):
     monkeypatch.setattr("flockmq.agent.sensors.runner.QUIET_S", 0)
     report = SensorRunner("lot-1", Sensor(), None).report()
     assert (report["state"], "quiet_s" in report) == ("starting", True)
+
+
+def test_sensor_whose_readings_are_all_rejected_does_not_deliver(monkeypatch):
+    now_s, states = 0.0, []
+    monkeypatch.setattr(
+        "flockmq.agent.sensors.runner.time", SimpleNamespace(monotonic=lambda: now_s)
+    )
+
+    class Broken:
+        async def observations(self):
+            nonlocal now_s
+            for is_valid in (False, True, False, False, True):
+                now_s += 40
+                yield is_valid
+                states.append(runner.state)
+
+    async def take(is_valid):
+        if not is_valid:
+            runner.reject("reading", "celsius is NaN")
+
+    runner = SensorRunner("lot-1", Broken(), take)
+    asyncio.run(runner.run())
+    assert states == ["starting", "delivering", "delivering", "away", "delivering"]
