@@ -93,6 +93,10 @@ class Regulars:
         """Return until when a name that has a place may stay."""
         return stays_until(*self._used[name])
 
+    def last_used(self, name: str) -> int:
+        """Return when a name that has a place was used last."""
+        return self._used[name][1]
+
     def remove(self, name: str) -> None:
         """Free the place of a name. Harmless if it has none."""
         self._used.pop(name, None)

@@ -1,7 +1,8 @@
 """Records readings and events: minimum, mean and maximum of each value, once a minute.
 
 Every reading counts, so that a short peak is in the maximum. The event loop only sums up; a thread writes and reads the
-file. Recorded are the numbers and truth values in readings of all devices, the fleet's counts, and hourly ones.
+file. Recorded are the numbers and truth values in readings of all devices, also as text, the fleet's counts, and hourly
+ones.
 
 Times are those of the device's hybrid clock, which is also right on a board without a battery. After a jump the minute
 gets another time, and nothing else happens. On failure: the last hour waits in memory for a disk that cannot be
@@ -30,6 +31,7 @@ from flockmq.agent.history.limits import (
     WAITING_MAX,
 )
 from flockmq.agent.messages import Inference, PayloadInvalid, decode, read_fields
+from flockmq.agent.text.written_values import names_an_id, value_of
 from flockmq.agent.world.value_paths import leaves, results_of
 from flockmq.broker.regulars import crowd_of
 from flockmq.broker.store.disk_faults import is_damage, is_disk_fault, reason_of
@@ -125,7 +127,9 @@ class Recorder:
     def take(self, kind: str, device: str, name: str, payload: bytes) -> None:
         """Add a reading, or a result of a model if `kind` is `inference`, that the world has just applied."""
         sums = self._sums.setdefault((kind, device, name), {})
-        for field, value in _values(kind, payload):
+        for field, found in _values(kind, payload):
+            is_written = isinstance(found, str) and not names_an_id(field)
+            value: Any = value_of(found) if is_written else found
             is_number = isinstance(value, int | float) and -_LARGEST < value < _LARGEST
             if not is_number or field == OWN_TIME:
                 continue

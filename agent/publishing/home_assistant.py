@@ -126,9 +126,10 @@ class HomeAssistant:
 
         before = self._described_before(config_topic)
         entities = DeviceEntities(site, device, self._rules, self._hourly, before)
-        fixed = described["components"] | self._sensor_entities() | entities.of_rules()
-        fixed |= entities.of_hourly() | self._rule_entities(rules_topic)
-        fixed |= self._picture_entities()
+        fixed = described["components"] | entities.of_rules() | entities.of_hourly()
+        fixed |= self._while_up(
+            self._sensor_entities() | self._rule_entities(rules_topic) | self._picture_entities()
+        )
         fixed |= _former_entities(before, fixed)
         description = b""
         published: dict[str, bytes] = {}
@@ -143,7 +144,7 @@ class HomeAssistant:
             has_changed = entities.find_values(self._world.snapshot(), time.monotonic_ns())
             self.crowds = {"values in Home Assistant": entities.crowd}
             if has_changed or not description:
-                described["components"] = fixed | entities.of_values()
+                described["components"] = fixed | self._while_up(entities.of_values())
                 description = orjson.dumps(described)
             values = {config_topic: description, obstacles_topic: orjson.dumps(self._obstacles())}
             if self._rules:
@@ -153,10 +154,17 @@ class HomeAssistant:
                     published[topic] = payload
             await asyncio.sleep(INTERVAL_S)
 
+    def _while_up(self, entities: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+        """Return entities that are unavailable while the device is not up: its last values say nothing then."""
+        status = topic_names.status_topic(site=self._publisher.site, device=self._publisher.device)
+        available = {"availability_topic": status, "availability_template": _AVAILABILITY}
+        return {
+            key: each | available if "unique_id" in each else each for key, each in entities.items()
+        }
+
     def _sensor_entities(self) -> dict[str, dict[str, Any]]:
         """Return an entity for each named sensor, which is on if that delivers nothing."""
         site, device = self._publisher.site, self._publisher.device
-        status = topic_names.status_topic(site=site, device=device)
         found: dict[str, dict[str, Any]] = {}
         for name in self._sensors:  # their characters are safe in templates
             state = f"value_json.sensors['{name}']"
@@ -168,8 +176,6 @@ class HomeAssistant:
                 "unique_id": f"{_id(site, device)}_{_SENSOR}{name}",
                 "state_topic": topic_names.resources_topic(site=site, device=device),
                 "value_template": f"{{{{ 'OFF' if {state} in {WORKING_STATES} else 'ON' }}}}",
-                "availability_topic": status,
-                "availability_template": _AVAILABILITY,
             }
         return found
 
@@ -183,8 +189,6 @@ class HomeAssistant:
                 "unique_id": f"{_id(site, device)}_{_RULE}{rule}_on",
                 "state_topic": topic,
                 "value_template": f"{{{{ 'ON' if value_json['{rule}'] else 'OFF' }}}}",
-                "availability_topic": topic_names.status_topic(site=site, device=device),
-                "availability_template": _AVAILABILITY,
             }
             for rule in self._rules
         }
@@ -207,8 +211,6 @@ class HomeAssistant:
                 "unique_id": f"{_id(site, device)}_{_PICTURE}{name}",
                 "image_topic": topic_names.picture_topic(site=site, device=device, sensor=name),
                 "content_type": "image/jpeg",
-                "availability_topic": topic_names.status_topic(site=site, device=device),
-                "availability_template": _AVAILABILITY,
             }
             for name in self._cameras
         }

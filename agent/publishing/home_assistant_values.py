@@ -17,6 +17,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 
 from flockmq.agent.text.names import shortened
+from flockmq.agent.text.written_values import names_an_id
 from flockmq.agent.world.units import unit_of
 from flockmq.agent.world.value_paths import RESULTS_MAX
 from flockmq.broker import topic_names
@@ -43,7 +44,10 @@ TEXTS_MAX: Final = 2
 """Texts that a value may send beside numbers, such as `unavailable` and `unknown`. With more it is text itself."""
 Steps: TypeAlias = tuple[str | int, ...]
 """The way to a value: names of fields, and places in arrays."""
-Kind: TypeAlias = Literal["number", "switch", "text"]
+Kind: TypeAlias = Literal["number", "numeral", "switch", "text"]
+"""A numeral is a number that comes as text, as from a serial port."""
+_NUMERAL: Final = re.compile(r"-?\d+\.\d+", re.ASCII)
+"""Without decimals it may be the name of a room."""
 
 
 class Value(NamedTuple):
@@ -90,10 +94,13 @@ class Kinds:
         """Take in a value, and return what it is."""
         if value.kind != "text":
             self._seen.add(value.kind)
-        elif len(self._texts) <= TEXTS_MAX:
+        elif len(self._texts) <= TEXTS_MAX and not (
+            "numeral" in self._seen and value.text.lstrip("-").isdecimal()
+        ):
             self._texts.add(value.text)
-        is_text = len(self._seen) != 1 or len(self._texts) > TEXTS_MAX
-        return "text" if is_text else next(iter(self._seen))
+        seen = self._seen - {"number"} if "numeral" in self._seen else self._seen
+        is_text = len(seen) != 1 or len(self._texts) > TEXTS_MAX
+        return "text" if is_text else next(iter(seen))
 
 
 def values_of(world: Snapshot, device: str) -> Iterator[tuple[Value, int]]:
@@ -101,7 +108,8 @@ def values_of(world: Snapshot, device: str) -> Iterator[tuple[Value, int]]:
     for (of, name), heard in world.all_readings.items():
         if of == device:
             for steps, shown, value in islice(_leaves(heard.message), FIELDS_MAX):
-                kind = _kind_of(value)
+                is_numeral = _NUMERAL.fullmatch(_text(value)) and not names_an_id(shown)
+                kind: Kind | None = "numeral" if is_numeral else _kind_of(value)
                 if kind is not None and shown not in _TIMES:
                     yield Value("reading", name, steps, shown, kind, _text(value)), heard.heard_ns
     for (of, name), result in world.inferences.items():
@@ -133,10 +141,14 @@ def entity_of(value: Value, site: str, device: str) -> dict[str, Any]:
     if value.kind == "switch":
         states = f"'ON' if {found} == True else 'OFF' if {found} == False else {other}"
         return entity | {"value_template": f"{{{{ {states} }}}}"}
-    if value.kind == "number":
+    if value.kind != "text":
         entity["state_class"] = "measurement"
-        # Only a number times 0 is 0.
-        entity["value_template"] = f"{{{{ {found} if {found} * 0 == 0 else {other} }}}}"
+        is_number = (
+            f"({found} or 0) * 0 == 0"  # only a number times 0 is 0; null and '' pass as they are
+        )
+        if value.kind == "numeral":
+            is_number = f"('%s' % {found}).lstrip('-').replace('.', '', 1).isdigit()"
+        entity["value_template"] = f"{{{{ {found} if {is_number} else {other} }}}}"
         unit, device_class = unit_of(value.field) if value.of == "reading" else (None, None)
         if unit is not None:
             entity["unit_of_measurement"] = unit

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq.agent.config.rules import PLACEHOLDERS
 from flockmq.agent.payloads.alert import VALUE_CHARACTERS_MAX
-from flockmq.agent.text.written_values import UNAVAILABLE, Notation, value_of
+from flockmq.agent.text.written_values import UNAVAILABLE, Notation, names_an_id, value_of
 from flockmq.agent.world.value_paths import parse_path
 from flockmq.broker.alert_mark import Mark
 
@@ -71,9 +71,16 @@ class Rule:
 
         It does not between `until` and the limit, and if it is no number.
         """
-        config, equals, value = self._config, self._equals, _meaning(value)
+        config, equals = self._config, self._equals
         if value == UNAVAILABLE != equals:
             return None
+        if (
+            isinstance(value, str)
+            and isinstance(config.equals, str)
+            and names_an_id(self.path.field)
+        ):
+            return value == config.equals
+        value = _meaning(value)
         if equals is not None:
             return isinstance(value, bool) is isinstance(equals, bool) and bool(value == equals)
         if isinstance(value, bool) or not isinstance(value, int | float):

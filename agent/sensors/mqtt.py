@@ -5,8 +5,9 @@ of `readings` gives one reading. Its name comes from the topic, and from the pay
 its fields from the payload (`payloads.py`).
 
 Two topics may not give one name, since they would replace each other's values. The first entry of `readings` counts,
-then the first topic in the alphabet, so it is the same one after each start. The first problem of each topic is logged,
-and `flockmq status` shows the last one of all. Other messages are not affected.
+then the first topic in the alphabet, so it is the same one after each start. A topic that is used no more, as that of a
+replaced board, passes its name on. The first problem of each topic is logged, and `flockmq status` shows the last one
+of all. Other messages are not affected.
 """
 
 from __future__ import annotations
@@ -49,6 +50,8 @@ MAPPINGS_MAX: Final = 100
 """A filter with wildcards covers all devices of a kind. Guess."""
 READINGS_MAX: Final = 256
 """What other devices remember of one device. Beyond it, those that are used no more make room."""
+REPLACED_NS: Final = 3_600 * 1_000_000_000
+"""A topic that is silent for an hour passes its name on to another one, until it comes again. Guess."""
 WAITING_MAX: Final = 1_024
 """Readings that wait to be published: four of each. The oldest go."""
 SLICE: Final = 16
@@ -187,9 +190,7 @@ class MqttSensor:
             self._refuse(topic, str(error))
             return
         if doubt := self._notations.take_doubt():
-            self._note_problem(
-                topic, f'{doubt}; write decimal = "," or "." in entry {number + 1} of readings'
-            )
+            self._note_problem(topic, f"{doubt} in entry {number + 1} of readings")
         if len(self._waiting) == WAITING_MAX:
             self._counted["dropped"] += 1
         self._waiting.append(Observation(time.monotonic_ns(), values, name=name))
@@ -207,7 +208,7 @@ class MqttSensor:
             else self.client_filters[0]
         )
         counted = {"readings": len(self._sources), **self._counted}
-        state = "delivering" if self._counted else "starting"
+        state = "delivering" if self._sources else "starting"
         return SensorReport(source, state, problem, counted)
 
     def _name(self, number: int, topic: str, found: Any) -> str:
@@ -217,12 +218,13 @@ class MqttSensor:
         if not name:
             raise PayloadUnclear(f"name {mapped.name} has no letter or digit here; write another")
         known = self._sources.get(name, source)
-        if known < source:
+        now_ns = time.monotonic_ns()
+        if known < source and now_ns - self._places.last_used(name) < REPLACED_NS:
             raise PayloadUnclear(_taken(name, known, source))
         if known > source:
             self._note_problem(known[1], _taken(name, source, known))
         self._sources[name] = source
-        gone = self._places.use(name, time.monotonic_ns())
+        gone = self._places.use(name, now_ns)
         if gone is not None:
             del self._sources[gone]
             self._ids.pop(gone, None)

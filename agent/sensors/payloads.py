@@ -18,7 +18,13 @@ from typing import TYPE_CHECKING, Any, Final
 import orjson
 
 from flockmq.agent.limits import PAYLOAD_BYTES_MAX, READING_LEVELS_MAX
-from flockmq.agent.text.written_values import Notation, read_json, value_of
+from flockmq.agent.text.written_values import (
+    Notation,
+    names_an_id,
+    read_json,
+    says_nothing,
+    value_of,
+)
 from flockmq.agent.world.value_paths import value_at
 
 if TYPE_CHECKING:
@@ -78,6 +84,8 @@ class FieldNotations:
         """
         if decimal == "none":
             return text
+        if names_an_id(place):
+            return None if value_of(text) is None else text
         known = self._notations.get((topic, place))
         notation = known or Notation(decimal)
         has_shown = notation.note(text) or known is not None
@@ -88,11 +96,18 @@ class FieldNotations:
         if doubt := notation.doubt(text):
             notation = self._topics.get(topic, notation)
             if notation.doubt(text):
-                self._doubt = f"{place} is {text}, which {doubt}"
-        return value_of(text, notation)
+                self._doubt = f'{place} is {text}, which {doubt}; write decimal = "," or "."'
+                return text
+        value = value_of(text, notation)
+        if notation.has_numbers and isinstance(value, str) and not says_nothing(text):
+            self._doubt = (
+                f"{place} was a number before, but {_shown(text)} is none, and stays text; if it has ids, write "
+                'decimal = "none"'
+            )
+        return value
 
     def take_doubt(self) -> str:
-        """Return which text since the last call may be two numbers, and so stays text; empty if none may."""
+        """Return which text since the last call stays one in doubt, and what to write; empty if none does."""
         doubt, self._doubt = self._doubt, ""
         return doubt
 

@@ -10,7 +10,8 @@ ids: `00214`, `83120E45`, `+4915112345678`, and more than 15 digits. `1,250` sta
 1250, until another value shows what the comma means.
 
 What the texts of one field or table have shown is kept in a `Notation`. If a field has ids, those with digits only are
-ids as well, unless it also has numbers with decimals. Beside `HEAT` and `AUTO`, `OFF` is a mode. Does no I/O.
+ids as well, unless it also has numbers with decimals. If it has numbers, `09` and `1 234,5` are numbers, too. Beside
+`HEAT` and `AUTO`, `OFF` is a mode. A field's name may say that it has ids: version `1.10` is not 1.1. Does no I/O.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ __all__ = [
     "Notation",
     "TableNotation",
     "may_have_long_number",
+    "names_an_id",
     "read_json",
     "says_nothing",
     "value_of",
@@ -70,6 +72,16 @@ _HEXADECIMAL_ID: Final = (
 _ID: Final = re.compile(rf"-?0\d+|[+-]?\d{{16,}}|\+\d{{7,}}|{_HEXADECIMAL_ID}", re.ASCII)
 """Also zeros in front, more digits than a number keeps, and telephone numbers."""
 _ID_IN_TABLE: Final = re.compile(_HEXADECIMAL_ID, re.ASCII)
+_PADDED: Final = re.compile(r"-?0\d{1,3}", re.ASCII)
+"""As hours and displays have it. Longer ones are postcodes and cards."""
+_SPACED: Final = re.compile(r"[+-]?[1-9]\d{0,2}(?: \d{3})+(?:[.,]\d+)?", re.ASCII)
+"""With plain spaces between thousands, or several numbers."""
+_ID_FIELD: Final = re.compile(
+    r"(?:^|[\W_]|(?<=[a-z])(?=[A-Z]))"
+    r"(?i:(?:id|uid|uuid|rfid|serial|mac|imei|imsi|iccid|card|barcode|ean|gtin|zip|postcode|phone|version|firmware)"
+    r"(?:[\W_]?(?:number|no|nr|code))?)\Z"
+)
+"""The last words of a field's name, as in `card_id`, `serialNumber` and `DS18B20.Id`."""
 _LONG: Final = re.compile(r"\d{19}")
 _BITS_64: Final = range(-(2**63), 2**64)
 
@@ -81,7 +93,7 @@ class Notation:
         decimal: The decimal mark, `.` or `,`, if somebody has said it.
     """
 
-    __slots__ = ("_decimal", "_has_ids", "_modes", "_seen")
+    __slots__ = ("_decimal", "_has_ids", "_modes", "_seen", "has_numbers")
     _clear = "."
     """This mark is a decimal one as long as nothing else is known: so all programs write it."""
 
@@ -89,12 +101,14 @@ class Notation:
         self._decimal = decimal
         self._seen = ""
         """The decimal marks of the numbers."""
+        self.has_numbers = False
+        """Whether one of its texts was a number."""
         self._has_ids = False
         self._modes: tuple[str, ...] = ()
 
     def note(self, text: str) -> bool:
         """Learn from a text. Return whether it has shown anything."""
-        text = _plain(text)
+        text = self._plain(text)
         if _USUAL.fullmatch(text):
             shown = "."
         elif not _LIKE_A_NUMBER.fullmatch(text):
@@ -106,7 +120,8 @@ class Notation:
             shown = "" if _THOUSANDS.fullmatch(text) else _decimal_in(text) or ""
         if shown not in self._seen:
             self._seen += shown
-        return bool(shown)
+        self.has_numbers = self.has_numbers or self.number(text) is not None
+        return self.has_numbers
 
     def _note_word(self, word: str) -> bool:
         if word in _SWITCHES or not (word.isupper() and word.isalpha()):
@@ -124,7 +139,7 @@ class Notation:
 
     def number(self, text: str) -> float | None:
         """Return the number that a text is; None if it is none, or may be something else."""
-        text = _plain(text)
+        text = self._plain(text)
         if _USUAL.fullmatch(text):
             return float(text)
         if not _LIKE_A_NUMBER.fullmatch(text) or self._is_id(text):
@@ -139,12 +154,21 @@ class Notation:
         """Return which two numbers a text may be; empty if it is clear."""
         if "," not in text and "." not in text:
             return ""
-        text = _plain(text)
+        text = self._plain(text)
         thousands = _THOUSANDS.fullmatch(text)
         mark = thousands[1] if thousands and text.count(thousands[1]) == 1 else ""
         if self.decimal or mark in {"", self._clear}:
             return ""
         return f"may be {text.replace(mark, '.')} or {text.replace(mark, '')}"
+
+    def _plain(self, text: str) -> str:
+        """Return a text without what only pads a number, if it is known to be one."""
+        text = text.strip().replace("\u2212", "-")  # the minus of Swedish, Finnish and others
+        if not (self.has_numbers or self._decimal):
+            return text
+        if _PADDED.fullmatch(text):
+            return str(int(text))
+        return text.replace(" ", "\u00a0") if _SPACED.fullmatch(text) else text
 
     def _is_id(self, text: str) -> bool:
         is_beside_ids = self._has_ids and not self._seen and text.isdecimal()
@@ -185,6 +209,11 @@ def value_of(text: str, notation: Notation | None = None) -> str | float | bool 
     return text if number is None else number
 
 
+def names_an_id(field: str) -> bool:
+    """Return whether the name of a field says that its texts are no quantities."""
+    return _ID_FIELD.search(field) is not None
+
+
 def says_nothing(value: object) -> bool:
     """Return whether a value is a text that only says that there is none."""
     return isinstance(value, str) and value.strip().lower() in _NOTHING
@@ -208,10 +237,6 @@ def read_json(text: str) -> Any:
 def _whole(digits: str) -> int | str:
     number = int(digits) if len(digits) <= 20 else 2**64
     return number if number in _BITS_64 else digits
-
-
-def _plain(text: str) -> str:
-    return text.strip().replace("\u2212", "-")  # the minus of Swedish, Finnish and others
 
 
 def _decimal_in(text: str) -> str | None:

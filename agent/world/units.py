@@ -26,6 +26,10 @@ _SHORT_UNITS: Final[dict[str, tuple[tuple[str, ...], tuple[str, str]]]] = {
     "mps": (("speed", "velocity", "wind", "gust"), ("m/s", "speed")),
 }
 """The same for those that are units only behind certain words. Others mean phase C, minutes, or messages per second."""
+_OTHER: Final = frozenset({"kilo", "mega", "milli", "micro", "deci", "centi", "per"})
+"""Before a unit, these make it another one."""
+_DIFFERENCES: Final = frozenset({"delta", "diff", "difference", "offset", "rise", "hysteresis"})
+"""Home Assistant would show a difference of 2 °C as 35.6 °F."""
 
 
 def unit_of(field: str) -> tuple[str | None, str | None]:
@@ -33,4 +37,7 @@ def unit_of(field: str) -> tuple[str | None, str | None]:
     words = [word for word in re.split(r"[\W_]+", field.lower()) if not word.isdecimal()]
     before, last = ["", "", *words][-2:]
     meant, unit = _SHORT_UNITS.get(last, ((), None))
-    return unit if unit is not None and before in meant else _UNITS.get(last, (None, None))
+    if before in _OTHER:
+        return None, None
+    shown, device_class = unit if unit and before in meant else _UNITS.get(last, (None, None))
+    return shown, device_class if _DIFFERENCES.isdisjoint(words) else None

@@ -271,3 +271,14 @@ def test_a_history_is_shown_while_its_disk_is_read_only(tmp_path, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr("flockmq.agent.history.file.os.open", refused)
         run(second, tmp_path)
+
+
+def test_numbers_that_come_as_text_are_recorded(tmp_path):
+    async def story():
+        here = Here(tmp_path)
+        await here.recorder.start()
+        here.send(celsius="21.5", card_id="1234", mode="heat")
+        assert set(here.recorder.paths()) == {"sensor/a/gas/celsius"}
+        await here.recorder.stop()
+
+    asyncio.run(story())

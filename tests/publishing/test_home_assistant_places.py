@@ -1,11 +1,14 @@
 """Which values have entities in Home Assistant if there are more than places, and what they mean."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
 
 from flockmq.agent.publishing import home_assistant_entities
 from flockmq.agent.publishing.home_assistant_entities import DeviceEntities
+from flockmq.agent.world.units import unit_of
+from tests.publishing.home_assistant import rendered
 
 MINUTE = 60_000_000_000
 
@@ -58,3 +61,22 @@ def test_number_after_a_text_makes_the_value_a_number(entities):
     assert kind() == "measurement"
     assert not entities.find_values(world(t=(3, "unavailable")), 3 * MINUTE)
     assert kind() == "measurement"
+
+
+@pytest.mark.parametrize("values", [(21.5, 22, -3, 0), ("21.5", "22", "-3", "0")])
+def test_number_is_shown_however_it_is_written(entities, values):
+    for minute, value in enumerate(values, 1):
+        entities.find_values(world(t=(minute, value)), minute * MINUTE)
+    entity = entities.of_values()["reading_t_v"]
+    assert entity["state_class"] == "measurement"
+    payloads = [*({"v": each} for each in (*values, "unavailable", None)), {}]
+    states = [rendered(entity["value_template"], json.dumps(each)) for each in payloads]
+    assert states == ["21.5", "22", "-3", "0", "None", "None", ""]
+
+
+@pytest.mark.parametrize(
+    ("field", "unit"),
+    [("kilo_watts", (None, None)), ("mv_per_ppm", (None, None)), ("delta_celsius", ("°C", None))],
+)
+def test_word_before_a_unit_counts(field, unit):
+    assert unit_of(field) == unit

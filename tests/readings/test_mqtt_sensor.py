@@ -255,6 +255,55 @@ def test_field_keeps_its_type():
     assert [each["kw"] for each in given(sensor)] == ["04A3B2C1", "12345678", 12345678]
 
 
+@pytest.mark.parametrize(
+    ("field", "texts", "values"),
+    [
+        ("hour", ["10", "09", "00", "-05", "11"], [10, 9, 0, -5, 11]),
+        ("litres", ["999,5", "1 000,5", "12 000"], [999.5, 1000.5, 12000]),
+        ("pair", ["12 000", "09"], ["12 000", "09"]),
+        ("version", ["1.9", "1.10", "1.10.1"], ["1.9", "1.10", "1.10.1"]),
+        ("card_id", ["12345678", "04A3B2C1"], ["12345678", "04A3B2C1"]),
+        ("serialNumber", ["1E5"], ["1E5"]),
+        ("grid", ["230"], [230]),
+    ],
+)
+def test_field_keeps_its_type_from_the_first_message(field, texts, values):
+    sensor = make("a", {"readings": [{"topic": "a", "name": "x"}]})
+    for text in texts:
+        sensor.hear_client(0, "a", json.dumps({field: text}).encode())
+    assert [each[field] for each in given(sensor)] == values
+    assert not sensor.report().last_problem
+
+
+def test_text_in_a_field_of_numbers_is_named():
+    sensor = make("a", {"readings": [{"topic": "a", "name": "x", "field": "guest"}]})
+    for text in (b"12345678", b"unavailable"):
+        sensor.hear_client(0, "a", text)
+    assert not sensor.report().last_problem
+    sensor.hear_client(0, "a", b"04A3B2C1")
+    assert sensor.report().last_problem == (
+        "a: guest was a number before, but 04A3B2C1 is none, and stays text; if it has ids, write "
+        'decimal = "none" in entry 1 of readings'
+    )
+
+
+def test_board_without_values_delivers_nothing():
+    sensor = make("a", {"readings": [{"topic": "a", "name": "x"}]})
+    sensor.hear_client(0, "a", b'{"celsius":nan}')
+    assert sensor.report().state == "starting"
+    sensor.hear_client(0, "a", b'{"celsius":4}')
+    assert sensor.report().state == "delivering"
+
+
+def test_replaced_board_passes_its_name_on(monkeypatch):
+    sensor = make("a", {"readings": [{"topic": "tele/+", "name": "boiler"}]})
+    sensor.hear_client(0, "tele/esp-1", b"1")
+    sensor.hear_client(0, "tele/esp-2", b"2")
+    monkeypatch.setattr(mqtt, "REPLACED_NS", 0)
+    sensor.hear_client(0, "tele/esp-2", b"3")
+    assert given(sensor) == [{"value": 1}, {"value": 3}]
+
+
 def test_one_field_shows_what_the_commas_of_others_mean():
     sensor = make("a", {"readings": [{"topic": "a/+", "name": "{1}"}]})
     sensor.hear_client(0, "a/pump", b'{"kw":"1,250","volts":"230,1"}')

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from flockmq.agent.config.rules import CommandConfig
+from flockmq.agent.rules.rule import Rule
 from tests.rules.fleets import RuleFleet, gas
 from tests.world.world_inputs import S, count, heartbeat, status
 
@@ -163,6 +164,11 @@ def test_value_may_be_written_as_text(equals, value, other):
         fleet.run(1)
         assert not fleet.decisions["a"].problem("gas")
     assert fleet.payloads() == ["ON", "OFF"]
+
+
+def test_versions_are_compared_as_text():
+    rule = Rule(gas(when="sensor/+/+/version", above=None, until=None, equals="1.10"))
+    assert (rule.holds("1.10"), rule.holds("1.1")) == (True, False)
 
 
 def test_number_as_text_passes_a_limit():
