@@ -23,7 +23,6 @@ from setuptools import Distribution
 __all__ = ["CompiledHook"]
 
 MESSAGE_PATH: Final = (
-    "flockmq/broker/embedded/accepted_link.py",
     "flockmq/broker/embedded/connection.py",
     "flockmq/broker/embedded/queues/in_flight.py",
     "flockmq/broker/embedded/queues/queued_message.py",

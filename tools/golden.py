@@ -27,7 +27,6 @@ from flockmq.broker.mesh.wire.bundle import (
     lane_of,
     message_of,
 )
-from flockmq.broker.mesh.wire.compression import DICTIONARY
 from flockmq.broker.mesh.wire.control import (
     Ack,
     BundleRequest,
@@ -49,7 +48,7 @@ from flockmq.broker.mesh.wire.control import (
     pack_sums,
 )
 from flockmq.broker.mesh.wire.hashes import entry_hash, text_hash
-from flockmq.broker.mesh.wire.packing import pack, unpack
+from flockmq.broker.mesh.wire.packing import DICTIONARY, pack, unpack
 from flockmq.broker.mesh.wire.tags import with_tag
 from flockmq.broker.signing.bundle_tags import mac_tag, signed_bytes
 from flockmq.broker.signing.mac_key import MacKey
@@ -112,7 +111,7 @@ def bundle(
     kind = frame.UNICAST if header.to else frame.BUNDLE
     sent = body if remaining_ms else b""
     header, head = with_tag(header, body, authenticator)
-    if packed and (both := pack(header, head, body)) is not None:
+    if packed and (both := pack(head, body)) is not None:
         kind, (head, sent) = frame.PACKED, both
     return frame.encode_bundle(head, sent, remaining_ms, hops, kind)
 

@@ -33,6 +33,7 @@ from flockmq.broker.topics import place
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from flockmq.broker.embedded.ingress import Pipe
     from flockmq.broker.mesh.wire.bundle import Header
 
 __all__ = ["DishonestDevice"]
@@ -111,10 +112,10 @@ class DishonestDevice(NodeRole):
 
     def _record_bundles(self) -> None:
         """Keep the bundles that pass through."""
-        mesh = self.node._mesh
-        receive = mesh.receive
+        links = self.node.links
+        receive = links.link_frame
 
-        def record(name: str, data: bytes, now_ns: int) -> None:
+        def record(name: str, pipe: Pipe, data: bytes) -> None:
             try:
                 for kind, record in frame.decode_frame(data):
                     sort, bundle = unpack(record) if kind == frame.PACKED else (kind, record)
@@ -124,9 +125,9 @@ class DishonestDevice(NodeRole):
                             self._bundles.append((header, head, body))
             except FrameInvalid:
                 pass
-            receive(name, data, now_ns)
+            receive(name, pipe, data)
 
-        mesh.receive = record  # sees the frames before the mesh does
+        links.link_frame = record  # type: ignore[assignment]  # sees the frames before the mesh does
 
     def _misuse_bundles(self) -> None:
         """Replay, alter and forge in turn, each in its own frame."""

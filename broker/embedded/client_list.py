@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq.broker.embedded.accepted_link import claimed_device
+from flockmq.broker.links.link import claimed_device
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator

@@ -15,10 +15,6 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from flockmq.broker.embedded.accepted_link import (
-    AcceptedLinkPipe,
-    link_peer,
-)
 from flockmq.broker.embedded.admission.topic_access import (
     PUBLISH,
     SUBSCRIBE,
@@ -29,6 +25,10 @@ from flockmq.broker.embedded.admission.topic_access import (
 from flockmq.broker.embedded.session_connection import SessionConnection
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
 from flockmq.broker.errors import MalformedPacket, Refused, TooLong
+from flockmq.broker.links.link import (
+    AcceptedLinkPipe,
+    link_peer,
+)
 from flockmq.broker.mqtt import bodies, bodies5, packets, packets5
 from flockmq.broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq.broker.mqtt.reason_codes import (

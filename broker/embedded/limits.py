@@ -107,7 +107,7 @@ class Limits:
     # most clients give up and retry.
     waiting_handshakes_max: int = 128
     # Places beside `connections_max`, which ordinary clients cannot take: one per link for neighbours
-    # (`accepted_link.py`), and a few terminals for operators and flockmq's own commands on the device.
+    # (`links/link.py`), and a few terminals for operators and flockmq's own commands on the device.
     neighbours_max: int = 64
     operators_max: int = 16
     # Connections with one member's certificate. A message to all of them takes a write of 10 us each. A person runs a

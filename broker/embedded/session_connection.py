@@ -18,15 +18,15 @@ from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING
 
-from flockmq.broker.embedded.accepted_link import (
-    choose_session,
-    claimed_device,
-)
 from flockmq.broker.embedded.admission.logins import ConnectRefused
 from flockmq.broker.embedded.admission.places import COMMANDS_PREFIX, Place
 from flockmq.broker.embedded.streams.byte_stream import ByteStream, ConnectionTable
 from flockmq.broker.embedded.streams.deadlines import Deadline
 from flockmq.broker.embedded.streams.sockets import is_local
+from flockmq.broker.links.link import (
+    choose_session,
+    claimed_device,
+)
 from flockmq.broker.mqtt import packets, packets5, properties
 from flockmq.broker.mqtt.bodies import (
     ACCEPTED,

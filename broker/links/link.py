@@ -1,36 +1,53 @@
-"""The dialling end of a link: connects to a neighbour's broker, then sends and receives frames.
+"""The two ends of a link, as pipes of frames: the one that has dialled, and the one whose broker has accepted it.
 
 A link is an ordinary MQTT session at the neighbour's broker, with client id `mesh-{device}`. It subscribes to
 `mesh/v1/{device}/{neighbour}` and publishes frames on `mesh/v1/{neighbour}/{device}` at QoS 0. So one port and one
-security setting serve clients and links, and a device behind NAT joins by dialling out.
+security setting serve clients and links, and a device behind NAT joins by dialling out (`dialler.py` decides when).
 
 If this device has an identity, the connection uses TLS, and the broker must present the neighbour's certificate.
 
-`dialler.py` decides when to connect. When the neighbour refuses, the connection closes and `ready` raises the reason.
+Assumes: a client with such an id was authenticated as that neighbour (`embedded/admission/authentication.py`). On
+failure: any other subscription under `mesh/` is refused, such as that of a neighbour that expects another device here.
+The connection then closes, and `ready` of the dialling end raises the reason. A closed pipe ignores frames.
 """
 
 from __future__ import annotations
 
 import ssl
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq.broker.embedded.limits import LINK_AHEAD_BYTES, LINK_SLICE_S
 from flockmq.broker.embedded.streams.time_slices import TimeSlices
+from flockmq.broker.errors import MalformedPacket
 from flockmq.broker.identity.tls import NOT_ADMITTED, explain
 from flockmq.broker.identity.trust import NotAdmitted
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.bodies import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE
 from flockmq.broker.mqtt.client.packet_connection import KEEP_ALIVE_S, PacketConnection
+from flockmq.broker.mqtt.topic_filters import is_valid_filter
 from flockmq.broker.topic_names import frame_topic
 
 if TYPE_CHECKING:
     import asyncio
+    from collections.abc import Mapping
 
     from flockmq.broker.embedded.ingress import Pipe
     from flockmq.broker.identity.trust import Holder, Trust
     from flockmq.broker.links.rhythm import Rhythm
 
-__all__ = ["DialledPipe", "NameTaken", "Neighbour", "Owner", "Unwelcome"]
+__all__ = [
+    "AcceptedLinkPipe",
+    "DialledPipe",
+    "NameTaken",
+    "Neighbour",
+    "Owner",
+    "Unwelcome",
+    "choose_session",
+    "claimed_device",
+    "link_peer",
+]
+
+_CLIENT_PREFIX: Final = "mesh-"
 
 
 class Unwelcome(ConnectionError):
@@ -90,6 +107,7 @@ class DialledPipe(PacketConnection):
         self._owner = owner
         self._topic_field = packets.string_field(frame_topic(to=peer, sender=device))
         self._inbound = frame_topic(to=device, sender=peer)
+        self._inbound_field = packets.string_field(self._inbound)
         self._attached = False
         self._slices = TimeSlices(LINK_SLICE_S)
         self._waiting = False
@@ -114,7 +132,7 @@ class DialledPipe(PacketConnection):
 
     def introduce(self) -> None:
         """Send CONNECT with this device's id."""
-        self.write(packets.encode_connect(f"mesh-{self._device}", KEEP_ALIVE_S))
+        self.write(packets.encode_connect(_CLIENT_PREFIX + self._device, KEEP_ALIVE_S))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Check who is there. Nothing is sent yet: only one of several connections becomes the link."""
@@ -146,6 +164,18 @@ class DialledPipe(PacketConnection):
             return
         self.take_packets()
 
+    def take_packets(self) -> None:
+        """Pass on the frames that have arrived, and handle other packets."""
+        field = self._inbound_field
+        try:
+            for kind, flags, body in self._parser.packets():
+                if kind != packets.PUBLISH:
+                    self.packet(kind, flags, body)
+                elif self._attached and body.startswith(field):
+                    self._owner.link_frame(self._peer, self, body[len(field) :])
+        except MalformedPacket as error:
+            self.on_malformed(error)
+
     def _continue(self) -> None:
         self._waiting = False
         if self._transport is not None and not self._transport.is_closing():
@@ -159,13 +189,9 @@ class DialledPipe(PacketConnection):
             if not standing.counts:
                 self.abort()
 
-    def packet(self, kind: int, flags: int, body: bytes) -> None:
-        """Handle a packet from the neighbour's broker."""
-        if kind == packets.PUBLISH:
-            topic, payload, _ = packets.parse_publish(flags, body)
-            if topic == self._inbound and self._attached:
-                self._owner.link_frame(self._peer, self, payload)
-        elif kind == packets.CONNACK and len(body) == 2:
+    def packet(self, kind: int, flags: int, body: bytes) -> None:  # noqa: ARG002 - as in the base class
+        """Handle an answer of the neighbour's broker."""
+        if kind == packets.CONNACK and len(body) == 2:
             if body[1]:
                 refusal = ConnectionError if body[1] == REFUSED_UNAVAILABLE else Unwelcome
                 hint = ""
@@ -204,3 +230,89 @@ class DialledPipe(PacketConnection):
         else:
             hint = "" if self._trust else "; if that port is for TLS, this device needs [tls]"
             self.lost(ConnectionError(str(exc or f"closed before the link was up{hint}")))
+
+
+class _HasOutput(Protocol):
+    """A session."""
+
+    @property
+    def output(self) -> object | None:
+        """The session's connection, if it has one."""
+
+
+class Carrier(Protocol):
+    """The connection under a pipe."""
+
+    def write(self, data: bytes) -> None:
+        """Write whole packets."""
+
+    def close(self, reason: str) -> None:
+        """Close once everything written is sent."""
+
+    def keep_rhythm(self, rhythm: Rhythm, topic_field: bytes) -> None:
+        """Write at this rhythm from now on, with padding on this topic."""
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Bytes that the kernel has not accepted; 0 when closed."""
+
+
+def claimed_device(client_id: str) -> str | None:
+    """Return the device that a client id claims; None for an ordinary client."""
+    if not client_id.startswith(_CLIENT_PREFIX):
+        return None
+    return client_id.removeprefix(_CLIENT_PREFIX)
+
+
+def choose_session(client_id: str, sessions: Mapping[str, _HasOutput]) -> str:
+    """Return the name of the session that a client opens.
+
+    A neighbour has two, since two devices may have the same name; the node decides whose link stays. While both
+    sessions are connected, a third connection takes over the later one.
+    """
+    if claimed_device(client_id) is None:
+        return client_id
+    names = (client_id, f"{client_id}/2")
+    free = [name for name in names if name not in sessions or sessions[name].output is None]
+    return free[0] if free else [name for name in sessions if name in names][-1]
+
+
+def link_peer(client_id: str, topic_filter: str, device: str) -> str | None:
+    """Return the neighbour if this is its subscription to link frames of `device`; otherwise None."""
+    peer = claimed_device(client_id)
+    levels = topic_filter.split("/")
+    fits = levels[:-1] == ["mesh", "v1", peer] and levels[-1] in ("+", device)
+    return peer if peer and fits and is_valid_filter(topic_filter) else None
+
+
+class AcceptedLinkPipe:
+    """A `Pipe` over an accepted connection."""
+
+    __slots__ = ("_carrier", "_field", "ahead_bytes", "incoming_prefix", "peer")
+
+    def __init__(self, carrier: Carrier, device: str, peer: str) -> None:
+        self.peer = peer
+        # The body of a link frame starts with the topic, since there is no packet id at QoS 0.
+        self.incoming_prefix = packets.string_field(frame_topic(to=device, sender=peer))
+        self._field = packets.string_field(frame_topic(to=peer, sender=device))
+        self._carrier = carrier
+        self.ahead_bytes = LINK_AHEAD_BYTES
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Bytes written that the kernel has not accepted."""
+        return self._carrier.unsent_bytes
+
+    def send(self, frames: list[bytes]) -> None:
+        """Write each frame as one QoS 0 PUBLISH, all of them in one write."""
+        self._carrier.write(packets.publish_frames(self._field, frames))
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._carrier.close("the link was closed from this side")
+
+    def keep_rhythm(self, rhythm: Rhythm) -> bool:
+        """Write at this rhythm from now on. Returns True."""
+        self.ahead_bytes = rhythm.beat_bytes
+        self._carrier.keep_rhythm(rhythm, self._field)
+        return True

@@ -34,6 +34,7 @@ from flockmq.broker.mesh.wire.frame import (
     WILLS,
     decode_link_message,
     encode_link_message,
+    is_telemetry,
 )
 from flockmq.broker.runtime.tasks import start_task
 from flockmq.broker.topic_names import is_id
@@ -283,9 +284,12 @@ class Links:
             for callback in receivers:
                 callback(peer, found[1])
             return
-        if not self._telemetry.hold(peer, frame):
-            self._mesh.receive(peer, frame, time.monotonic_ns())
-            self.request_flush()
+        if is_telemetry(frame) and self._telemetry.hold(peer, frame):
+            return
+        if peer in self._telemetry.waiting:
+            self._telemetry.pass_on(peer)  # so that this frame does not overtake them
+        self._mesh.receive(peer, frame, time.monotonic_ns())
+        self.request_flush()
 
     def link_detached(self, peer: str, pipe: Pipe) -> None:
         """Remove a pipe that has closed."""

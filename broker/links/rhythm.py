@@ -6,7 +6,7 @@ here, whatever protocol it belongs to.
 
 What takes longer than BEATS_MAX is written at once, and can be seen: models, and the largest pictures. Otherwise the
 neighbour would give up the link, or ask for the same again. The mesh sends other long records in parts
-(`frame_builder.py`).
+(`outbox.py`).
 
 The rhythm counts for what this device writes; the neighbour decides about the other direction. If the device was busy,
 beats are late, and if the network does not accept a beat, the next one is left out.

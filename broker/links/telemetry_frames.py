@@ -10,8 +10,6 @@ import asyncio
 import time
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mesh.wire.frame import is_telemetry
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -37,18 +35,16 @@ class TelemetryFrames:
     ) -> None:
         self._receive = receive
         self._request_flush = request_flush
-        self._waiting: dict[str, list[bytes]] = {}
+        self.waiting: dict[str, list[bytes]] = {}
         self._waiting_bytes = 0
         self._passed_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
     def hold(self, peer: str, frame: bytes) -> bool:
-        """Take a frame if it can wait. Otherwise pass on what waits of this neighbour, and return False."""
-        if self._waiting_bytes + len(frame) > WAITING_BYTES_MAX or not is_telemetry(frame):
-            if peer in self._waiting:
-                self.pass_on(peer)
+        """Take a frame that `is_telemetry`. Return False if too many wait already."""
+        if self._waiting_bytes + len(frame) > WAITING_BYTES_MAX:
             return False
-        self._waiting.setdefault(peer, []).append(frame)
+        self.waiting.setdefault(peer, []).append(frame)
         self._waiting_bytes += len(frame)
         if self._timer is None:
             wait_s = max(0.0, self._passed_s + WAIT_S - time.monotonic())
@@ -57,12 +53,12 @@ class TelemetryFrames:
 
     def pass_on(self, peer: str) -> None:
         """Pass on what waits of one neighbour."""
-        for frame in self._waiting.pop(peer, ()):
+        for frame in self.waiting.pop(peer, ()):
             self._waiting_bytes -= len(frame)
             self._receive(peer, frame)
 
     def _pass_all_on(self) -> None:
         self._timer, self._passed_s = None, time.monotonic()
-        for peer in list(self._waiting):
+        for peer in list(self.waiting):
             self.pass_on(peer)
         self._request_flush()

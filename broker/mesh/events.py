@@ -231,23 +231,6 @@ class Changes(msgspec.Struct, omit_defaults=True):
                     del bundles[: at + 1]
                     break
 
-    @property
-    def any(self) -> bool:
-        """Return whether anything has changed."""
-        return bool(
-            self.passed
-            or self.own
-            or self.retained
-            or self.proofs
-            or self.own_held
-            or self.own_replaced
-            or self.relayed
-            or self.wills
-            or self.heard
-            or self.clock_bound is not None
-            or self.incarnation is not None
-        )
-
 
 @dataclass(slots=True)
 class Restored:

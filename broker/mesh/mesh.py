@@ -44,12 +44,12 @@ from flockmq.broker.mesh.retained.retained_map import RetainedMap, entry_of
 from flockmq.broker.mesh.spread.intake import Intake
 from flockmq.broker.mesh.spread.large_messages import check_size
 from flockmq.broker.mesh.spread.last_arrival import last_arrivals
-from flockmq.broker.mesh.spread.reception import Reception
 from flockmq.broker.mesh.spread.tree import Tree
 from flockmq.broker.mesh.spread.unicast import Unicast, check_unicast
 from flockmq.broker.mesh.state import State
 from flockmq.broker.mesh.timers import Timers
 from flockmq.broker.mesh.trust.guard import Guard
+from flockmq.broker.mesh.wire import frame
 from flockmq.broker.mesh.wire.bundle import (
     QOS_SHIFT,
     VIA_SHIFT,
@@ -59,6 +59,9 @@ from flockmq.broker.mesh.wire.bundle import (
     lane_of,
     message_of,
 )
+from flockmq.broker.mesh.wire.control import Certificates, decode_control
+from flockmq.broker.mesh.wire.frame import FrameInvalid
+from flockmq.broker.mesh.wire.packing import unpack
 from flockmq.broker.mesh.wire.pieces import is_large
 
 if TYPE_CHECKING:
@@ -71,6 +74,7 @@ if TYPE_CHECKING:
 __all__ = ["Mesh"]
 
 _URGENT: Final = 1
+_NO_CHANGES: Final = Changes()
 
 
 class Mesh:
@@ -116,14 +120,10 @@ class Mesh:
         )
         self._missing_values = MissingValues(self._state, self._intake, guard)
         self._unicast = Unicast(self._state, guard, self._name_search, self._missing_values)
-        reception = Reception(
-            self._state, self._intake, self._control_handler, self._unicast, self._name_search
-        )
-        self.receive = reception.receive
-        """Process a frame from a neighbour. Never raises: a bad frame is dropped, counted and reported as an event.
-        """
         self._open_bytes = 0
         self._once_only = False  # whether a message at QoS 2 may not be stored yet
+        self.is_congested = False
+        """Whether a neighbour that still reads has such a long queue that publishers should wait."""
         self._next_timer_ns = 0
         self._is_set_back = False
         self._local_open: list[Message] = []
@@ -274,6 +274,80 @@ class Mesh:
                 f"a neighbour is {backlog_bytes >> 10} KiB behind; publish when it has caught up"
             )
 
+    def receive(self, name: str, data: bytes, now_ns: int) -> None:
+        """Process a frame from a neighbour: pass each record to the part that handles it. Never raises.
+
+        Frames count only while their link is up and not about to be closed. Before a neighbour's hello, all other
+        records are ignored. An invalid record ends its frame. It is counted and reported as an event, and too many of
+        them close the link.
+        """
+        state = self._state
+        peer = state.peers.get(name)
+        if peer is None:
+            state.counters["frames_without_link"] += 1
+            return
+        if peer.closing:
+            state.counters["frames_after_close"] += 1
+            return
+        peer.last_received_ns = now_ns
+        peer.frames_in += 1
+        peer.bytes_in += len(data)
+        try:
+            for kind, body in frame.decode_frame(data):
+                self._receive_record(peer, kind, body, now_ns)
+                if state.peers[name].closing:  # the rest may be as expensive to check
+                    return
+        except FrameInvalid as error:
+            state.report_bad_frame(peer, str(error), now_ns)
+
+    def _receive_record(self, peer: Peer, kind: int, body: bytes, now_ns: int) -> None:
+        if kind == frame.PART:
+            whole = peer.part_assembler.add(body)
+            if whole is None:
+                return
+            kind, body = whole
+        if kind == frame.BOOT_ID:
+            self._name_search.on_boot_id(peer, body)
+            return
+        if peer.hello is None and kind != frame.HELLO:
+            self._state.counters["records_before_hello"] += 1
+            return
+        if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED):
+            credit = peer.credit
+            credit.received_bytes += frame.RECORD_BYTES + len(body)
+            if credit.received_bytes >= credit.low_at_bytes:
+                self._state.timers_changed = True  # it may need more
+            if kind == frame.PACKED:
+                kind, body = unpack(body)
+        if kind == frame.BUNDLE:
+            self._intake.receive_bundle(peer, body, now_ns)
+            return
+        self._state.timers_changed = True
+        if kind in (frame.UNICAST, frame.ACK, frame.NO_ROUTE):
+            self._unicast.receive(peer, kind, body, now_ns)
+        elif kind == frame.CERTIFICATES:
+            self._receive_certificates(peer, body, now_ns)
+        else:
+            self._control_handler.handle(peer, kind, body, now_ns)
+
+    def _receive_certificates(self, peer: Peer, body: bytes, now_ns: int) -> None:
+        """Process certificates, and then the records that waited for them."""
+        certificates = decode_control(frame.CERTIFICATES, body)
+        assert isinstance(certificates, Certificates)
+        for parked in self._state.certificate_requests.on_certificates(peer, certificates, now_ns):
+            sender = self._state.peers.get(parked.sender)
+            if sender is None:
+                continue
+            try:
+                if parked.kind == frame.BUNDLE:
+                    self._intake.receive_bundle(sender, parked.data, parked.since_ns)
+                elif parked.kind == frame.PROOFS:
+                    self._control_handler.handle(sender, parked.kind, parked.data, now_ns)
+                else:
+                    self._unicast.receive(sender, parked.kind, parked.data, parked.since_ns)
+            except FrameInvalid as error:
+                self._state.report_bad_frame(sender, str(error), now_ns)
+
     def finish_bundles(self, now_ns: int, turn: int = 0) -> int:
         """End the turn: bundle the published messages, queue them for the neighbours, and deliver them here.
 
@@ -303,11 +377,11 @@ class Mesh:
             self._start_again_if_set_back(now_ns)
         if self._recall.pending:
             self._recall.deliver_some()
-        state.measure_backlog()
+        self.is_congested = state.measure_backlog()
         return unfinished_turn
 
     def link_up(self, name: str, now_ns: int, steady_bytes: int = 0) -> None:
-        """Add a neighbour whose link has come up, and send it a hello. For `steady_bytes` see `frame_builder.py`."""
+        """Add a neighbour whose link has come up, and send it a hello. For `steady_bytes` see `outbox.py`."""
         state = self._state
         state.timers_changed = True
         if name in state.peers:
@@ -418,10 +492,11 @@ class Mesh:
         self._once_only = self._once_only and bool(state.origin.full)  # large messages
         if state.origin_clocks.has_unstored:
             changes.heard = state.origin_clocks.take_unstored()
-        has_others = changes.any
+        has_others = changes != _NO_CHANGES
         changes.clock_bound = state.clock.bound_to_store(with_others=has_others)
         if changes.clock_bound is not None:
-            changes.known_since = state.horizon.store()
+            if (horizon := state.horizon).known_since != horizon.stored:
+                changes.known_since = horizon.stored = horizon.known_since
             changes.clock_run = state.clock.offset_to_store()
         elif not has_others:
             return None
@@ -457,8 +532,8 @@ class Mesh:
                 for digest in state.vector.digests(peer, state.retained, settled=settled):
                     peer.send(digest)
             frames = peer.frame_builder.build(budget_bytes, state.log, state.retained, now_ns)
-            if state.backlog_bytes >= CONGESTED_BYTES:
-                state.measure_backlog()
+            if self.is_congested:
+                self.is_congested = state.measure_backlog()
         peer.outbox.is_behind = peer.outbox.size_bytes > BEHIND_BYTES
         return frames
 
@@ -481,11 +556,6 @@ class Mesh:
     def joining(self) -> bool:
         """Return whether this device started without stored state and has not yet synced with a neighbour."""
         return self._state.joining
-
-    @property
-    def is_congested(self) -> bool:
-        """Return whether a neighbour that still reads has such a long queue that publishers should wait."""
-        return self._state.backlog_bytes >= CONGESTED_BYTES
 
     def expire_retained(self, now_ns: int) -> None:
         """Delete the retained values whose message expiry interval has passed. A timer does this once a second."""

@@ -315,8 +315,8 @@ class State:
                 if self.retained.prove(message.topic, version, proof):
                     self.changes.proofs[message.topic] = proof
 
-    def measure_backlog(self) -> None:
-        """Update `backlog_bytes`, the longest queue of a neighbour that still reads."""
+    def measure_backlog(self) -> bool:
+        """Update `backlog_bytes`, the longest queue of a neighbour that reads. Returns whether that is congestion."""
         most_bytes = 0
         for peer in self.peers.values():
             outbox = peer.outbox
@@ -326,6 +326,7 @@ class State:
         if most_bytes < self.backlog_bytes:
             self.timers_changed = True  # there may be room to grant credit
         self.backlog_bytes = most_bytes
+        return most_bytes >= CONGESTED_BYTES
 
     def deliver(
         self,

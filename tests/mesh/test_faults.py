@@ -2,7 +2,7 @@
 
 import pytest
 
-from flockmq.broker.mesh.peer.frame_builder import FrameBuilder
+from flockmq.broker.mesh.peer.outbox import FrameBuilder
 from sim.disk import Disk
 from sim.network import Network
 from sim.path import Conditions

@@ -156,7 +156,8 @@ def test_lost_records_do_not_use_up_credit():
     network.loss = 0.0
     network.run(10_000)
     assert len(network.payloads("b")) == 600
-    assert peer_of(network, "a", "b").credit.can_send
+    credit = peer_of(network, "a", "b").credit
+    assert credit.sent_bytes < credit.send_limit_bytes
 
 
 def test_credit_is_granted_in_steps_and_within_the_available_room():

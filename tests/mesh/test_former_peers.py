@@ -3,7 +3,7 @@
 import pytest
 
 from flockmq.broker.mesh.limits import FORMER_PEERS_MAX
-from flockmq.broker.mesh.peer.frame_builder import FrameBuilder
+from flockmq.broker.mesh.peer.outbox import FrameBuilder
 from flockmq.broker.mesh.peer.peer import FormerPeers, Peer, PeerProgress
 from flockmq.broker.mesh.repair.vector import Vector
 from flockmq.broker.mesh.wire.control import Hello

@@ -8,8 +8,9 @@ from random import Random
 
 import pytest
 
-from flockmq.broker.mesh.clock import LOGICAL_BITS
+from flockmq.broker.mesh.clock import LOGICAL_BITS, wall_ms_of
 from flockmq.broker.mesh.limits import MS, TOMBSTONE_MS
+from flockmq.broker.mesh.mesh import Mesh
 from flockmq.broker.mesh.retained.horizon import Horizon, horizon_of
 from sim.network import Network
 
@@ -360,13 +361,28 @@ def test_staleness_is_computed_again_when_a_clock_from_1970_is_corrected():
 def test_time_in_a_new_fleet_counts_across_reboots():
     new = Horizon(None, 0, 0)
     assert is_stale_at(new, NOW)
-    since = new.store()
-    assert new.store() is None
+    since = new.known_since
     assert is_stale_at(Horizon(since, NOW + 4 * DAY, 0), NOW + 5 * DAY)
     assert not is_stale_at(Horizon(since, NOW + 10 * DAY, 0), NOW + 11 * DAY)
     slept = Horizon(since, NOW + 4 * DAY, 0)
     assert is_stale_at(slept, NOW + 15 * DAY)
-    assert slept.store() > since
+    assert slept.known_since > since
+
+
+def test_time_in_the_fleet_is_stored_once_for_each_change():
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=wall_ms_of(NOW))
+
+    def stored():
+        mesh.publish("t", b"1", 0, qos=1)
+        mesh.finish_bundles(0)
+        return mesh.take_changes().known_since
+
+    mesh._state.purge_tombstones(0)
+    assert stored() > NOW
+    assert stored() is None
+    mesh._state.horizon.agree(horizon_of(NOW), NOW)
+    assert stored() == 0
+    assert stored() is None
 
 
 def test_stale_device_settles_only_with_one_that_is_not_stale():
@@ -377,7 +393,7 @@ def test_stale_device_settles_only_with_one_that_is_not_stale():
     horizon.agree(horizon_of(NOW) - HOUR, NOW)
     assert horizon.floor(NOW, 0) == horizon_of(NOW)
     assert not horizon.stale
-    assert horizon.store() == 0
+    assert horizon.known_since == 0
 
 
 def test_clock_of_a_neighbour_that_is_years_ahead_moves_no_stamp():

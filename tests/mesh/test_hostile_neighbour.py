@@ -17,7 +17,7 @@ from flockmq.broker.mesh.limits import (
     WORK_MAX,
     WORK_REQUEST,
 )
-from flockmq.broker.mesh.spread.reception import Reception
+from flockmq.broker.mesh.mesh import Mesh
 from flockmq.broker.mesh.wire import control, frame
 from flockmq.broker.mesh.wire.bundle import Header, Message, encode_body, encode_header
 from flockmq.broker.mesh.wire.control import (
@@ -257,9 +257,9 @@ def test_neighbour_with_wrong_name_is_disconnected_once_and_then_ignored():
 @pytest.mark.interpreted
 def test_records_after_the_one_that_closed_the_link_are_ignored(monkeypatch):
     """They may be hundreds of bundles, each with a signature to check."""
-    driver, handled, original = Driver(Random(1)), [], Reception._receive_record
+    driver, handled, original = Driver(Random(1)), [], Mesh._receive_record
     monkeypatch.setattr(
-        Reception, "_receive_record", lambda *given: (handled.append(given), original(*given))
+        Mesh, "_receive_record", lambda *given: (handled.append(given), original(*given))
     )
     driver.link_up("h")
     driver.receive_records("h", Hello(1, "x", 1, 0, 1, True), *[Ping(1, 0, 0)] * 50)
@@ -403,7 +403,7 @@ def test_unrequested_history_is_accepted_up_to_the_size_of_a_log(small_limits):
 
 @pytest.mark.interpreted
 def test_control_queue_of_neighbour_that_does_not_read_is_limited_in_bytes(monkeypatch):
-    monkeypatch.setattr("flockmq.broker.mesh.peer.frame_builder.CONTROL_BYTES_MAX", 10_000)
+    monkeypatch.setattr("flockmq.broker.mesh.peer.outbox.CONTROL_BYTES_MAX", 10_000)
     driver = Driver(Random(1))
     introduce(driver, "h", budget=0)
     peer = driver.mesh._state.peers["h"]

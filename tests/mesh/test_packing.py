@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from flockmq.broker.mesh.limits import PACKED_BODY_BYTES_MAX
+from flockmq.broker.mesh.spread.log import Stored
 from flockmq.broker.mesh.wire import frame
 from flockmq.broker.mesh.wire.bundle import Header, Message, encode_body, encode_header
 from flockmq.broker.mesh.wire.frame import FrameInvalid
@@ -39,7 +40,7 @@ def bundle(count, tag=b"", to="", topic=TOPIC):
 @pytest.mark.parametrize("count", [1, 3])
 def test_receiver_gets_the_same_bytes(tag, to, count):
     header, head, body = bundle(count, tag, to)
-    packed = pack(header, head, body)
+    packed = Stored(header, head, body, None, 0).packed()
     assert len(b"".join(packed)) < 0.7 * len(head + body)
     kind = frame.UNICAST if to else frame.BUNDLE
     plain = frame.encode_bundle(head, body, 9, 2, kind)
@@ -48,12 +49,12 @@ def test_receiver_gets_the_same_bytes(tag, to, count):
 
 
 def test_long_bundles_and_those_of_programs_are_not_packed():
-    assert pack(*bundle(40)) is None
-    assert pack(*bundle(2, topic="home/lamp/%d")) is None
+    assert Stored(*bundle(40), None, 0).packed() is None
+    assert Stored(*bundle(2, topic="home/lamp/%d"), None, 0).packed() is None
 
 
 def packed_record():
-    return frame.encode_bundle(*pack(*bundle(2)), 9, 2, frame.PACKED)[frame.RECORD_BYTES :]
+    return frame.encode_bundle(*pack(*bundle(2)[1:]), 9, 2, frame.PACKED)[frame.RECORD_BYTES :]
 
 
 @given(st.integers(0, 10_000), st.binary(max_size=3))

@@ -59,7 +59,7 @@ def test_message_takes_the_path_on_which_bundles_of_the_destination_arrive_first
 
 def test_neighbour_is_reached_directly():
     network = network_with_routes("abc", ring("abc"))
-    network.devices["a"].mesh._state.routes._next_hops["c"] = ("b",)
+    network.devices["a"].mesh._state.routes.hops["c"] = ("b",)
     send_unicast(network, "a", "c", b"x")
     network.run(100)
     assert received(network, "c") == [b"x"]
@@ -161,7 +161,7 @@ def test_relay_that_silently_stops_is_bypassed(victim):
     names = "abcdefgh"
     network = network_with_routes(names, ring(names))
     routes = network.devices["a"].mesh._state.routes
-    routes._next_hops["e"] = ("b", "h")
+    routes.hops["e"] = ("b", "h")
     stopped = network.devices[victim].mesh
     stopped.receive = lambda *_: None  # its links stay up for 2 s
     send_unicast(network, "a", "e", b"x", deadline_ms=3_000)
@@ -175,8 +175,8 @@ def test_relay_with_another_route_makes_the_origin_retry_at_once():
         "abcde", [("a", "b"), ("b", "c"), ("b", "d"), ("c", "e"), ("d", "e")]
     )
     routes = network.devices["b"].mesh._state.routes
-    routes._next_hops["e"] = ("c", "d")
-    network.devices["c"].mesh._state.routes._next_hops.clear()
+    routes.hops["e"] = ("c", "d")
+    network.devices["c"].mesh._state.routes.hops.clear()
     network.disconnect(("c", "e"))
     network.cut.add(("c", "e"))
     send_unicast(network, "a", "e", b"x")
@@ -253,7 +253,7 @@ def test_routing_loop_ends_at_the_hop_limit_and_is_removed():
         "abcdx", [("a", "b"), ("b", "c"), ("c", "d"), ("d", "b"), ("d", "x")]
     )
     for name, next_hop in (("a", "b"), ("b", "c"), ("c", "d"), ("d", "b")):
-        network.devices[name].mesh._state.routes._next_hops["nobody"] = (next_hop,)
+        network.devices[name].mesh._state.routes.hops["nobody"] = (next_hop,)
     send_unicast(network, "a", "nobody", b"x", deadline_ms=900)
     network.run(1_000)
     relayed = sum(counter(network, name, "unicast_relayed") for name in "bcd")
@@ -265,7 +265,7 @@ def test_routing_loop_ends_at_the_hop_limit_and_is_removed():
 def test_routing_loop_through_the_origin_is_detected_at_once():
     network = network_with_routes("abcx", [*ring("abc"), ("c", "x")])
     for name, next_hop in (("a", "b"), ("b", "c"), ("c", "a")):
-        network.devices[name].mesh._state.routes._next_hops["nobody"] = (next_hop,)
+        network.devices[name].mesh._state.routes.hops["nobody"] = (next_hop,)
     send_unicast(network, "a", "nobody", b"x", deadline_ms=90)
     network.run(200)
     assert counter(network, "a", "unicast_looped") == 1

@@ -1,10 +1,14 @@
 """Telemetry of other devices waits to share a turn, and nothing else does."""
 
 import asyncio
+from random import Random
+from unittest.mock import Mock
 
 import pytest
 
-from flockmq.broker.links.telemetry_frames import WAITING_BYTES_MAX, TelemetryFrames
+from flockmq.broker.links.fault_switch import FaultSwitch
+from flockmq.broker.links.links import Links
+from flockmq.broker.links.telemetry_frames import WAITING_BYTES_MAX
 from flockmq.broker.mesh.wire.frame import PING, encode_frame, encode_record, is_telemetry
 from flockmq.broker.topics import CALL_DEADLINE_MS
 from tests.mesh.unicast import mesh_linked_to
@@ -40,34 +44,46 @@ def test_only_telemetry_that_lives_long_enough_waits(options, waits):
 HEARTBEAT = {"priority": 3, "lifetime_ms": 3_000}
 
 
+def linked(*peers):
+    """Return a function that lets a neighbour's frame arrive, and the list of those that the mesh has got."""
+    received, pipes = [], {peer: Mock() for peer in peers}
+    mesh = Mock(has_neighbours=False, receive=lambda peer, frame, _: received.append((peer, frame)))
+    links = Links("self", mesh, FaultSwitch(), Random(1), None, lambda: None)
+    for peer, pipe in pipes.items():
+        links.link_attached(peer, pipe)
+    return lambda peer, frame: links.link_frame(peer, pipes[peer], frame), received
+
+
 def test_frames_of_a_neighbour_keep_their_order():
     async def scenario():
-        received = []
-        frames = TelemetryFrames(lambda *frame: received.append(frame), lambda: None)
+        arrive, received = linked("a", "b")
         heartbeat, ping = published(**HEARTBEAT), encode_frame([encode_record(PING, b"")])
-        assert frames.hold("a", heartbeat)
+        arrive("a", heartbeat)
+        assert not received
         await until(lambda: received, "the first one, at once")
         received.clear()
-        assert frames.hold("a", heartbeat)
-        assert frames.hold("b", heartbeat)
+        arrive("a", heartbeat)
+        arrive("b", heartbeat)
         assert not received
-        assert not frames.hold("a", ping)
-        assert received == [("a", heartbeat)]
-        await until(lambda: len(received) == 2, "the other neighbour's, later")
+        arrive("a", ping)
+        assert received == [("a", heartbeat), ("a", ping)]
+        await until(lambda: len(received) == 3, "the other neighbour's, later")
 
     asyncio.run(scenario())
 
 
 def test_only_some_frames_wait():
     async def scenario():
-        received = []
-        frames = TelemetryFrames(lambda *frame: received.append(frame), lambda: None)
+        arrive, received = linked("a")
         heartbeat = published(**HEARTBEAT)
-        held = 0
-        while frames.hold("a", heartbeat):
-            held += 1
-        assert held == WAITING_BYTES_MAX // len(heartbeat) == len(received)
-        assert frames.hold("a", heartbeat)
+        held = WAITING_BYTES_MAX // len(heartbeat)
+        for _ in range(held):
+            arrive("a", heartbeat)
+        assert not received
+        arrive("a", heartbeat)
+        assert len(received) == held + 1
+        arrive("a", heartbeat)
+        assert len(received) == held + 1
 
     asyncio.run(scenario())
 
@@ -81,7 +97,7 @@ def test_damaged_frame_does_not_wait():
 def test_heartbeats_wait_for_each_other_and_arrive(tmp_path):
     async def scenario():
         async with chain(tmp_path) as (a, b, c):
-            listener, waiting = Listener(c), b.links._telemetry._waiting
+            listener, waiting = Listener(c), b.links._telemetry.waiting
             topic = "flock/v1/s/heartbeat/a"
             sent = 0
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq.broker.embedded.accepted_link import claimed_device
 from flockmq.broker.embedded.admission.admitted_client import AdmittedClient
 from flockmq.broker.embedded.admission.logins import ConnectRefused, PasswordLogins
 from flockmq.broker.embedded.admission.topic_access import PUBLISH, PluginFailed, TopicAccess
@@ -22,6 +21,7 @@ from flockmq.broker.embedded.streams.sockets import peer_address
 from flockmq.broker.identity.tls import is_for_links
 from flockmq.broker.identity.trust import Holder, NotAdmitted, Trust
 from flockmq.broker.identity.users import ANYBODY, Anonymous, User
+from flockmq.broker.links.link import claimed_device
 from flockmq.broker.mqtt.bodies import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE, Connect
 
 if TYPE_CHECKING:

@@ -1,7 +1,7 @@
 """The state of one neighbour while its link is up: failure detection, flow control, and everything queued for it.
 
 A neighbour is pinged when it is silent. One that accepts nothing for STALL_MS is suspended: its queue is dropped, and
-it fetches what it missed once it reads again. `frame_builder.py` decides what goes into the frames to it.
+it fetches what it missed once it reads again. `outbox.py` decides what goes into the frames to it.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ from flockmq.broker.mesh.limits import (
     WORK_MAX,
     WORK_MS,
 )
-from flockmq.broker.mesh.peer.frame_builder import FrameBuilder
-from flockmq.broker.mesh.peer.outbox import Credit, Outbox
+from flockmq.broker.mesh.peer.outbox import Credit, FrameBuilder, Outbox
 from flockmq.broker.mesh.retained.map_exchange import Exchange
 from flockmq.broker.mesh.trust.work_budget import WorkBudget
 from flockmq.broker.mesh.wire import frame
@@ -377,13 +376,11 @@ class Peer:
         """Return whether there is anything to send to it now, or it must be checked whether it reads."""
         return bool(
             self.outbox.count
-            or self.frame_builder.pending
+            or any(self.frame_builder.queues)
             or self.digest_due
             or self.tree_changes
             or self.ihave_due
             or (self.ihave_due_ns is not None and self.ihave_due_ns <= now_ns)
-            or self.resends
-            or self.exchange.pending
             or self.suspended
             or self.stalled_ns is not None
         )

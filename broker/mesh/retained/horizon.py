@@ -41,15 +41,17 @@ class Horizon:
         born_ns: When the process started, on the monotonic clock.
     """
 
-    __slots__ = ("_agreed", "_born_ns", "_bound", "_restored", "_stored", "known_since", "stale")
+    __slots__ = ("_agreed", "_born_ns", "_bound", "_restored", "known_since", "stale", "stored")
 
     def __init__(self, known_since: int | None, bound: int, born_ns: int) -> None:
-        self._restored = self._stored = known_since
+        self._restored = known_since
         self._bound = bound
         self._born_ns = born_ns
         self._agreed = False
         self.known_since = known_since
         """The clock since which this device has taken part; 0 once its map has agreed with a settled neighbour's."""
+        self.stored = known_since
+        """The value of `known_since` that was last given to the store."""
         self.stale = True
         """Whether this device may have missed deletions."""
 
@@ -69,10 +71,3 @@ class Horizon:
         """Record that this device's map equals that of a neighbour with this floor."""
         if floor + _HOUR >= horizon_of(clock) > 0:
             self._agreed, self.stale, self.known_since = True, False, _AGREED
-
-    def store(self) -> int | None:
-        """Return `known_since` if it has to be stored, else None."""
-        if self.known_since == self._stored:
-            return None
-        self._stored = self.known_since
-        return self._stored

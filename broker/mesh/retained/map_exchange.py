@@ -39,6 +39,8 @@ from flockmq.broker.mesh.wire.control import (
 from flockmq.broker.mesh.wire.pieces import is_large
 
 if TYPE_CHECKING:
+    from collections.abc import Sized
+
     from flockmq.broker.mesh.retained.ranges import Range
     from flockmq.broker.mesh.retained.retained_map import RetainedMap
     from flockmq.broker.mesh.wire.control import EntryRow
@@ -67,6 +69,7 @@ class Exchange:
         "entries_due",
         "floor",
         "newer",
+        "queues",
         "ranges_due",
         "recheck_ns",
         "unknown",
@@ -92,6 +95,7 @@ class Exchange:
         """Topic hashes to request because this device has no such topic."""
         self.newer: dict[int, None] = {}
         """Topic hashes to request because this device has an older version."""
+        self.queues: list[Sized] = [self.ranges_due, self.entries_due, self.unknown, self.newer]
         self.work = WorkBudget(RECONCILE_WORK_MAX, RECONCILE_WORK_MS, now_ns)
 
     # Timers.
@@ -120,7 +124,7 @@ class Exchange:
         late = now_ns - self._differs_since_ns >= RECONCILE_LATE_MS * MS
         new = steady and self.difference != self._started_difference
         after_ns = self._quiet_until_ns if new else self._start_after_ns
-        if not (steady or late) or now_ns < after_ns or self.pending:
+        if not (steady or late) or now_ns < after_ns or any(self.queues):
             return False
         self._pause_ms = RECONCILE_PAUSE_MS if new else self._pause_ms
         self._start_after_ns = now_ns + self._pause_ms * MS
@@ -136,11 +140,6 @@ class Exchange:
         self._start_after_ns = max(self._start_after_ns, self._quiet_until_ns)
 
     # Queues.
-
-    @property
-    def pending(self) -> bool:
-        """Whether anything is queued."""
-        return bool(self.ranges_due or self.entries_due or self.unknown or self.newer)
 
     def next_record(self, retained: RetainedMap) -> bytes | None:
         """Return the next record to send, or None."""

@@ -15,7 +15,13 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq.broker.mesh.limits import HOUSEKEEPING_MS, LOG_BUNDLES_MAX, LOG_BYTES_MAX, MS
-from flockmq.broker.mesh.wire.bundle import START, decode_header, is_compressed, read_body_bytes
+from flockmq.broker.mesh.wire.bundle import (
+    START,
+    decode_header,
+    is_compressed,
+    is_packable,
+    read_body_bytes,
+)
 from flockmq.broker.mesh.wire.frame import NO_EXPIRY
 from flockmq.broker.mesh.wire.packing import pack
 
@@ -79,7 +85,8 @@ class Stored:
         """Return header and body for a PACKED record; None if the bundle is sent as it is."""
         if not self._is_packed:
             self._is_packed = True
-            self._packed = pack(self.header, self.head, self.body)
+            if not self.header.compressed and is_packable(self.body):
+                self._packed = pack(self.head, self.body)
         return self._packed
 
 

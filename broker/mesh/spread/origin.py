@@ -36,6 +36,7 @@ from flockmq.broker.mesh.wire.bundle import (
     Message,
     Position,
     encode_body,
+    encode_header,
     lane_of,
 )
 from flockmq.broker.mesh.wire.hashes import text_hash
@@ -317,7 +318,10 @@ class Origin:
             compressed=compressed,
         )
         expires_ns = now_ns + (lifetime_ms - bundle.age_ms) * MS if lifetime_ms else None
-        stored = Stored(*with_tag(header, body, self._authenticator), body, expires_ns, 0)
+        if self._authenticator is None:
+            stored = Stored(header, encode_header(header), body, expires_ns, 0)
+        else:
+            stored = Stored(*with_tag(header, body, self._authenticator), body, expires_ns, 0)
         stored.is_hidden = bundle.age_ms > 0
         return Finished(stored, bundle.delivered)
 

@@ -23,36 +23,37 @@ __all__ = ["Routes"]
 class Routes:
     """The next hops for each device, at most two."""
 
-    __slots__ = ("_next_hops", "_peers", "new")
+    __slots__ = ("_peers", "hops", "new")
 
     def __init__(self, peers: dict[str, Peer]) -> None:
         self._peers = peers
-        self._next_hops: dict[str, tuple[str, ...]] = {}
+        self.hops: dict[str, tuple[str, ...]] = {}
+        """By device: the neighbours that deliver its bundles, the fastest first."""
         self.new: dict[str, None] = {}
         """Devices that have become reachable since the last call of `take_new_routes`."""
 
     def __len__(self) -> int:
-        return len(self._next_hops)
+        return len(self.hops)
 
     def note_first(self, device: str, next_hop: str) -> None:
-        """Record the neighbour that was the first to deliver a device's bundle."""
-        hops = self._next_hops.get(device)
+        """Make a neighbour the first next hop, since it was the first to deliver a device's bundle."""
+        hops = self.hops.get(device)
         if hops is None:
             self._add(device, next_hop)
-        elif hops[0] != next_hop:
-            self._next_hops[device] = (next_hop, hops[0])
+        else:
+            self.hops[device] = (next_hop, hops[0])
 
     def note_duplicate(self, device: str, next_hop: str) -> None:
         """Record a neighbour that delivered a duplicate of a device's bundle."""
-        hops = self._next_hops.get(device)
+        hops = self.hops.get(device)
         if hops is None:
             self._add(device, next_hop)
         elif next_hop not in hops:
-            self._next_hops[device] = (hops[0], next_hop)
+            self.hops[device] = (hops[0], next_hop)
 
     def next_hops(self, device: str, exclude: str = "") -> list[str]:
         """Return the next hops for a device, best first, without `exclude` and neighbours that do not read."""
-        known = (device, *self._next_hops.get(device, ()))
+        known = (device, *self.hops.get(device, ()))
         return [
             name
             for name in dict.fromkeys(known)
@@ -74,19 +75,19 @@ class Routes:
 
     def drop(self, device: str, next_hop: str) -> None:
         """Remove a next hop, because the neighbour has no route to the device."""
-        hops = tuple(name for name in self._next_hops.get(device, ()) if name != next_hop)
+        hops = tuple(name for name in self.hops.get(device, ()) if name != next_hop)
         if hops:
-            self._next_hops[device] = hops
+            self.hops[device] = hops
         else:
-            self._next_hops.pop(device, None)
+            self.hops.pop(device, None)
 
     def forget_peer(self, name: str) -> None:
         """Remove the routes through a lost neighbour."""
-        for device in [device for device, hops in self._next_hops.items() if name in hops]:
+        for device in [device for device, hops in self.hops.items() if name in hops]:
             self.drop(device, name)
 
     def _add(self, device: str, next_hop: str) -> None:
-        if len(self._next_hops) >= ROUTES_MAX:
-            del self._next_hops[next(iter(self._next_hops))]
-        self._next_hops[device] = (next_hop,)
+        if len(self.hops) >= ROUTES_MAX:
+            del self.hops[next(iter(self.hops))]
+        self.hops[device] = (next_hop,)
         self.new[device] = None

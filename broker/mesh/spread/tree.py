@@ -113,7 +113,9 @@ class Tree:
             return
         if header.origin == self._state.device:
             self._state.suspects_duplicate_name = True
-        self._state.routes.note_first(header.origin, peer.name)
+        route = self._state.routes.hops.get(header.origin)
+        if route is None or route[0] != peer.name:
+            self._state.routes.note_first(header.origin, peer.name)
         if header.lane >> 1 == _URGENT:
             return
         self._paths[header.origin] = (peer.name, hops)

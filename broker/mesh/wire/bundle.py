@@ -40,6 +40,7 @@ from flockmq.broker.mesh.limits import (
     CLOCK_MAX,
     COMPRESS_BYTES_MIN,
     ORIGIN_BYTES_MAX,
+    PACKED_BODY_BYTES_MAX,
     TAG_BYTES_MAX,
 )
 from flockmq.broker.mesh.wire.compression import CompressionInvalid, compress, decompress
@@ -52,7 +53,6 @@ from flockmq.broker.mesh.wire.message import (
     MessageWithProperties,
     decode_messages,
     encode_messages,
-    message_of,
 )
 
 __all__ = [
@@ -77,6 +77,7 @@ __all__ = [
     "estimate_body_bytes",
     "is_compressed",
     "is_device_id",
+    "is_packable",
     "is_private",
     "is_unicast",
     "lane_of",
@@ -185,6 +186,26 @@ def is_private(topic: str) -> bool:
     return _PRIVATE.match(f"\0{topic}\0") is not None
 
 
+def message_of(
+    clock: int,
+    flags: int,
+    lifetime_ms: int,
+    rank: int,
+    topic: str,
+    payload: bytes,
+    properties: bytes,
+) -> Message:
+    """Return a message, with a field for its properties only if it has any."""
+    if not properties:
+        return Message(clock, flags, lifetime_ms, rank, topic, payload)
+    return MessageWithProperties(clock, flags, lifetime_ms, rank, topic, payload, properties)
+
+
+def is_packable(body: bytes) -> bool:
+    """Return whether a body shrinks more when it is packed for each link (`packing.py`) than when it is compressed."""
+    return len(body) <= PACKED_BODY_BYTES_MAX and b"flock/v1/" in body
+
+
 def estimate_body_bytes(topic: str, payload: bytes, properties: bytes) -> int:
     """Return an upper bound of the bytes that a message adds to a body."""
     topic_bytes = len(topic) if topic.isascii() else 4 * len(topic)
@@ -194,7 +215,9 @@ def estimate_body_bytes(topic: str, payload: bytes, properties: bytes) -> int:
 def encode_body(messages: list[Message]) -> tuple[bytes, bool]:
     """Encode a bundle's body. Returns the bytes to send, and whether they are compressed."""
     body = encode_messages(messages)
-    compressed = compress(body) if len(body) >= COMPRESS_BYTES_MIN else None
+    compressed = (
+        compress(body) if len(body) >= COMPRESS_BYTES_MIN and not is_packable(body) else None
+    )
     return (body, False) if compressed is None else (compressed, True)
 
 

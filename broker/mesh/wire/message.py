@@ -21,7 +21,6 @@ __all__ = [
     "MessageWithProperties",
     "decode_messages",
     "encode_messages",
-    "message_of",
 ]
 
 FLAG_RETAINED: Final = 0x01
@@ -71,21 +70,6 @@ class MessageWithProperties(Message, array_like=True, gc=False, frozen=True):
     """A message with one more field, which devices of release 0.1.0 ignore."""
 
     properties: Annotated[bytes, msgspec.Meta(max_length=PROPERTIES_BYTES_MAX)] = b""
-
-
-def message_of(
-    clock: int,
-    flags: int,
-    lifetime_ms: int,
-    rank: int,
-    topic: str,
-    payload: bytes,
-    properties: bytes,
-) -> Message:
-    """Return a message, with a field for its properties only if it has any."""
-    if not properties:
-        return Message(clock, flags, lifetime_ms, rank, topic, payload)
-    return MessageWithProperties(clock, flags, lifetime_ms, rank, topic, payload, properties)
 
 
 encode_messages: Final = msgspec.msgpack.Encoder().encode

@@ -92,7 +92,11 @@ class PacketConnection(asyncio.Protocol, abc.ABC):
             for kind, flags, body in self._parser.packets():
                 self.packet(kind, flags, body)
         except MalformedPacket as error:
-            self.fail(ConnectionError(f"it sent data that is not MQTT: {error}"))
+            self.on_malformed(error)
+
+    def on_malformed(self, error: MalformedPacket) -> None:
+        """Close the connection, since nothing after such a packet can be read."""
+        self.fail(ConnectionError(f"it sent data that is not MQTT: {error}"))
 
     @abc.abstractmethod
     def packet(self, kind: int, flags: int, body: bytes) -> None:
