@@ -33,7 +33,7 @@ from flockmq.broker.identity.identity import Moment, Role
 from flockmq.broker.identity.passwords import matches
 from flockmq.broker.identity.trust import Trust
 from flockmq.broker.identity.users import read_users
-from flockmq.broker.mqtt.bodies5 import NEVER_S
+from flockmq.broker.mqtt.bodies import NEVER_S
 from flockmq.broker.store.store import Store
 
 DATA = Path(__file__).parent / "data"

@@ -39,7 +39,6 @@ MESSAGE_PATH: Final = (
     "flockmq/broker/embedded/streams/time_slices.py",
     "flockmq/broker/mesh/**/*.py",
     "flockmq/broker/mqtt/packets.py",
-    "flockmq/broker/mqtt/packets5.py",
     "flockmq/broker/mqtt/properties.py",
     "flockmq/broker/publisher.py",
     "flockmq/broker/store/commits.py",

@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from flockmq.broker.mqtt import packets, packets5
+from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.properties import (
     CONTENT_TYPE,
     CORRELATION_DATA,
@@ -50,8 +50,12 @@ VALID: Final = [
 
 def connect5(client_id: str, session_expiry_s: int) -> bytes:
     """Encode a CONNECT of MQTT 5."""
-    return packets5.encode_connect(
-        client_id, 0, clean_start=not session_expiry_s, session_expiry_s=session_expiry_s
+    return packets.encode_connect(
+        client_id,
+        0,
+        mqtt5=True,
+        clean_session=not session_expiry_s,
+        session_expiry_s=session_expiry_s,
     )
 
 
@@ -62,10 +66,10 @@ _USER: Final = b"\x08\x26\0\1k\0\2vw"
 _TOPIC: Final = packets.string_field("a/b")
 VALID5: Final = [
     connect5("c", 9),
-    packets5.publish_frame(0, _TOPIC, _BLOCK, b"payload"),
-    packets5.publish_frame(2, b"\0\0", _BLOCK, b"payload", 7),
-    packets5.publish_frame(5, _TOPIC, _USER, b"payload", 9),
-    packets5.encode_acknowledgement(packets.PUBREC, 7, 0x97),
+    packets.publish_frame(0, _TOPIC, b"payload", block=_BLOCK),
+    packets.publish_frame(2, b"\0\0", b"payload", 7, _BLOCK),
+    packets.publish_frame(5, _TOPIC, b"payload", 9, _USER),
+    packets.encode_ack(packets.PUBREC, 7, 0x97),
     b"\x82\x0c\0\3\2\x0b\7\0\4a/+/\x2d",
     b"\x82\x11\0\4\0\0\x0b$share/g/a+\1",
     b"\xa2\x06\0\4\0\0\1a",

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 
 from flockmq.agent.errors import NoDevice
 from flockmq.broker.errors import MalformedPacket
-from flockmq.broker.mqtt import packets, packets5
-from flockmq.broker.mqtt.client.broker_packets5 import read_connack, read_disconnect, read_puback
+from flockmq.broker.mqtt import packets
+from flockmq.broker.mqtt.client.answers import read_connack, read_disconnect, read_puback
 from flockmq.broker.mqtt.client.packet_connection import KEEP_ALIVE_S, PacketConnection
 from flockmq.broker.mqtt.properties import take_block
 from flockmq.broker.mqtt.reason_codes import SUCCESS
@@ -99,9 +99,10 @@ class DeviceClient(PacketConnection):
         self._timeout_s = timeout
         self._tls = tls
         self._mqtt5 = mqtt5
-        encode = packets5.encode_connect if mqtt5 else packets.encode_connect
         secret = None if password is None else password.encode()
-        self._connect_packet = encode(identifier, KEEP_ALIVE_S, username=username, password=secret)
+        self._connect_packet = packets.encode_connect(
+            identifier, KEEP_ALIVE_S, mqtt5=mqtt5, username=username, password=secret
+        )
         self._ids = cycle(range(1, 0x10000))
         self._answers: dict[int, asyncio.Future[int]] = {}
         """By packet id: the broker's reason code."""
@@ -189,10 +190,8 @@ class DeviceClient(PacketConnection):
             raise self._ended()
         packet_id = self._free_id() if qos else 0
         field, flags = packets.string_field(topic), qos << 1 | retained
-        if self._mqtt5:
-            self.write(packets5.publish_frame(flags, field, properties, payload, packet_id))
-        else:
-            self.write(packets.publish_frame(flags, field, payload, packet_id))
+        block = properties if self._mqtt5 else b""
+        self.write(packets.publish_frame(flags, field, payload, packet_id, block))
         return await self._answer(packet_id, timeout_s) if qos else SUCCESS
 
     async def publish(
@@ -205,8 +204,7 @@ class DeviceClient(PacketConnection):
     async def subscribe(self, *topic_filters: str) -> None:
         """Subscribe at QoS 1; retained values arrive first. Raises as `send`."""
         packet_id, filters = self._free_id(), [(each, 1) for each in topic_filters]
-        encode = packets5.encode_subscribe if self._mqtt5 else packets.encode_subscribe
-        self.write(encode(packet_id, filters))
+        self.write(packets.encode_subscribe(packet_id, filters, mqtt5=self._mqtt5))
         await self._answer(packet_id, ACKNOWLEDGED_S)
 
     @property

@@ -95,7 +95,7 @@ class _Client(asyncio.Protocol):
             self._sent = self._sent % 65_535 + 1
             number = self._sent.to_bytes(2, "big")
         body = b"".join((len(name).to_bytes(2, "big"), name, number, payload))
-        packet = bytes((0x30 | qos << 1,)) + packets.encode_variable(len(body)) + body
+        packet = packets.fixed_header(0x30 | qos << 1, len(body)) + body
         if qos:
             self._unacknowledged[self._sent] = packet
         return packet

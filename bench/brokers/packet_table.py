@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from bench.common.processes import BenchFailed
-from flockmq.broker.mqtt import packets, packets5, properties
+from flockmq.broker.mqtt import packets, properties
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
@@ -52,7 +52,7 @@ def publishes(
     if mqtt5:
         block = _encoded_properties() if user_properties else b"\0"
         frames = [
-            packets5.publish_frame(qos << 1, packets.string_field(topic), block, payload, 1)
+            packets.publish_frame(qos << 1, packets.string_field(topic), payload, 1, block)
             for topic in topics
         ]
     else:

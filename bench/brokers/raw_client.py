@@ -9,7 +9,7 @@ import socket
 from typing import Final
 
 from bench.common.processes import BenchFailed
-from flockmq.broker.mqtt import packets, packets5
+from flockmq.broker.mqtt import packets
 
 __all__ = ["PACED_READ_BYTES", "READ_BYTES", "STALLED_S", "RawClient"]
 
@@ -23,10 +23,10 @@ class RawClient:
     """A connected client, of MQTT 3.1.1 or MQTT 5."""
 
     def __init__(self, port: int, name: str, *, mqtt5: bool = False) -> None:
-        self._packets = packets5 if mqtt5 else packets
+        self._mqtt5 = mqtt5
         self.raw = socket.create_connection(("127.0.0.1", port), timeout=STALLED_S)
         self.raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.raw.sendall(self._packets.encode_connect(name, 0))
+        self.raw.sendall(packets.encode_connect(name, 0, mqtt5=mqtt5))
         kind, body = self._answer()
         if kind != packets.CONNACK or body[1]:
             raise BenchFailed(f"the broker refuses {name}")
@@ -43,7 +43,9 @@ class RawClient:
 
     def subscribe(self, filters: list[str], qos: int) -> None:
         """Subscribe, and return after the SUBACK."""
-        self.raw.sendall(self._packets.encode_subscribe(1, [(each, qos) for each in filters]))
+        self.raw.sendall(
+            packets.encode_subscribe(1, [(each, qos) for each in filters], mqtt5=self._mqtt5)
+        )
         kind, body = self._answer()
         # In MQTT 5, a 0 precedes the codes: the length of the properties.
         if kind != packets.SUBACK or any(code > 2 for code in body[2:]):

@@ -45,7 +45,7 @@ from flockmq.broker.bridge.retained_query import RetainedQuery
 from flockmq.broker.bridge.retained_sync import RetainedSync
 from flockmq.broker.errors import Refused
 from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.client.broker_packets5 import read_puback, read_suback
+from flockmq.broker.mqtt.client.answers import read_puback, read_suback
 from flockmq.broker.mqtt.client.client import Backoff
 from flockmq.broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq.broker.permissions import client_may_publish
@@ -281,7 +281,7 @@ class Bridge:
             else:
                 self._outward.on_acknowledged(packets.parse_packet_id(body))
         elif kind == packets.SUBACK:
-            codes = read_suback(body) if self._mqtt5 else body[2:]
+            codes = read_suback(body, mqtt5=self._mqtt5)
             failures = [code for code in codes if code >= FAILURE]
             self._inward.is_subscribed = not failures
             self._subscribed = None if failures else self._dialler.version

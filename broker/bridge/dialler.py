@@ -13,8 +13,8 @@ import asyncio
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mqtt import packets, packets5
-from flockmq.broker.mqtt.bodies5 import NEVER_S
+from flockmq.broker.mqtt import packets
+from flockmq.broker.mqtt.bodies import NEVER_S
 from flockmq.broker.mqtt.client.client import BrokerRefuses, Client, connect
 from flockmq.broker.mqtt.client.packet_connection import KEEP_ALIVE_S
 
@@ -89,24 +89,17 @@ class BridgeDialler:
             clean: Whether to start a session that ends with the connection.
         """
         client_id, address = self._client_id + suffix, self._address
-        if self.version is MqttVersion.MQTT5:
-            # By default, Mosquitto allows sessions that never expire. Other brokers keep them for as long as they
-            # allow.
-            expiry_s = 0 if clean else NEVER_S
-            if suffix:  # see `RetainedQuery`
-                clean, expiry_s = False, QUERY_SESSION_S
-            return packets5.encode_connect(
-                client_id,
-                KEEP_ALIVE_S,
-                clean_start=clean,
-                session_expiry_s=expiry_s,
-                username=address.username,
-                password=address.password,
-            )
+        mqtt5 = self.version is MqttVersion.MQTT5
+        # By default, Mosquitto allows sessions that never expire. Other brokers keep them for as long as they allow.
+        expiry_s = 0 if clean else NEVER_S
+        if mqtt5 and suffix:  # see `RetainedQuery`
+            clean, expiry_s = False, QUERY_SESSION_S
         return packets.encode_connect(
             client_id,
             KEEP_ALIVE_S,
+            mqtt5=mqtt5,
             clean_session=clean,
+            session_expiry_s=expiry_s,
             bridge=self.version is MqttVersion.BRIDGE_BIT and not suffix,
             username=address.username,
             password=address.password,

@@ -31,7 +31,7 @@ from flockmq.broker.bridge.properties import are_equal, without_expiry
 from flockmq.broker.errors import MalformedPacket, Refused, StoreFailed, TooLong
 from flockmq.broker.mesh.limits import MS
 from flockmq.broker.mesh.wire.expiry import reduce_expiry
-from flockmq.broker.mqtt import packets, packets5
+from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.topic_aliases import NO_ALIASES
 
 if TYPE_CHECKING:
@@ -177,19 +177,17 @@ class Inward:
         self.is_subscribed = is_subscribed or not filters
         self.may_repeat = not self.is_subscribed
         if not self.is_subscribed:
-            if client.mqtt5:
-                client.write(
-                    packets5.encode_subscribe(1, filters, no_local=True, retain_as_published=True)
+            client.write(
+                packets.encode_subscribe(
+                    1, filters, mqtt5=client.mqtt5, no_local=True, retain_as_published=True
                 )
-            else:
-                client.write(packets.encode_subscribe(1, filters))
+            )
             names = {entry.topic_filter for entry in kept}
             covered = [f.topic_filter for f in self._filters.inward if f.topic_filter not in names]
             if (
                 covered and client.connack.session_present
             ):  # earlier releases have subscribed to them
-                encode = packets5.encode_unsubscribe if client.mqtt5 else packets.encode_unsubscribe
-                client.write(encode(2, covered))
+                client.write(packets.encode_unsubscribe(2, covered, mqtt5=client.mqtt5))
         self._publish_waiting()
 
     def close(self) -> None:
@@ -423,9 +421,7 @@ def _parse(flags: int, body: bytes, *, mqtt5: bool) -> tuple[str, bytes, int, by
     if flags >> 1 & 3 > 1:
         raise MalformedPacket("a message with a higher QoS than subscribed")
     try:
-        if mqtt5:
-            return packets5.parse_publish(flags, body, NO_ALIASES.resolve)
-        return *packets.parse_publish(flags, body), b""
+        return packets.read_publish(flags, body, NO_ALIASES.resolve if mqtt5 else None)
     except packets.UnfitPublish:
         raise
     except MalformedPacket:

@@ -16,8 +16,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mqtt import packets, packets5
-from flockmq.broker.mqtt.client.broker_packets5 import read_suback
+from flockmq.broker.mqtt import packets
+from flockmq.broker.mqtt.client.answers import read_suback
 from flockmq.broker.mqtt.client.client import connect
 from flockmq.broker.mqtt.reason_texts import FAILURE
 from flockmq.broker.mqtt.topic_aliases import NO_ALIASES
@@ -81,12 +81,13 @@ class RetainedQuery:
         self.properties, self.too_long = {}, set()
         client = await connect(self._lookup, self._tls, self._connect_packet(), self)
         self._mqtt5 = client.mqtt5
-        encode_subscribe = packets5.encode_subscribe if client.mqtt5 else packets.encode_subscribe
         try:
             if client.session_present:
                 await asyncio.sleep(QUIET_S)
             for batch in _divide(filters, client.connack.packet_bytes_max):
-                client.write(encode_subscribe(1, [(name, 0) for name in batch]))
+                client.write(
+                    packets.encode_subscribe(1, [(name, 0) for name in batch], mqtt5=client.mqtt5)
+                )
                 async with asyncio.timeout(ANSWER_S_MAX):
                     await client.wait_for_replies()
             count = -1
@@ -104,16 +105,13 @@ class RetainedQuery:
     def packet(self, kind: int, flags: int, body: bytes) -> None:
         """Handle a retained value, or the answer to SUBSCRIBE."""
         if kind == packets.SUBACK:
-            codes = read_suback(body) if self._mqtt5 else body[2:]
+            codes = read_suback(body, mqtt5=self._mqtt5)
             self._rejected = self._rejected or any(code >= FAILURE for code in codes)
         elif kind in {packets.PUBLISH, packets.OVERSIZED} and flags & packets.FLAG_RETAIN:
             properties = b""
             try:
-                if self._mqtt5 and kind == packets.PUBLISH:
-                    publish = packets5.parse_publish(flags, body, NO_ALIASES.resolve)
-                    topic, payload, _, properties = publish
-                else:
-                    topic, payload, _ = packets.parse_publish(flags, body)
+                resolve = NO_ALIASES.resolve if self._mqtt5 and kind == packets.PUBLISH else None
+                topic, payload, _, properties = packets.read_publish(flags, body, resolve)
             except packets.UnfitPublish as unfit:
                 if not unfit.topic:
                     return  # the mesh has no such topic

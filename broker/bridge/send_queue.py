@@ -25,8 +25,8 @@ from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.broker.mesh.wire.expiry import expiry_ms, reduce_expiry
-from flockmq.broker.mqtt import packets, packets5
-from flockmq.broker.mqtt.client.broker_packets5 import Connack
+from flockmq.broker.mqtt import packets
+from flockmq.broker.mqtt.client.answers import Connack
 from flockmq.broker.mqtt.properties import with_length
 
 if TYPE_CHECKING:
@@ -104,8 +104,8 @@ class PublishEncoder(NamedTuple):
         if message.expires_ms:
             left_ms = max(1, message.expires_ms - now_ms)  # Mosquitto takes 0 s for no expiry
             properties = reduce_expiry(properties, expiry_ms(properties) - left_ms)
-        packet = packets5.publish_frame(
-            flags, topic_field, with_length(properties), message.payload, packet_id
+        packet = packets.publish_frame(
+            flags, topic_field, message.payload, packet_id, with_length(properties)
         )
         return packet if len(packet) <= self.limits.packet_bytes_max else None
 

@@ -29,7 +29,7 @@ from flockmq.broker.links.link import (
     AcceptedLinkPipe,
     link_peer,
 )
-from flockmq.broker.mqtt import bodies, bodies5, packets, packets5
+from flockmq.broker.mqtt import bodies, packets
 from flockmq.broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq.broker.mqtt.reason_codes import (
     NO_SUBSCRIPTION_EXISTED,
@@ -45,7 +45,6 @@ from flockmq.broker.mqtt.reason_codes import (
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Coroutine, Iterator
-    from types import ModuleType
 
     from flockmq.broker.embedded.admission.authentication import ClientAuthenticator
     from flockmq.broker.embedded.ingress import LinkIngress
@@ -124,13 +123,9 @@ class Connection(SessionConnection):
 
     def _on_publish(self, session: Session, flags: int, body: bytes) -> None:
         try:
-            if self._resolve_alias is None:
-                topic, payload, packet_id = packets.parse_publish(flags, body)
-                properties = b""
-            else:
-                topic, payload, packet_id, properties = packets5.parse_publish(
-                    flags, body, self._resolve_alias
-                )
+            topic, payload, packet_id, properties = packets.read_publish(
+                flags, body, self._resolve_alias
+            )
         except packets.UnfitPublish as unfit:
             self._drop_unfit(session, packets.PUBLISH, flags, body, unfit)
             return
@@ -189,12 +184,10 @@ class Connection(SessionConnection):
 
     def _on_oversized(self, session: Session, flags: int, head: bytes) -> None:
         try:
-            if self._resolve_alias is None:
-                topic, _, packet_id = packets.parse_publish(flags, head)
-            else:  # its topic alias counts, although the message is dropped
-                topic, _, packet_id, _ = packets5.parse_publish(
-                    flags, head, self._resolve_alias, skipped=True
-                )
+            # Its topic alias counts, although the message is dropped.
+            topic, _, packet_id, _ = packets.read_publish(
+                flags, head, self._resolve_alias, skipped=True
+            )
         except packets.UnfitPublish as error:
             unfit = error
         else:
@@ -278,23 +271,28 @@ class Connection(SessionConnection):
             self._retry_publish(kind, flags, body)
 
     def _on_puback(self, session: Session, body: bytes) -> None:
+        is_plain = len(body) == 2  # as nearly all are
         packet_id = (
-            packets.parse_packet_id(body) if len(body) == 2 else _acknowledged(session, body)[0]
+            packets.parse_packet_id(body)
+            if is_plain
+            else bodies.read_acknowledgement(body, mqtt5=session.mqtt5)[0]
         )
         if session.on_acknowledgement(packets.PUBACK, packet_id):
             self._writes.touch(session)
 
     def _on_pubrec(self, session: Session, body: bytes) -> None:
-        packet_id, code = _acknowledged(session, body)
+        packet_id, code = bodies.read_acknowledgement(body, mqtt5=session.mqtt5)
         session.on_acknowledgement(packets.PUBREC, packet_id, failed=code >= UNSPECIFIED_ERROR)
         self._writes.touch(session)
 
     def _on_pubcomp(self, session: Session, body: bytes) -> None:
-        if session.on_acknowledgement(packets.PUBCOMP, _acknowledged(session, body)[0]):
+        if session.on_acknowledgement(
+            packets.PUBCOMP, bodies.read_acknowledgement(body, mqtt5=session.mqtt5)[0]
+        ):
             self._writes.touch(session)
 
     def _on_pubrel(self, session: Session, body: bytes) -> None:
-        session.replies.release(_acknowledged(session, body)[0])
+        session.replies.release(bodies.read_acknowledgement(body, mqtt5=session.mqtt5)[0])
         self._writes.touch(session)
 
     # Other packets.
@@ -309,7 +307,7 @@ class Connection(SessionConnection):
         try:
             denied = {
                 topic_filter
-                for topic_filter, _ in _bodies(session).read_subscribe(body)
+                for topic_filter, _ in bodies.read_subscribe(body, mqtt5=session.mqtt5)
                 if not await access.decide(SUBSCRIBE, matched_filter(topic_filter))
             }
         except MalformedPacket as error:
@@ -352,7 +350,7 @@ class Connection(SessionConnection):
     def _subscribe(self, session: Session, body: bytes, denied: set[str]) -> Iterator[None]:
         packet_id = packets.parse_packet_id(body[:2])
         codes, peer = bytearray(), None
-        for topic_filter, options in _bodies(session).read_subscribe(body):
+        for topic_filter, options in bodies.read_subscribe(body, mqtt5=session.mqtt5):
             if topic_filter in denied:
                 self._counters.subscriptions_refused += 1
                 codes.append(packets.SUBACK_REFUSED)
@@ -361,8 +359,8 @@ class Connection(SessionConnection):
             linked = link_peer(self.name, topic_filter, self._router.device)
             peer = linked or peer
             codes.append(0 if linked else self._router.subscribe(session, topic_filter, options))
-        encode = packets5.encode_suback if session.mqtt5 else packets.encode_suback
-        self._subscribed(session, encode(packet_id, bytes(codes)), peer)
+        suback = packets.encode_suback(packet_id, bytes(codes), mqtt5=session.mqtt5)
+        self._subscribed(session, suback, peer)
 
     def _subscribed(self, session: Session, suback: bytes, peer: str | None) -> None:
         if peer is None or self._pipe is not None:
@@ -385,17 +383,14 @@ class Connection(SessionConnection):
     def _unsubscribe(self, session: Session, body: bytes) -> Iterator[None]:
         packet_id = packets.parse_packet_id(body[:2])
         codes = bytearray()
-        for topic_filter in _bodies(session).read_unsubscribe(body):
+        for topic_filter in bodies.read_unsubscribe(body, mqtt5=session.mqtt5):
             yield
             if self._pipe is not None and link_peer(self.name, topic_filter, self._router.device):
                 self.close("the link's subscription has ended")
                 return
             existed = self._router.unsubscribe(session, topic_filter)
             codes.append(SUCCESS if existed else NO_SUBSCRIPTION_EXISTED)
-        unsuback = packets.encode_ack(packets.UNSUBACK, packet_id)
-        if session.mqtt5:
-            unsuback = packets5.encode_unsuback(packet_id, bytes(codes))
-        self._answer(session, unsuback)
+        self._answer(session, packets.encode_unsuback(packet_id, bytes(codes), mqtt5=session.mqtt5))
 
     def _answer(self, session: Session, packet: bytes) -> None:
         if self._options is not None and len(packet) > self._options.packet_bytes_max:
@@ -411,11 +406,7 @@ class Connection(SessionConnection):
         self._writes.touch(session)
 
     def _on_disconnect(self, session: Session, body: bytes) -> None:
-        code, expiry_s = SUCCESS, None
-        if session.mqtt5:
-            code, expiry_s = bodies5.read_disconnect(body)
-        elif body:
-            raise MalformedPacket("a DISCONNECT with a body")
+        code, expiry_s = bodies.read_disconnect(body, mqtt5=session.mqtt5)
         if expiry_s is not None:
             if expiry_s and not session.expiry_s:
                 reason = "a session expiry interval in DISCONNECT, after none in CONNECT"
@@ -426,15 +417,3 @@ class Connection(SessionConnection):
             if will is not None:
                 self._router.wills.discard(will)
         self.close("the client disconnected")
-
-
-def _bodies(session: Session) -> ModuleType:
-    """Return the module that parses SUBSCRIBE and UNSUBSCRIBE of the client's MQTT version."""
-    return bodies5 if session.mqtt5 else bodies
-
-
-def _acknowledged(session: Session, body: bytes) -> tuple[int, int]:
-    """Return packet id and reason code of an acknowledgement."""
-    if session.mqtt5 and len(body) > 2:
-        return bodies5.read_acknowledgement(body)
-    return packets.parse_packet_id(body), SUCCESS

@@ -27,7 +27,7 @@ from flockmq.broker.links.link import (
     choose_session,
     claimed_device,
 )
-from flockmq.broker.mqtt import packets, packets5, properties
+from flockmq.broker.mqtt import packets, properties
 from flockmq.broker.mqtt.bodies import (
     ACCEPTED,
     REFUSED_UNAVAILABLE,
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from flockmq.broker.embedded.sessions.held_will import HeldWill
     from flockmq.broker.embedded.sessions.router import Router
     from flockmq.broker.embedded.sessions.session import Session
-    from flockmq.broker.mqtt.bodies5 import ConnectOptions
+    from flockmq.broker.mqtt.bodies import ConnectOptions
 
 
 class SessionConnection(ByteStream):
@@ -121,7 +121,7 @@ class SessionConnection(ByteStream):
         if self._options is None or not self._is_connected:
             return False
         self._is_connected = False  # so that a client which does not read is dropped at once
-        encode = packets5.encode_disconnect
+        encode = packets.encode_disconnect
         self._write_fitting(self._options, encode(code, reason), encode(code, ""))
         return True
 
@@ -224,7 +224,7 @@ class SessionConnection(ByteStream):
             self._resolve_alias = IncomingAliases(self._limits.topic_aliases_max).resolve
             self._parser.allow(
                 PACKET_BYTES_MAX + PROPERTIES_BYTES_MAX,
-                properties_bytes=packets5.PROPERTIES_BYTES_KEPT,
+                properties_bytes=packets.PROPERTIES_BYTES_KEPT,
             )
             self.write(self._encode_connack(client_id, connect, options, session_present=present))
 
@@ -254,7 +254,7 @@ class SessionConnection(ByteStream):
             digest = blake2b(self.name.encode(), digest_size=8).hexdigest()
             topic = f"response/{self._router.device}/{digest}"
             values.append((properties.RESPONSE_INFORMATION, topic))
-        return packets5.encode_connack(SUCCESS, values, session_present=session_present)
+        return packets.encode_connack(SUCCESS, values, session_present=session_present)
 
     def _write_allowed(self, session: Session) -> None:
         """Write messages that waited for the topic-access plugins."""
@@ -304,7 +304,7 @@ class SessionConnection(ByteStream):
 
     def _refuse_mqtt5(self, options: ConnectOptions, code: int, reason: str = "") -> None:
         self._admission = None
-        encode = packets5.encode_connack
+        encode = packets.encode_connack
         values = [(properties.REASON_STRING, reason)] if reason else []
         self._write_fitting(options, encode(code, values), encode(code, []))
         self.close(f"CONNECT refused with {code:#04x}", told=True)

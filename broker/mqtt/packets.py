@@ -1,7 +1,7 @@
-"""Encodes and parses MQTT 3.1.1 packets.
+"""Encodes MQTT packets, splits a stream into them, and parses PUBLISH. MQTT 3.1.1 is version 5 without properties.
 
 Decides: where a packet ends, and whether its fixed header is valid. The bodies of rarer packets are parsed in
-`bodies.py`. Source: MQTT 3.1.1 (OASIS), sections 2 and 3.
+`bodies.py`. Source: MQTT 3.1.1 and 5.0 (OASIS), sections 2 and 3.
 
 Assumes: arguments of encoders are within `limits.py`. On failure: `MalformedPacket`, after all whole packets before the
 invalid bytes, however these were split into reads.
@@ -10,19 +10,27 @@ Why not amqtt's codec: it awaits each field from a stream, ignores the flags of 
 the text "b'...'".
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import Final
 
 from flockmq.broker.errors import MalformedPacket
+from flockmq.broker.mqtt import properties
 from flockmq.broker.mqtt.limits import (
     MESSAGE_BYTES_MAX,
     PACKET_BYTES_MAX,
+    PROPERTIES_BYTES_MAX,
     REQUEST_PACKET_BYTES_MAX,
     TOPIC_BYTES_MAX,
     TOPIC_LEVELS_MAX,
 )
-from flockmq.broker.mqtt.reason_codes import MALFORMED_PACKET, PACKET_TOO_LARGE, PROTOCOL_ERROR
+from flockmq.broker.mqtt.properties import encode_variable
+from flockmq.broker.mqtt.reason_codes import (
+    MALFORMED_PACKET,
+    PACKET_TOO_LARGE,
+    PROTOCOL_ERROR,
+    SUCCESS,
+)
 
 OVERSIZED: Final = 0
 """Not an MQTT type: a PUBLISH that was too long to keep. Its body has only the topic and the packet id."""
@@ -49,6 +57,12 @@ PINGRESP_PACKET: Final = b"\xd0\x00"
 DISCONNECT_PACKET: Final = b"\xe0\x00"
 
 SUBACK_REFUSED: Final = 0x80
+UNKNOWN_ALIAS: Final = -1
+"""Stands for the topic alias of a PUBLISH that may have one behind the properties that are read."""
+PROPERTIES_BYTES_KEPT: Final = PROPERTIES_BYTES_MAX + 4
+"""The longest properties that are parsed, with their length."""
+
+_REASON_CHARACTERS_MAX: Final = 200
 _TLS_HANDSHAKE: Final = b"\x16\x03"
 """Type and major version of the first record that a TLS client sends."""
 
@@ -72,18 +86,6 @@ class UnfitPublish(MalformedPacket):
 
 
 @lru_cache(maxsize=1024)
-def encode_variable(count: int) -> bytes:
-    """Encode a variable byte integer, 0 to 268,435,455, in one to four bytes."""
-    if count < 128:
-        return bytes((count,))
-    if count < 16_384:
-        return bytes((count & 127 | 128, count >> 7))
-    if count < 2_097_152:
-        return bytes((count & 127 | 128, count >> 7 & 127 | 128, count >> 14))
-    return bytes((count & 127 | 128, count >> 7 & 127 | 128, count >> 14 & 127 | 128, count >> 21))
-
-
-@lru_cache(maxsize=1024)
 def fixed_header(first: int, length: int) -> bytes:
     """Encode the first byte of a packet and the length of the rest."""
     return bytes((first,)) + encode_variable(length)
@@ -99,7 +101,9 @@ def encode_connect(
     client_id: str,
     keep_alive_s: int,
     *,
+    mqtt5: bool = False,
     clean_session: bool = True,
+    session_expiry_s: int = 0,
     bridge: bool = False,
     username: str | None = None,
     password: bytes | None = None,
@@ -109,56 +113,104 @@ def encode_connect(
     Args:
         client_id: The client id.
         keep_alive_s: 0 to 65,535; 0 for none.
+        mqtt5: Whether to use MQTT 5.
         clean_session: Whether to start a new session.
+        session_expiry_s: How long a broker of MQTT 5 keeps the session after the connection; 0xFFFFFFFF for ever.
         bridge: Set the highest bit of the protocol level. Mosquitto then returns nothing of what the client itself
             published, and keeps RETAIN as it was published.
         username: The user name.
-        password: Needs a user name.
+        password: Needs a user name in MQTT 3.1.1.
     """
-    flags = 0x02 if clean_session else 0x00
-    fields = string_field(client_id)
+    flags, fields = 0x02 if clean_session else 0x00, string_field(client_id)
+    if mqtt5:
+        values = [(properties.SESSION_EXPIRY, session_expiry_s)] if session_expiry_s else []
+        fields = properties.encode_properties(values) + fields
     if username is not None:
         flags |= 0x80
         fields += string_field(username)
-        if password is not None:
-            flags |= 0x40
-            fields += len(password).to_bytes(2, "big") + password
-    level = 0x84 if bridge else 0x04
-    body = b"\x00\x04MQTT" + bytes((level, flags)) + keep_alive_s.to_bytes(2, "big") + fields
-    return b"\x10" + encode_variable(len(body)) + body
+    if password is not None and (mqtt5 or username is not None):
+        flags |= 0x40
+        fields += len(password).to_bytes(2, "big") + password
+    level = (5 if mqtt5 else 4) | bridge << 7
+    head = b"\x00\x04MQTT" + bytes((level, flags)) + keep_alive_s.to_bytes(2, "big")
+    return _packet(CONNECT << 4, head + fields)
 
 
-def encode_connack(return_code: int, *, session_present: bool = False) -> bytes:
-    """Encode a CONNACK; return codes as in table 3.1 of the standard."""
-    return bytes((0x20, 2, session_present, return_code))
+def encode_connack(
+    code: int,
+    values: Iterable[tuple[int, properties.Value]] | None = None,
+    *,
+    session_present: bool = False,
+) -> bytes:
+    """Encode a CONNACK with a reason code and properties; without `values`, one of MQTT 3.1.1 with a return code."""
+    block = b"" if values is None else properties.encode_properties(values)
+    return _packet(CONNACK << 4, bytes((session_present, code)) + block)
 
 
-def encode_subscribe(packet_id: int, filters: Iterable[tuple[str, int]]) -> bytes:
-    """Encode a SUBSCRIBE of (filter, QoS) pairs; at least one."""
-    body = packet_id.to_bytes(2, "big")
-    body += b"".join(string_field(name) + bytes((qos,)) for name, qos in filters)
-    return b"\x82" + encode_variable(len(body)) + body
+def encode_disconnect(reason_code: int, reason: str) -> bytes:
+    """Encode a DISCONNECT of MQTT 5. Paho reads the reason code only if there is a reason string."""
+    values = [(properties.REASON_STRING, reason[:_REASON_CHARACTERS_MAX])]
+    block = properties.encode_properties(values) if reason else b""
+    return _packet(DISCONNECT << 4, bytes((reason_code,)) + block)
 
 
-def encode_unsubscribe(packet_id: int, filters: Iterable[str]) -> bytes:
+def encode_subscribe(
+    packet_id: int,
+    filters: Iterable[tuple[str, int]],
+    *,
+    mqtt5: bool = False,
+    no_local: bool = False,
+    retain_as_published: bool = False,
+) -> bytes:
+    """Encode a SUBSCRIBE.
+
+    Args:
+        packet_id: 1 to 65,535.
+        filters: (filter, QoS) pairs, at least one.
+        mqtt5: Whether the connection uses MQTT 5. The following options are left out otherwise.
+        no_local: Whether the broker sends nothing that the client itself has published. Does not apply to shared
+            subscriptions, where it is a protocol error (3.8.3-4).
+        retain_as_published: Whether it keeps RETAIN as it was published.
+    """
+    fields = []
+    for name, qos in filters:
+        is_local = no_local and not name.startswith("$share/")
+        options = is_local << 2 | retain_as_published << 3 if mqtt5 else 0
+        fields.append(string_field(name) + bytes((qos | options,)))
+    return _numbered(SUBSCRIBE << 4 | 2, packet_id, b"".join(fields), mqtt5=mqtt5)
+
+
+def encode_unsubscribe(packet_id: int, filters: Iterable[str], *, mqtt5: bool = False) -> bytes:
     """Encode an UNSUBSCRIBE of at least one filter."""
-    body = packet_id.to_bytes(2, "big") + b"".join(string_field(name) for name in filters)
-    return b"\xa2" + encode_variable(len(body)) + body
+    fields = b"".join(map(string_field, filters))
+    return _numbered(UNSUBSCRIBE << 4 | 2, packet_id, fields, mqtt5=mqtt5)
 
 
-def encode_suback(packet_id: int, return_codes: bytes) -> bytes:
-    """Encode a SUBACK: a granted QoS or `SUBACK_REFUSED` per filter, in the SUBSCRIBE's order."""
-    return (
-        b"\x90"
-        + encode_variable(len(return_codes) + 2)
-        + packet_id.to_bytes(2, "big")
-        + return_codes
-    )
+def encode_suback(packet_id: int, codes: bytes, *, mqtt5: bool = False) -> bytes:
+    """Encode a SUBACK: for each filter in order the granted QoS, or why it is refused."""
+    return _numbered(SUBACK << 4, packet_id, codes, mqtt5=mqtt5)
 
 
-def encode_ack(packet_type: int, packet_id: int) -> bytes:
-    """Encode one of PUBACK, PUBREC, PUBREL, PUBCOMP, UNSUBACK."""
-    return _ACK_HEADERS[packet_type] + packet_id.to_bytes(2, "big")
+def encode_unsuback(packet_id: int, codes: bytes, *, mqtt5: bool) -> bytes:
+    """Encode an UNSUBACK. Only in MQTT 5 it has the reason code for each filter."""
+    return _numbered(UNSUBACK << 4, packet_id, codes if mqtt5 else b"", mqtt5=mqtt5)
+
+
+def _packet(first: int, body: bytes) -> bytes:
+    return fixed_header(first, len(body)) + body
+
+
+def _numbered(first: int, packet_id: int, rest: bytes, *, mqtt5: bool) -> bytes:
+    """Encode a packet that starts with its id, and in MQTT 5 with empty properties."""
+    return _packet(first, packet_id.to_bytes(2, "big") + (b"\0" if mqtt5 else b"") + rest)
+
+
+def encode_ack(packet_type: int, packet_id: int, reason_code: int = SUCCESS) -> bytes:
+    """Encode one of PUBACK, PUBREC, PUBREL, PUBCOMP, UNSUBACK. Other reason codes than SUCCESS need MQTT 5."""
+    header, identifier = _ACK_HEADERS[packet_type], packet_id.to_bytes(2, "big")
+    if reason_code == SUCCESS:
+        return header + identifier
+    return _packet(header[0], identifier + bytes((reason_code,)))
 
 
 _ACK_HEADERS: Final = {
@@ -184,13 +236,15 @@ def encode_publish(
     return publish_frame(flags, string_field(topic), payload, packet_id)
 
 
-def publish_frame(flags: int, topic_field: bytes, payload: bytes, packet_id: int = 0) -> bytes:
-    """Encode a PUBLISH from its flag nibble and an already encoded topic, for the delivery path."""
+def publish_frame(
+    flags: int, topic_field: bytes, payload: bytes, packet_id: int = 0, block: bytes = b""
+) -> bytes:
+    """Encode a PUBLISH from its flag nibble and an encoded topic. MQTT 5 needs `block`: properties and their length."""
+    size = len(topic_field) + len(block) + len(payload)
     if flags & 0x06:
-        header = fixed_header(0x30 | flags, len(topic_field) + len(payload) + 2)
-        return b"".join((header, topic_field, packet_id.to_bytes(2, "big"), payload))
-    header = fixed_header(0x30 | flags, len(topic_field) + len(payload))
-    return b"".join((header, topic_field, payload))
+        header = fixed_header(0x30 | flags, size + 2)
+        return b"".join((header, topic_field, packet_id.to_bytes(2, "big"), block, payload))
+    return b"".join((fixed_header(0x30 | flags, size), topic_field, block, payload))
 
 
 def publish_frames(topic_field: bytes, payloads: Iterable[bytes]) -> bytes:
@@ -238,34 +292,80 @@ def decode_topic(data: bytes) -> str:
     return topic
 
 
-def parse_publish(flags: int, body: bytes) -> tuple[str, bytes, int]:
-    """Parse a PUBLISH that a `PacketParser` returned. Returns topic, payload, and packet id (0 at QoS 0).
+def read_publish(
+    flags: int,
+    body: bytes,
+    resolve: Callable[[bytes, int], bytes] | None,
+    skipped: bool = False,  # noqa: FBT001, FBT002 - by position, for speed
+) -> tuple[str, bytes, int, bytes]:
+    """Parse a PUBLISH that a `PacketParser` returned.
+
+    Returns topic, payload, packet id (0 at QoS 0), and the properties that subscribers get.
+
+    Args:
+        flags: Of the fixed header.
+        body: The rest of the packet.
+        resolve: Returns the topic for topic and alias (`topic_aliases.py`); None for MQTT 3.1.1.
+        skipped: Whether the packet was too long, and only the first PROPERTIES_BYTES_KEPT after its packet id are here.
 
     Raises:
-        UnfitPublish: The topic or the payload is too long.
+        UnfitPublish: The topic, the properties or the payload are too long.
         MalformedPacket: It breaks section 3.3.
     """
-    if len(body) < 2:
-        raise MalformedPacket("a PUBLISH without a topic")
-    end = (body[0] << 8 | body[1]) + 2
-    topic_data, packet_id = body[2:end], 0
-    if flags & 0x06:
-        end += 2
-    size = len(body) - end
-    if size < 0:
-        raise MalformedPacket("an incomplete PUBLISH")
-    if flags & 0x06:
-        packet_id = body[end - 2] << 8 | body[end - 1]
-        if not packet_id:
-            raise MalformedPacket("a PUBLISH at QoS 1 or 2 without a packet id")
+    packet_id = size = 0
+    try:
+        end = (body[0] << 8 | body[1]) + 2
+        topic_data = body[2:end]
+        if flags & 0x06:
+            packet_id = body[end] << 8 | body[end + 1]
+            end += 2
+            if not packet_id:
+                raise MalformedPacket("a PUBLISH at QoS 1 or 2 without a packet id")
+        if resolve is not None:
+            size = body[end]  # of the properties
+            end += 1
+        if size >= 128:
+            # A length of two bytes, as most properties have, is decoded here, to save a call.
+            if 0 < body[end] < 128:
+                size, end = size & 127 | body[end] << 7, end + 1
+            else:
+                size, end = properties.decode_variable(body, end - 1)
+    except IndexError:
+        raise MalformedPacket("an incomplete PUBLISH") from None
+    start, end = end, end + size
+    if end > len(body) and not skipped:
+        what = "properties that are longer than their packet" if size else "an incomplete PUBLISH"
+        raise MalformedPacket(what)
+    passed_on, alias = b"", 0
+    if size and resolve is not None:
+        if size <= PROPERTIES_BYTES_MAX:
+            passed_on, alias = properties.parse_message_properties(body[start:end])
+        elif found := properties.find_topic_alias(body[start : start + PROPERTIES_BYTES_MAX]):
+            alias = found
+        elif not resolve(topic_data, UNKNOWN_ALIAS):
+            raise UnfitPublish(_long_properties(size), packet_id)
+    if (alias or not topic_data) and resolve is not None:
+        topic_data = resolve(topic_data, alias)
     try:
         topic = decode_topic(topic_data)
     except UnfitPublish as unfit:
         raise UnfitPublish(str(unfit), packet_id) from None
-    if size > MESSAGE_BYTES_MAX:
+    if size > PROPERTIES_BYTES_MAX:
+        raise UnfitPublish(_long_properties(size), packet_id, topic)
+    if len(body) - end > MESSAGE_BYTES_MAX:
+        size = len(body) - end
         reason = f"a message of {size} bytes, over the limit of {MESSAGE_BYTES_MAX}"
         raise UnfitPublish(reason, packet_id, topic)
-    return topic, body[end:], packet_id
+    return topic, body[end:], packet_id, passed_on
+
+
+def _long_properties(size: int) -> str:
+    return f"properties of {size} bytes, over the limit"
+
+
+def parse_publish(flags: int, body: bytes) -> tuple[str, bytes, int]:
+    """Return topic, payload and packet id of a PUBLISH where only MQTT 3.1.1 is used. Raises as `read_publish`."""
+    return read_publish(flags, body, None)[:3]
 
 
 def parse_packet_id(body: bytes) -> int:

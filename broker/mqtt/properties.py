@@ -8,10 +8,10 @@ On failure: `MalformedPacket` with the reason code of section 4.13. Source: MQTT
 """
 
 from collections.abc import Container, Iterable
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from flockmq.broker.errors import MalformedPacket
-from flockmq.broker.mqtt.packets import encode_variable
 from flockmq.broker.mqtt.reason_codes import PROTOCOL_ERROR, TOPIC_ALIAS_INVALID
 
 PAYLOAD_FORMAT: Final = 0x01
@@ -105,6 +105,18 @@ class _KnownBlock(NamedTuple):
 
 _known_blocks: Final[dict[int, _KnownBlock]] = {}
 """By length, the last one of each. A publisher's messages mostly differ in texts such as a trace id, if at all."""
+
+
+@lru_cache(maxsize=1024)
+def encode_variable(count: int) -> bytes:
+    """Encode a variable byte integer, 0 to 268,435,455, in one to four bytes."""
+    if count < 128:
+        return bytes((count,))
+    if count < 16_384:
+        return bytes((count & 127 | 128, count >> 7))
+    if count < 2_097_152:
+        return bytes((count & 127 | 128, count >> 7 & 127 | 128, count >> 14))
+    return bytes((count & 127 | 128, count >> 7 & 127 | 128, count >> 14 & 127 | 128, count >> 21))
 
 
 def decode_variable(data: bytes, at: int) -> tuple[int, int]:

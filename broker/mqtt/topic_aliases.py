@@ -6,7 +6,7 @@ Source: MQTT 5.0 (OASIS), section 3.3.2.3.4.
 from typing import Final
 
 from flockmq.broker.errors import MalformedPacket
-from flockmq.broker.mqtt import packets5, properties
+from flockmq.broker.mqtt import packets, properties
 from flockmq.broker.mqtt.limits import TOPIC_BYTES_MAX
 from flockmq.broker.mqtt.packets import split_publish
 from flockmq.broker.mqtt.reason_codes import PROTOCOL_ERROR, TOPIC_ALIAS_INVALID
@@ -32,7 +32,7 @@ class IncomingAliases:
         Raises:
             MalformedPacket: The alias is unknown or over the limit, or there is neither a topic nor an alias.
         """
-        if alias == packets5.UNKNOWN_ALIAS:
+        if alias == packets.UNKNOWN_ALIAS:
             self._topics.clear()  # any of them may have changed
             return topic
         if not alias:
@@ -76,7 +76,7 @@ class OutgoingAliases:
         number = alias or len(self._aliases) + 1
         block, start = properties.take_block(content, 0)
         block = properties.with_length(_ALIAS + number.to_bytes(2, "big") + block)
-        shortened = packets5.publish_frame(flags, sent, block, content[start:], packet_id)
+        shortened = packets.publish_frame(flags, sent, content[start:], packet_id, block)
         if alias is None:  # the packet that sets an alias is longer than before
             if len(shortened) > self._packet_bytes_max:
                 return frame

@@ -11,7 +11,7 @@ from flockmq.broker.embedded.queues.queued_message import has_expired
 from flockmq.broker.embedded.shares.program_member import ProgramMember
 from flockmq.broker.embedded.shares.shared_subscription import SharedSubscription
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
-from flockmq.broker.mqtt.bodies5 import NO_LOCAL
+from flockmq.broker.mqtt.bodies import NO_LOCAL
 from flockmq.broker.topic_names import is_of_other_site
 from flockmq.broker.topics import classify
 from flockmq.broker.tracing.answer import Reason, Why

@@ -7,7 +7,7 @@ import pytest
 from flockmq.agent.cli import client, device_client
 from flockmq.agent.cli.client import Target, connect, first_payload
 from flockmq.agent.errors import NoDevice
-from flockmq.broker.mqtt import packets, packets5
+from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.limits import MESSAGE_BYTES_MAX
 from tests.program import DEADLINE_S
 
@@ -21,11 +21,11 @@ def ask(answer, question):
             parser.feed(data)
             for kind, _, body in parser.packets():
                 if kind == packets.CONNECT:
-                    writer.write(packets5.encode_connack(0, ()))
+                    writer.write(packets.encode_connack(0, ()))
                 elif kind == packets.SUBSCRIBE:
                     codes = bytes(2)
                     packet_id = int.from_bytes(body[:2], "big")
-                    writer.write(packets5.encode_suback(packet_id, codes) + answer)
+                    writer.write(packets.encode_suback(packet_id, codes, mqtt5=True) + answer)
         writer.close()
 
     async def story():
@@ -36,7 +36,7 @@ def ask(answer, question):
 
 
 def published(payload):
-    return packets5.publish_frame(0, packets.string_field("a"), b"\0", payload)
+    return packets.publish_frame(0, packets.string_field("a"), payload, block=b"\0")
 
 
 def test_answer_may_be_longer_than_messages_of_clients():

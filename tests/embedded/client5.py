@@ -2,8 +2,9 @@
 
 from contextlib import asynccontextmanager
 
-from flockmq.broker.mqtt import packets, packets5, properties
+from flockmq.broker.mqtt import packets, properties
 from flockmq.broker.mqtt.packets import string_field
+from flockmq.broker.mqtt.properties import encode_variable
 from tests.embedded.harness import RawClient, socket_to
 
 ANY = frozenset(properties._TYPES)
@@ -36,14 +37,14 @@ def connect5(
         payload += string_field(login[0]) + len(login[1]).to_bytes(2, "big") + login[1]
     head = string_field("MQTT") + bytes((5, flags)) + keep_alive_s.to_bytes(2, "big")
     body = head + properties.encode_properties(values) + payload
-    return b"\x10" + packets.encode_variable(len(body)) + body
+    return b"\x10" + encode_variable(len(body)) + body
 
 
 def publish5(topic, payload=b"x", qos=0, *, packet_id=0, retained=False, values=(), block=None):
     """Encode a PUBLISH; `block` are encoded properties with their length."""
     block = properties.encode_properties(values) if block is None else block
-    return packets5.publish_frame(
-        qos << 1 | retained, string_field(topic), block, payload, packet_id
+    return packets.publish_frame(
+        qos << 1 | retained, string_field(topic), payload, packet_id, block
     )
 
 
@@ -51,11 +52,11 @@ def subscribe5(*filters, packet_id=1, values=()):
     """Encode a SUBSCRIBE of (filter, options) pairs."""
     body = packet_id.to_bytes(2, "big") + properties.encode_properties(values)
     body += b"".join(string_field(name) + bytes((options,)) for name, options in filters)
-    return b"\x82" + packets.encode_variable(len(body)) + body
+    return b"\x82" + encode_variable(len(body)) + body
 
 
 def ack(packet_type, packet_id, code=0):
-    return packets5.encode_acknowledgement(packet_type, packet_id, code)
+    return packets.encode_ack(packet_type, packet_id, code)
 
 
 class Client5(RawClient):

@@ -8,7 +8,7 @@ import pytest
 from flockmq.broker.embedded.limits import Limits
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.identity.users import Anonymous, Users, UsersAt
-from flockmq.broker.mqtt import packets, packets5
+from flockmq.broker.mqtt import packets
 from tests.embedded.harness import RawClient, connect_packet, running, socket_to
 from tests.identity.fleet import Fleet
 from tests.identity.nodes import client_context
@@ -19,7 +19,7 @@ MORE = packets.encode_publish("home/lamp", bytes(50_000))
 CASES = {
     "refused": (connect_packet("one", username="anna", password=b"wrong"), [packets.CONNACK]),
     "disconnected": (
-        packets5.encode_connect("one", 0) * 2,
+        packets.encode_connect("one", 0, mqtt5=True) * 2,
         [packets.CONNACK, packets.DISCONNECT],
     ),
 }
@@ -81,7 +81,7 @@ async def test_clients_that_do_not_leave_are_cut_off_when_there_are_too_many() -
 async def test_client_that_has_just_gone_is_no_problem() -> None:
     async with running() as node:
         async with socket_to(node) as raw:
-            raw.send(packets5.encode_connect("one", 0))
+            raw.send(packets.encode_connect("one", 0, mqtt5=True))
             await raw.expect(packets.CONNACK)
         # The broker has not read the reset yet.
         await node.broker.shutdown()

@@ -7,7 +7,7 @@ import pytest
 from flockmq.broker.embedded.limits import Limits
 from flockmq.broker.embedded.queues import queued_message
 from flockmq.broker.embedded.sessions import session_expiry
-from flockmq.broker.mqtt import packets, packets5
+from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt import properties as p
 from flockmq.broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq.broker.mqtt.reason_codes import (
@@ -370,6 +370,6 @@ async def test_properties_of_every_length_take_the_same_way():
 
 
 def test_connack_parses_as_the_standard_says():
-    packet = packets5.encode_connack(0, [(p.RECEIVE_MAXIMUM, 5)], session_present=True)
+    packet = packets.encode_connack(0, [(p.RECEIVE_MAXIMUM, 5)], session_present=True)
     assert packet == b"\x20\x06\1\0\3\x21\0\5"
     assert Client5.connack == (False, 0, {})

@@ -13,7 +13,7 @@ from flockmq.broker.embedded.queues.queued_message import convert_frame
 from flockmq.broker.embedded.sessions.router import Router
 from flockmq.broker.embedded.streams.time_slices import TimeSlices
 from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.bodies5 import NEVER_S, ConnectOptions
+from flockmq.broker.mqtt.bodies import NEVER_S, ConnectOptions
 from flockmq.broker.mqtt.properties import CONTENT_TYPE, MESSAGE_EXPIRY, encode_properties
 from flockmq.broker.store.session_changes import PendingSessions
 from flockmq.broker.store.session_table import SessionTable

@@ -17,7 +17,7 @@ from flockmq.broker.embedded.shares.notice import MovedMessage, ShareNotice
 from flockmq.broker.embedded.shares.shared_message import SharedMessage
 from flockmq.broker.mesh.limits import MESSAGE_BYTES_MAX
 from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.bodies5 import NO_LOCAL
+from flockmq.broker.mqtt.bodies import NO_LOCAL
 from flockmq.broker.mqtt.properties import MESSAGE_EXPIRY, SESSION_EXPIRY, encode_properties
 from flockmq.broker.mqtt.reason_codes import PROTOCOL_ERROR
 from tests.embedded.client5 import ack, client5, publish5, subscribe5

@@ -10,7 +10,7 @@ from flockmq.broker.bridge.filters import BridgeFilters, Filter, without_covered
 from flockmq.broker.bridge.inward import INCOMING_BYTES_MAX, INCOMING_MAX, Inward
 from flockmq.broker.errors import Refused, StoreFailed, TooLong
 from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.client.broker_packets5 import Connack
+from flockmq.broker.mqtt.client.answers import Connack
 from flockmq.broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq.broker.permissions import client_may_publish
 from tests.waiting import until

@@ -13,7 +13,7 @@ from flockmq.broker.bridge import claims as bridge_claims
 from flockmq.broker.bridge.bridge import BridgeAt
 from flockmq.broker.bridge.dialler import BridgeDialler, MqttVersion
 from flockmq.broker.bridge.filters import Filter
-from flockmq.broker.mqtt import packets, packets5
+from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt import properties as p
 from flockmq.broker.mqtt.client import client as mqtt_client
 from flockmq.broker.mqtt.client.client import BrokerAddress
@@ -286,15 +286,15 @@ def test_message_that_the_broker_does_not_allow_is_reported_in_words(tmp_path):
     ("answers", "failure"),
     [
         (
-            {packets.SUBSCRIBE: packets5.encode_suback(1, b"\1\x87")},
+            {packets.SUBSCRIBE: packets.encode_suback(1, b"\1\x87", mqtt5=True)},
             "the broker rejects a subscription: not authorized (0x87); see its access rules",
         ),
         (
-            {packets.SUBSCRIBE: packets5.encode_disconnect(0x97, "too many clients")},
+            {packets.SUBSCRIBE: packets.encode_disconnect(0x97, "too many clients")},
             "the broker disconnects: quota exceeded (0x97): 'too many clients'",
         ),
         (
-            {packets.CONNECT: packets5.encode_connack(0x8A, ())},
+            {packets.CONNECT: packets.encode_connack(0x8A, ())},
             "the broker refuses the connection: banned (0x8a)",
         ),
     ],
@@ -302,7 +302,7 @@ def test_message_that_the_broker_does_not_allow_is_reported_in_words(tmp_path):
 )
 def test_status_has_the_brokers_reason_in_words(tmp_path, answers, failure):
     answers = {
-        packets.CONNECT: packets5.encode_connack(0, ()),
+        packets.CONNECT: packets.encode_connack(0, ()),
         packets.PINGREQ: packets.PINGRESP_PACKET,
         **answers,
     }
@@ -323,7 +323,7 @@ def test_status_has_the_brokers_reason_in_words(tmp_path, answers, failure):
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("answer", [b"", packets5.encode_suback(1, b"\1\x87")])
+@pytest.mark.parametrize("answer", [b"", packets.encode_suback(1, b"\1\x87", mqtt5=True)])
 def test_subscription_that_failed_is_tried_again_after_a_reconnect(tmp_path, answer):
     """The broker keeps the session all the same."""
     subscribed = []
@@ -336,13 +336,13 @@ def test_subscription_that_failed_is_tried_again_after_a_reconnect(tmp_path, ans
                 if kind == packets.CONNECT:
                     is_query = body.endswith(b"-ask")
                     present = bool(subscribed)
-                    writer.write(packets5.encode_connack(0, (), session_present=present))
+                    writer.write(packets.encode_connack(0, (), session_present=present))
                 elif kind == packets.PINGREQ:
                     writer.write(packets.PINGRESP_PACKET)
                 elif kind == packets.SUBSCRIBE:
                     fails = not is_query and not subscribed
                     subscribed.extend([] if is_query else [body])
-                    writer.write(answer if fails else packets5.encode_suback(1, b"\1\1"))
+                    writer.write(answer if fails else packets.encode_suback(1, b"\1\1", mqtt5=True))
                     if fails and not answer:
                         writer.close()
         writer.close()

@@ -14,7 +14,7 @@ from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX, MESSAGES_MAX
 from flockmq.broker.delivered import Delivered
 from flockmq.broker.mesh.limits import RETAINED_TOPICS_MAX
 from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.client.broker_packets5 import Connack
+from flockmq.broker.mqtt.client.answers import Connack
 from tests.waiting import until
 
 

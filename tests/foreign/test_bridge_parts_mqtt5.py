@@ -12,9 +12,9 @@ from flockmq.broker.bridge.send_queue import Outgoing, PublishEncoder, SendQueue
 from flockmq.broker.delivered import Delivered
 from flockmq.broker.errors import Refused
 from flockmq.broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT
-from flockmq.broker.mqtt import packets, packets5
+from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt import properties as p
-from flockmq.broker.mqtt.client.broker_packets5 import Connack
+from flockmq.broker.mqtt.client.answers import Connack
 from flockmq.broker.mqtt.topic_aliases import IncomingAliases
 from tests.waiting import until
 
@@ -29,7 +29,7 @@ def sent(data):
     parser.feed(data)
     found = []
     for _, flags, body in parser.packets():
-        _, payload, _, properties = packets5.parse_publish(flags, body, IncomingAliases(0).resolve)
+        _, payload, _, properties = packets.read_publish(flags, body, IncomingAliases(0).resolve)
         found.append((payload, flags, properties))
     return found
 
@@ -209,7 +209,7 @@ def test_incoming_properties_are_kept_and_waiting_counts_towards_the_expiry(monk
         inward.open(connection, omits_own=True, is_subscribed=False)
         assert connection.written == [b"\x82\x07\0\1\0\0\1#\x0d"], "No Local, Retain As Published"
         for number, block in enumerate((b"", expiry(9), b"\x26\0\1a\0\1b" + expiry(9)), start=1):
-            packet = packets5.publish_frame(2, b"\0\1t", p.with_length(block), b"1", number)
+            packet = packets.publish_frame(2, b"\0\1t", b"1", number, p.with_length(block))
             inward.on_publish(2, packet[2:], mqtt5=True)
         inward.on_publish(2, b"\0\1t\0\4\2\x7f\0", mqtt5=True)
         assert mesh.published == []

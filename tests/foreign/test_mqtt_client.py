@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from flockmq.broker.errors import MalformedPacket
-from flockmq.broker.mqtt import packets5
+from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt import properties as p
-from flockmq.broker.mqtt.client.broker_packets5 import read_connack, read_disconnect, read_puback
+from flockmq.broker.mqtt.client.answers import read_connack, read_disconnect, read_puback
 from flockmq.broker.mqtt.client.client import PING_S, SILENCE_S, BrokerRefuses, Client
 
 
@@ -65,7 +65,7 @@ def answered(*answers):
     """Return an MQTT 5 client that got these bytes, after which the connection closed."""
 
     async def scenario():
-        client = Client(packets5.encode_connect("a" * 200, 30), IgnoreAll())
+        client = Client(packets.encode_connect("a" * 200, 30, mqtt5=True), IgnoreAll())
         client.connection_made(Transport())
         for data in answers:
             client.data_received(data)
@@ -79,7 +79,7 @@ LIMITS = [(p.RECEIVE_MAXIMUM, 3), (p.MAXIMUM_PACKET_SIZE, 500), (p.REASON_STRING
 
 
 def test_connack_has_the_brokers_limits():
-    client = answered(packets5.encode_connack(0, LIMITS, session_present=True))
+    client = answered(packets.encode_connack(0, LIMITS, session_present=True))
     assert client.mqtt5
     assert client.session_present
     assert client.connack[2:] == (3, 500, True, 2, "fine")
@@ -98,13 +98,13 @@ def test_connack_has_the_brokers_limits():
     ],
 )
 def test_reason_of_a_disconnect_is_reported_in_words(code, text, is_for_a_message):
-    client = answered(packets5.encode_connack(0, ()), packets5.encode_disconnect(code, "bye\n"))
+    client = answered(packets.encode_connack(0, ()), packets.encode_disconnect(code, "bye\n"))
     assert client.failure == f"the broker disconnects: {text}"
     assert client.closed_by_broker is is_for_a_message
 
 
 def test_reason_of_a_refused_connection_is_reported_in_words():
-    client = answered(packets5.encode_connack(0x87, [(p.REASON_STRING, "no")]))
+    client = answered(packets.encode_connack(0x87, [(p.REASON_STRING, "no")]))
     with pytest.raises(
         BrokerRefuses, match=r"refuses the connection: not authorized \(0x87\): 'no'"
     ):

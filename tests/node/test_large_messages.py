@@ -10,7 +10,7 @@ import pytest
 from flockmq.broker.mesh.limits import LARGE_MESSAGE_BYTES_MAX
 from flockmq.broker.mesh.wire.pieces import PIECES_MAX, seems_piece
 from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.bodies5 import NO_LOCAL
+from flockmq.broker.mqtt.bodies import NO_LOCAL
 from flockmq.broker.store.commits import Durability
 from flockmq.broker.store.store import Store
 from tests.embedded.client5 import client5, publish5

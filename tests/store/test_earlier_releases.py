@@ -10,7 +10,7 @@ import pytest
 from flockmq.broker.embedded.sessions.session_journal import SessionChanges
 from flockmq.broker.mesh.events import Changes
 from flockmq.broker.mesh.retained.retained_map import Entry
-from flockmq.broker.mqtt.bodies5 import NEVER_S
+from flockmq.broker.mqtt.bodies import NEVER_S
 from flockmq.broker.store.store import Store
 from tests.releases import COMMITS, environment
 

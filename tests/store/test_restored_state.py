@@ -11,7 +11,7 @@ from flockmq.broker.mesh.clock import ClockOffset
 from flockmq.broker.mesh.events import Changes, OwnBundle, RelayedBundle
 from flockmq.broker.mesh.limits import MESSAGE_BYTES_MAX, STREAMS_MAX
 from flockmq.broker.mesh.retained.retained_map import Entry, Proof
-from flockmq.broker.mqtt.bodies5 import NEVER_S
+from flockmq.broker.mqtt.bodies import NEVER_S
 from flockmq.broker.store.mesh_table import FIRST_INCARNATION_MAX
 from flockmq.broker.store.store import Store
 from tests.store.state import boot, commit

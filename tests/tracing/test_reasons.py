@@ -12,7 +12,7 @@ from flockmq.agent.cli.messages.trace_text import Found, State, lines_of
 from flockmq.broker.bridge.bridge import BridgeAt, Filter
 from flockmq.broker.embedded.queues.queued_message import has_expired
 from flockmq.broker.links.link import Neighbour
-from flockmq.broker.mqtt.bodies5 import NO_LOCAL
+from flockmq.broker.mqtt.bodies import NO_LOCAL
 from flockmq.broker.mqtt.client.client import BrokerAddress
 from flockmq.broker.mqtt.properties import (
     MAXIMUM_PACKET_SIZE,

@@ -9,7 +9,6 @@ import time
 from typing import Final
 
 from flockmq.broker.mesh.wire.expiry import expiry_ms, reduce_expiry
-from flockmq.broker.mqtt import packets5
 from flockmq.broker.mqtt.packets import publish_frame, split_publish
 from flockmq.broker.mqtt.properties import take_block, with_length
 
@@ -47,7 +46,7 @@ def encode_queued(
     """Encode a queued message as a PUBLISH."""
     if mqtt5 and flags < 1 << EXPIRES_SHIFT:
         block = b"" if flags & HAS_PROPERTIES else b"\0"
-        return packets5.publish_frame(flags & PUBLISH_FLAGS, topic_field, block, content, packet_id)
+        return publish_frame(flags & PUBLISH_FLAGS, topic_field, content, packet_id, block)
     kind, block, payload = flags & PUBLISH_FLAGS, b"", content
     if flags & HAS_PROPERTIES:
         block, start = take_block(content, 0)
@@ -56,7 +55,7 @@ def encode_queued(
         return publish_frame(kind, topic_field, payload, packet_id)
     if expires_ms := flags >> EXPIRES_SHIFT:
         block = reduce_expiry(block, expiry_ms(block) - (expires_ms - now_ms()))
-    return packets5.publish_frame(kind, topic_field, with_length(block), payload, packet_id)
+    return publish_frame(kind, topic_field, payload, packet_id, with_length(block))
 
 
 def convert_frame(frame: bytes, *, mqtt5: bool) -> bytes:

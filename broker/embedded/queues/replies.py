@@ -11,7 +11,6 @@ turns that could not be stored. The node stores them as soon as it can, and the 
 from collections import deque
 
 from flockmq.broker.embedded.sessions.session_journal import SessionJournal
-from flockmq.broker.mqtt import packets5
 from flockmq.broker.mqtt.packets import PUBCOMP, PUBREC, encode_ack
 
 
@@ -60,7 +59,7 @@ class ReplyQueue:
 
     def reject(self, packet_type: int, packet_id: int, reason_code: int) -> None:
         """Answer a PUBLISH of an MQTT 5 client that was not passed on. At QoS 2 the packet id is free again then."""
-        packet = packets5.encode_acknowledgement(packet_type, packet_id, reason_code)
+        packet = encode_ack(packet_type, packet_id, reason_code)
         self._uncommitted_acks.append(packet)
         self.is_waiting = True
 

@@ -13,9 +13,9 @@ from flockmq.broker.embedded.queues.queued_message import (
     HAS_PROPERTIES,
     expires_flags,
 )
-from flockmq.broker.mqtt import packets5, properties
-from flockmq.broker.mqtt.bodies5 import IDENTIFIER_SHIFT, NO_LOCAL, QOS_MASK, RETAIN_AS_PUBLISHED
-from flockmq.broker.mqtt.packets import FLAG_RETAIN, encode_variable, publish_frame
+from flockmq.broker.mqtt import properties
+from flockmq.broker.mqtt.bodies import IDENTIFIER_SHIFT, NO_LOCAL, QOS_MASK, RETAIN_AS_PUBLISHED
+from flockmq.broker.mqtt.packets import FLAG_RETAIN, publish_frame
 
 if TYPE_CHECKING:
     from flockmq.broker.embedded.sessions.session import Session
@@ -44,7 +44,7 @@ def with_properties(
 
 def _identifiers(options: tuple[int, ...]) -> bytes:
     return b"".join(
-        _IDENTIFIER + encode_variable(each >> IDENTIFIER_SHIFT)
+        _IDENTIFIER + properties.encode_variable(each >> IDENTIFIER_SHIFT)
         for each in options
         if each >> IDENTIFIER_SHIFT
     )
@@ -121,9 +121,5 @@ class RoutedMessage:
         key = flags, content if mqtt5 else None
         frame = self._frames.get(key)
         if frame is None:
-            if mqtt5:
-                frame = packets5.publish_frame(flags, self._topic_field, b"", content)
-            else:
-                frame = publish_frame(flags, self._topic_field, content)
-            self._frames[key] = frame
+            frame = self._frames[key] = publish_frame(flags, self._topic_field, content)
         return frame

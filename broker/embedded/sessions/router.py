@@ -50,8 +50,7 @@ from flockmq.broker.embedded.sys_topics import SysTopics
 from flockmq.broker.errors import Refused
 from flockmq.broker.identity.trust import Holder
 from flockmq.broker.identity.users import ANYBODY, Users
-from flockmq.broker.mqtt import packets5
-from flockmq.broker.mqtt.bodies5 import (
+from flockmq.broker.mqtt.bodies import (
     NEVER_S,
     NO_LOCAL,
     QOS_MASK,
@@ -62,11 +61,10 @@ from flockmq.broker.mqtt.bodies5 import (
 from flockmq.broker.mqtt.packets import (
     FLAG_RETAIN,
     SUBACK_REFUSED,
-    encode_variable,
     publish_frame,
     string_field,
 )
-from flockmq.broker.mqtt.properties import MESSAGE_EXPIRY
+from flockmq.broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
 from flockmq.broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
 from flockmq.broker.mqtt.topic_filters import first_level, is_valid_filter
 from flockmq.broker.topic_names import unfit_character
@@ -186,7 +184,7 @@ class Router:
                     session.deliver_qos12(flags, field, payload)
             elif session.mqtt5:
                 if frame5 is None:
-                    frame5 = packets5.publish_frame(0, field, block, payload)
+                    frame5 = publish_frame(0, field, payload, block=block)
                 session.deliver_qos0(frame5, expires)
             else:
                 if frame is None:

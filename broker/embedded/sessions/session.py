@@ -43,15 +43,15 @@ from flockmq.broker.embedded.queues.replies import ReplyQueue
 from flockmq.broker.embedded.sessions.output import Output
 from flockmq.broker.embedded.sessions.session_journal import Change, SessionJournal, StoredSession
 from flockmq.broker.embedded.statistics import Counters
-from flockmq.broker.mqtt.bodies5 import MQTT_PACKET_BYTES_MAX, NEVER_S, NO_LOCAL, ConnectOptions
+from flockmq.broker.mqtt.bodies import MQTT_PACKET_BYTES_MAX, NEVER_S, NO_LOCAL, ConnectOptions
 from flockmq.broker.mqtt.packets import (
     PUBCOMP,
     PUBREC,
     PUBREL,
     encode_ack,
-    encode_variable,
     split_publish,
 )
+from flockmq.broker.mqtt.properties import encode_variable
 from flockmq.broker.mqtt.reason_codes import IMPLEMENTATION_ERROR, QUOTA_EXCEEDED
 from flockmq.broker.mqtt.topic_aliases import OutgoingAliases
 from flockmq.broker.topic_names import unfit_character

@@ -16,7 +16,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mqtt.bodies5 import NEVER_S
+from flockmq.broker.mqtt.bodies import NEVER_S
 from flockmq.broker.regulars import stays_until
 from flockmq.broker.runtime.wall_clock import is_synchronised
 

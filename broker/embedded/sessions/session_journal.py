@@ -14,7 +14,7 @@ messages is not recorded, only that one is running; it starts anew after a resta
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from flockmq.broker.mqtt.bodies5 import NEVER_S
+from flockmq.broker.mqtt.bodies import NEVER_S
 
 Change = tuple[str, tuple[object, ...]]
 """The name of a method of `broker.store.session_table`, and its arguments."""

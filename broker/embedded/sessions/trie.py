@@ -3,7 +3,7 @@
 Matches by section 4.7 of MQTT 3.1.1. A leading wildcard matches no topic that starts with `$`, and none under `mesh/`,
 which is for links only. If several filters of one subscriber match, it counts once, with the highest QoS, so that a
 message reaches a session once (the standard allows either). Subscriptions of MQTT 5 may have options
-(`broker/mqtt/bodies5.py`); if any of them has, the options of all that match are returned, too.
+(`broker/mqtt/bodies.py`); if any of them has, the options of all that match are returned, too.
 
 Assumes: filters have passed `is_valid_filter`, and topics are valid. Results are cached per topic until a subscription
 changes.

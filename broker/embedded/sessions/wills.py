@@ -43,8 +43,7 @@ from flockmq.broker.errors import NotBelieved, Refused
 from flockmq.broker.mesh.clock import LOGICAL_BITS
 from flockmq.broker.mesh.events import Replaced
 from flockmq.broker.mesh.wire.hashes import text_hash
-from flockmq.broker.mqtt.bodies import Will
-from flockmq.broker.mqtt.bodies5 import NEVER_S
+from flockmq.broker.mqtt.bodies import NEVER_S, Will
 
 logger = logging.getLogger(__name__)
 

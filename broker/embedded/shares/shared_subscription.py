@@ -20,7 +20,7 @@ from flockmq.broker.embedded.queues.routed_message import with_properties
 from flockmq.broker.embedded.shares.members import LEAD, Members, Steps
 from flockmq.broker.embedded.shares.program_member import ProgramMember
 from flockmq.broker.embedded.shares.shared_message import WAITS, SharedMessage
-from flockmq.broker.mqtt.bodies5 import QOS_MASK, RETAIN_AS_PUBLISHED
+from flockmq.broker.mqtt.bodies import QOS_MASK, RETAIN_AS_PUBLISHED
 from flockmq.broker.mqtt.packets import FLAG_RETAIN
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from flockmq.broker.errors import MalformedPacket
 from flockmq.broker.identity.limits import expires_soon
 from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.client.broker_packets5 import Connack, read_connack, read_disconnect
+from flockmq.broker.mqtt.client.answers import Connack, read_connack, read_disconnect
 from flockmq.broker.mqtt.client.packet_connection import PacketConnection
 from flockmq.broker.mqtt.client.tls import explain
 from flockmq.broker.mqtt.limits import PACKET_BYTES_MAX, PROPERTIES_BYTES_MAX

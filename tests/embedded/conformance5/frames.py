@@ -1,6 +1,7 @@
 """Encodes the packets that `client5.py` does not."""
 
 from flockmq.broker.mqtt import packets, properties
+from flockmq.broker.mqtt.properties import encode_variable
 from tests.embedded.client5 import publish5
 
 SESSION_STAYS = [(properties.SESSION_EXPIRY, 1000)]
@@ -13,7 +14,7 @@ def field(data: bytes) -> bytes:
 def packet(first: int, *parts: bytes) -> bytes:
     """Encode a packet from its first byte and the parts of its body."""
     body = b"".join(parts)
-    return bytes((first,)) + packets.encode_variable(len(body)) + body
+    return bytes((first,)) + encode_variable(len(body)) + body
 
 
 def connect_parts(flags: int, *parts: bytes, block: bytes = b"\0", level: int = 5) -> bytes:

@@ -4,6 +4,7 @@ import pytest
 
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt import properties as p
+from flockmq.broker.mqtt.properties import encode_variable
 from flockmq.broker.mqtt.reason_codes import PACKET_TOO_LARGE
 from tests.embedded.client5 import ack, client5, publish5, subscribe5
 from tests.embedded.conformance.broker import serving
@@ -90,7 +91,7 @@ async def test_message_is_sent_if_it_is_no_longer_than_the_client_accepts(
             pub.send(publish5(topic, bytes(size), qos, packet_id=1))
             await pub.rest()
         got = [packet for packet in await sub.rest() if packet[0] == packets.PUBLISH]
-        lengths = [1 + len(packets.encode_variable(len(body))) + len(body) for _, _, body in got]
+        lengths = [1 + len(encode_variable(len(body))) + len(body) for _, _, body in got]
         assert max(lengths) <= size_bytes
         sizes = [len(sub.parse(flags, body)[2]) for _, flags, body in got]
         assert sizes == [1, fits, fits - 1]
@@ -135,7 +136,7 @@ async def test_disconnect_is_no_longer_than_the_client_accepts() -> None:
 
 async def test_request_that_is_too_long_closes() -> None:
     async with serving() as node, client5(node) as raw:
-        raw.send(b"\x82" + packets.encode_variable(268_435_455))
+        raw.send(b"\x82" + encode_variable(268_435_455))
         assert await raw.disconnected() == PACKET_TOO_LARGE
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt import properties as p
-from flockmq.broker.mqtt.bodies5 import NO_LOCAL, RETAIN_AS_PUBLISHED, RETAIN_HANDLING_SHIFT
+from flockmq.broker.mqtt.bodies import NO_LOCAL, RETAIN_AS_PUBLISHED, RETAIN_HANDLING_SHIFT
 from flockmq.broker.mqtt.reason_codes import (
     MALFORMED_PACKET,
     NO_SUBSCRIPTION_EXISTED,

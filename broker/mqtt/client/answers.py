@@ -1,4 +1,4 @@
-"""Parses a broker's answers in MQTT 5: CONNACK, PUBACK, SUBACK and DISCONNECT. PUBLISH is in `packets5.py`.
+"""Parses a broker's answers: CONNACK, PUBACK, SUBACK and DISCONNECT. PUBLISH is in `packets.py`.
 
 On failure: `MalformedPacket`. Source: MQTT 5.0 (OASIS), section 3.
 """
@@ -66,7 +66,7 @@ class Disconnect(NamedTuple):
 
 
 def read_connack(body: bytes) -> Connack:
-    """Parse a CONNACK."""
+    """Parse a CONNACK of MQTT 5."""
     if len(body) < 3:
         raise MalformedPacket("an incomplete CONNACK")
     found = properties.parse_properties(properties.take_block(body, 2)[0], _CONNACK)
@@ -86,10 +86,9 @@ def read_puback(body: bytes) -> tuple[int, int]:
     return parse_packet_id(body[:2]), body[2] if len(body) > 2 else SUCCESS
 
 
-def read_suback(body: bytes) -> bytes:
+def read_suback(body: bytes, *, mqtt5: bool) -> bytes:
     """Return the reason codes of a SUBACK, one for each filter."""
-    _, start = properties.take_block(body, 2)
-    return body[start:]
+    return body[properties.take_block(body, 2)[1] if mqtt5 else 2 :]
 
 
 def read_disconnect(body: bytes) -> Disconnect:
