@@ -1,47 +1,43 @@
 """What a device remembers of the fleet: events and latencies for its page, and with `[history]` readings as well."""
 
+# ruff: noqa: D102 - `Part` describes them
+
 from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.history.journal import Journal
+from flockmq.agent.part import Note, Part, Reported
 from flockmq.agent.world.outcomes import Outcome
 from flockmq.broker import topics
-from flockmq.broker.mesh.clock import wall_ms_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from flockmq.agent.config.config import Config
     from flockmq.agent.history.journal import Event
     from flockmq.agent.history.recorder import Recorder
-    from flockmq.agent.world.world import World
+    from flockmq.agent.part import Listeners, Runs
+    from flockmq.agent.parts import Home
     from flockmq.broker.delivered import Delivered
-    from flockmq.broker.node import Node
 
 __all__ = ["DeviceHistory"]
 
 logger = logging.getLogger(__name__)
 
 LOAD_S: Final = 5.0
-"""How long a slow disk may delay the first report. Guess."""
+"""How long a slow disk may delay new events. Guess."""
 
 
-class DeviceHistory:
-    """The memory of one device.
+class DeviceHistory(Part):
+    """The memory of a device with `[history]` or `[http]`."""
 
-    Args:
-        config: Its configuration.
-        node: Its node, for the time.
-        world: Its world.
-    """
-
-    def __init__(self, config: Config, node: Node, world: World) -> None:
-        self._node = node
-        self._world = world
+    def __init__(self, home: Home) -> None:
+        config = home.config
+        self._world = world = home.world
+        self._wall_ms = home.publisher.now_ms
+        self._is_loaded = config.history is None
         self.journal = Journal()
         self.recorder: Recorder | None = None
         """None without `[history]`."""
@@ -51,10 +47,25 @@ class DeviceHistory:
             days, mb = config.history.days, config.history.mb
             self.recorder = Recorder(Path(config.state), world, self._wall_ms, days, mb)
 
-    async def start(self) -> None:
+    def listens(self) -> Listeners:
+        values = {kind: partial(self._take, kind) for kind in ("sensor", "inference")}
+        return {**values, Note: self._on_note, Reported: self._look}
+
+    def runs(self) -> Runs:
+        return {} if self._is_loaded else {"history": self._load}
+
+    async def stop(self) -> None:
+        """Write what is not on the disk yet."""
+        if self.recorder is not None:
+            await self.recorder.stop()
+
+    def report(self, report: dict[str, Any]) -> None:
+        if self.recorder is not None:
+            report["history"] = self.recorder.report()
+
+    async def _load(self) -> None:
         """Load the events from before."""
-        if self.recorder is None:
-            return
+        assert self.recorder is not None, "only called with one"
         try:
             events = await asyncio.wait_for(self.recorder.start(), LOAD_S)
         except TimeoutError:
@@ -66,26 +77,24 @@ class DeviceHistory:
         )
         self.journal.on_event = self._on_event
         self.journal.add("device", "note", f"{self._world.device} was started")
+        self._is_loaded = True
 
-    async def stop(self) -> None:
-        """Write what is not on the disk yet."""
-        if self.recorder is not None:
-            await self.recorder.stop()
-
-    def take(self, kind: str, message: Delivered, outcome: Outcome) -> None:
+    def _take(self, kind: str, message: Delivered, outcome: Outcome) -> None:
         """Note a reading or a model's result that has just arrived. What is only repeated after a start is old."""
         if self.recorder is not None and outcome is Outcome.APPLIED and not message.rebuild:
             ids = topics.parse(message.topic)
             self.recorder.take(kind, ids["device"], ids["name"], message.payload)
 
-    def look(self, report: Mapping[str, Any]) -> None:
-        """Note what has changed; called once a second with the device's report."""
-        self.journal.look(self._world.snapshot(), report)
+    def _look(self, reported: Reported) -> None:
+        """Note what has changed."""
+        if not self._is_loaded:
+            return
+        self.journal.look(self._world.snapshot(), reported.report)
         if self.recorder is not None:
             self.recorder.tick()
 
-    def _wall_ms(self) -> int:
-        return wall_ms_of(self._node.clock())
+    def _on_note(self, note: Note) -> None:
+        self.journal.add("act", "note", note.text)
 
     def _on_event(self, event: Event) -> None:
         assert self.recorder is not None, "only called with one"

@@ -5,27 +5,30 @@ counters. Results are published for each hour in which the device ran, also for 
 missing result would say that nobody was there.
 """
 
+# ruff: noqa: D102 - `Part` describes them
+
 from __future__ import annotations
 
 import asyncio
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.hourly.ledger import FILE, Ledger
 from flockmq.agent.hourly.sightings import NotCounted, at_once, numbers_of, risen
 from flockmq.agent.messages import PayloadInvalid, read_fields
 from flockmq.agent.noise import noise
+from flockmq.agent.part import Observed, Part
 from flockmq.agent.payloads.counted import Hourly
 from flockmq.agent.world.value_paths import Entry, lacking, parse_path
 from flockmq.broker import topic_names
 from flockmq.broker.mesh.limits import CLOCK_SET_MS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-    from pathlib import Path
+    from collections.abc import Collection, Mapping
 
-    from flockmq.agent.config.hourly import HourlyConfig
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.part import Listeners, Runs
+    from flockmq.agent.parts import Home
     from flockmq.broker.delivered import Delivered
 
 __all__ = ["HourlyCounts"]
@@ -43,20 +46,15 @@ CLOCK_UNSET: Final = "the clock is not set, so nothing is counted"
 LEFT_OUT: Final = f"the clock was ahead or {FILE} was damaged, so the present hour is left out"
 
 
-class HourlyCounts:
-    """The hourly counts of one device.
+class HourlyCounts(Part):
+    """The hourly counts of a device with `[[hourly]]`."""
 
-    Args:
-        hourly: Its `[[hourly]]`.
-        folder: Its state folder.
-        publisher: Its publisher.
-    """
-
-    def __init__(self, hourly: Sequence[HourlyConfig], folder: Path, publisher: Publisher) -> None:
-        self._publisher = publisher
+    def __init__(self, home: Home) -> None:
+        self._publisher = publisher = home.publisher
+        hourly = home.config.hourly
         self._hourly = {each.name: each for each in hourly}
         self._paths = {each.name: parse_path(each.count) for each in hourly}
-        self._ledger = Ledger(folder / FILE, self._with_noise)
+        self._ledger = Ledger(Path(home.config.state) / FILE, self._with_noise)
         self._sent: set[int] = set()
         """Those of the stored results that were published since the start, by their hours."""
         self._problems = {
@@ -66,17 +64,25 @@ class HourlyCounts:
             site=publisher.site, device=publisher.device, name="x"
         )[:-1]
         """How the topics of this device's readings begin."""
-        publisher.node.subscribe(self._deliver)
 
-    def add(self, counts: Iterable[tuple[str, int]]) -> None:
+    def listens(self) -> Listeners:
+        return {"sensor": self._on_reading, Observed: self._add}
+
+    def runs(self) -> Runs:
+        return {"hourly counts": self._run}
+
+    def names(self) -> Mapping[str, Collection[str]]:
+        return {"hourly": self._hourly}
+
+    def _add(self, observed: Observed) -> None:
         """Take in what sensors add to the fleet's counters. Numbers below 0 count down, and so do not count here."""
         self._follow_clock()
-        for counter, number in counts:
+        for counter, number in observed.counts:
             for name, path in self._paths.items():
                 if path.kind == "count" and path.name == counter:
                     self._take(name, max(0, number))
 
-    async def run(self) -> None:
+    async def _run(self) -> None:
         """Publish the result of each hour until cancelled."""
         ledger, save_at = self._ledger, 0.0
         while True:
@@ -95,13 +101,12 @@ class HourlyCounts:
         self._publish()
         self._ledger.close()
 
-    def report(self) -> dict[str, Any]:
-        """Return the state for `flockmq status`."""
+    def report(self, report: dict[str, Any]) -> None:
         self._follow_clock()
         problem, stored = self._ledger.problem, self._ledger.stored
         if not problem and not self._ledger.is_counting:
             problem = LEFT_OUT if self._publisher.now_ms() >= CLOCK_SET_MS else CLOCK_UNSET
-        return {
+        report["hourly"] = {
             "problem": problem,
             "last_ms": stored[-1].hour * HOUR_MS if stored else None,
             "values": dict(self._problems),
@@ -111,13 +116,10 @@ class HourlyCounts:
         now_ms = self._publisher.now_ms()
         self._ledger.follow(now_ms // HOUR_MS if now_ms >= CLOCK_SET_MS else None)
 
-    def _deliver(self, batch: list[Delivered]) -> None:
-        first = batch[0]  # all messages of a batch have these in common
-        if first.origin != self._publisher.device or first.rebuild:
-            return
-        for message in batch:
-            if message.topic.startswith(self._readings):
-                self._read(message.topic[len(self._readings) :], message.payload)
+    def _on_reading(self, message: Delivered, _: object) -> None:
+        is_own = message.origin == self._publisher.device and not message.rebuild
+        if is_own and message.topic.startswith(self._readings):
+            self._read(message.topic[len(self._readings) :], message.payload)
 
     def _read(self, reading: str, payload: bytes) -> None:
         """Count what is new in a reading."""

@@ -1,8 +1,8 @@
 """How a part of the device adds its pages and calls to the HTTP server.
 
-A part is a function, or a bound method, that gets an `HttpRoutes`:
+Its method `routes` (`agent/part.py`) gets an `HttpRoutes`:
 
-    def add_version(routes: HttpRoutes) -> None:
+    def routes(self, routes: HttpRoutes) -> None:
         routes.add("GET", "/version", show_version)
 
     async def show_version(request: web.Request) -> web.Response:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-__all__ = ["HttpRoutes", "Part", "RouteAccess", "Rule"]
+__all__ = ["HttpRoutes", "RouteAccess", "Rule"]
 
 
 class RouteAccess(Enum):
@@ -97,7 +97,3 @@ class HttpRoutes:
     def rule(self, request: web.Request) -> Rule:
         """Return what is checked for a request."""
         return self._rules.get(request.match_info.route, _OTHER)
-
-
-Part: TypeAlias = "Callable[[HttpRoutes], None]"
-"""Adds the routes of one part of the device."""

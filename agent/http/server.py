@@ -23,7 +23,7 @@ from flockmq.agent.http.client import CLIENT, HttpClient, name_and_password
 from flockmq.agent.http.connections import HttpConnection, HttpConnections
 from flockmq.agent.http.limits import CHECK_S, STOP_S
 from flockmq.agent.http.port_opener import PortOpener
-from flockmq.agent.http.routes import HttpRoutes, Part
+from flockmq.agent.http.routes import HttpRoutes
 from flockmq.broker.embedded.admission.logins import ConnectRefused
 from flockmq.broker.embedded.admission.tls_listener import TlsListener
 from flockmq.broker.embedded.streams.sockets import listen_on
@@ -60,10 +60,12 @@ class HttpServer:
     Args:
         config: `[http]` of device.toml.
         node: The device's node, which decides who is let in.
-        routes: What each part of the device adds.
+        routes: Add the routes, at the start.
     """
 
-    def __init__(self, config: HttpConfig, node: Node, routes: Iterable[Part]) -> None:
+    def __init__(
+        self, config: HttpConfig, node: Node, routes: Iterable[Callable[[HttpRoutes], None]]
+    ) -> None:
         self._config = config
         self._node = node
         self._admission = node.admission
@@ -76,8 +78,7 @@ class HttpServer:
         app = web.Application(middlewares=[self._handle])
         app.on_response_prepare.append(_on_answer)
         self._routes = HttpRoutes(app)
-        for add in routes:
-            add(self._routes)
+        self._adding = list(routes)
         self._runner = web.AppRunner(
             app, access_log=None, handler_cancellation=True, shutdown_timeout=STOP_S
         )
@@ -91,6 +92,8 @@ class HttpServer:
 
     async def start(self) -> None:
         """Listen, or go on trying if the port is taken."""
+        while self._adding:
+            self._adding.pop(0)(self._routes)
         await self._runner.setup()
         assert self._runner.server is not None
         self._connections = HttpConnections(self._runner.server)

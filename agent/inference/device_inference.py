@@ -1,10 +1,12 @@
 """All inference of one device: its own model, the models that it follows, and what it shares with other devices."""
 
+# ruff: noqa: D102 - `Part` describes them
+
 from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -12,76 +14,64 @@ from flockmq.agent.errors import ModelMissing
 from flockmq.agent.infer.kinds import Kind
 from flockmq.agent.infer.runtimes.onnx import is_installed
 from flockmq.agent.inference.forecasting import Forecasting
+from flockmq.agent.limits import RUNTIME_CHARACTERS_MAX
+from flockmq.agent.local_topics import VERSIONS_TOPIC
 from flockmq.agent.models.adopt.acceptance import KINDS, Acceptance
 from flockmq.agent.models.content_store import ContentStore
 from flockmq.agent.models.device_models import DeviceModels
 from flockmq.agent.models.errors import TransferError
 from flockmq.agent.models.package.package_folder import PackageFolder
+from flockmq.agent.part import Batch, Note, Observed, OffersChanged, Part
+from flockmq.agent.publishing.resources import rss_mb
 from flockmq.agent.signed.device_documents import DeviceDocuments
 from flockmq.agent.signed.kinds import MODEL
 from flockmq.agent.world.outcomes import Outcome
 from flockmq.broker import topic_names
 from flockmq.broker.identity.identity import Moment
-from flockmq.broker.runtime.tasks import start_task
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Collection, Mapping
 
     from flockmq.agent.config.config import Config
+    from flockmq.agent.config.models import LearnConfig
     from flockmq.agent.interfaces.sensor import Observation
     from flockmq.agent.learn.learner import Learner
-    from flockmq.agent.learn.requests import TeachingRequests
-    from flockmq.agent.observer import Observer
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.messages import Resources
+    from flockmq.agent.part import Current, Listeners, Runs
+    from flockmq.agent.parts import Home
     from flockmq.agent.shared_inference.shared_inference import SharedInference
     from flockmq.agent.world.world import World
-    from flockmq.broker.calls.calls import Calls
-    from flockmq.broker.identity.trust import TlsAt
-    from flockmq.broker.node import Delivered
 
 __all__ = ["DeviceInference"]
 
+OFFERS_S: Final = 1.0
+"""How often the device looks whether it can run other models for others."""
 
-class DeviceInference:
-    """The inference of one device.
 
-    Args:
-        config: The device's configuration, with `[model]`, `[share]` or `[ask]`.
-        publisher: Its publisher.
-        calls: Its calls.
-        world: Its world.
-        tls: Its identity; None if it has none.
-        observer: Is notified of versions and decisions.
-        note: Is called with a sentence about versions that lost.
+class DeviceInference(Part):
+    """The inference of a device with `[model]`, `[share]` or `[ask]`.
 
     Raises:
         AgentError: The configured features or models cannot be used.
     """
 
-    def __init__(
-        self,
-        config: Config,
-        publisher: Publisher,
-        calls: Calls,
-        world: World,
-        tls: TlsAt | None,
-        observer: Observer | None,
-        note: Callable[[str], None],
-    ) -> None:
-        self._config = config
-        self._publisher = publisher
-        self._tls = tls
+    def __init__(self, home: Home) -> None:
+        self._config = config = home.config
+        self._publisher = publisher = home.publisher
+        self._tls = tls = home.tls
+        self._tell = tell = home.parts.tell
+        world = home.world
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
         self._documents = DeviceDocuments(
-            MODEL, publisher, world, self._trust, Path(config.state), note
+            MODEL, publisher, world, self._trust, Path(config.state), lambda text: tell(Note(text))
         )
         self.rivals = self._documents.rivals
         self._forecasting: Forecasting | None = None
         directory = config.model.directory if config.model is not None else None
         packages = PackageFolder(directory)
         if config.model is not None:
-            self._forecasting = Forecasting(config.device, config.model, world, observer)
-        self.calls = calls
+            self._forecasting = Forecasting(config.device, config.model, world, tell)
+        self.calls = home.calls
         self.models = DeviceModels(
             publisher,
             self.calls,
@@ -90,24 +80,10 @@ class DeviceInference:
             packages,
             self._documents,
             self._rules,
-            observer,
+            tell,
         )
         if self._forecasting is not None:
             self._forecasting.attach(publisher, self.models)
-        self.learner: Learner | None = None
-        """Learns labels from people, if device.toml has `[learn]`."""
-        self.lessons: tuple[str, ...] = ()
-        """The name of the model about which the device shares lessons."""
-        self._requests: TeachingRequests | None = None
-        if self._forecasting is not None and config.learn is not None:
-            from flockmq.agent.learn.requests import TeachingRequests  # noqa: PLC0415 - few devices need it
-
-            self._forecasting.learn(config.learn, Path(config.state) / "lessons", self.models)
-            assert self._forecasting.learner is not None
-            self.learner = self._forecasting.learner
-            self._requests = TeachingRequests(self.learner, publisher)
-            if config.learn.share and config.model is not None:
-                self.lessons = (config.model.name,)
         paths = self._forecasting.paths if self._forecasting is not None else ()
         self.elsewhere = self._forecasting.elsewhere if self._forecasting is not None else ()
         """Topics of readings at other sites that the device's model uses."""
@@ -122,51 +98,79 @@ class DeviceInference:
         self.shared_inference: SharedInference | None = None
         if config.share is not None or config.ask is not None:
             self.shared_inference = self._share(config, world)
-        self._task: asyncio.Task[None] | None = None
 
-    def versions(self) -> bytes:
-        """Return which versions of each model this device has accepted, as JSON."""
-        return msgspec.json.encode(self._documents.history.tried())
+    def learn(self, config: LearnConfig) -> Learner:
+        """Let the own model learn labels from people."""
+        assert self._forecasting is not None, "device.toml was checked"
+        return self._forecasting.learn(config, Path(self._config.state) / "lessons", self.models)
 
-    def on_lesson(self) -> None:
-        """Take in what another device has learnt."""
-        if self.learner is not None:
-            self.learner.look()
+    def listens(self) -> Listeners:
+        return {
+            "model": lambda message, _: self.models.on_manifest(message.topic),
+            "outdone": lambda message, _: self.rivals.take(message.topic, message.payload),
+            Observed: lambda observed: self.observe(observed.observation),
+            **({Batch: self._hear} if self._followed else {}),
+        }
 
-    def on_teaching(self, payload: bytes) -> bool:
-        """Let a client teach a label. Return False if device.toml has no `[learn]`."""
-        if self._requests is not None:
-            self._requests.take(payload)
-        return self._requests is not None
-
-    def start(self) -> None:
-        """Start the workers."""
+    async def start(self) -> None:
         self.rivals.start()
-        if self._forecasting is not None:
-            name = f"{self._config.device} forecasting"
-            self._task = start_task(self._forecasting.run(), name)
         if self.shared_inference is not None:
             self.shared_inference.start()
+
+    def runs(self) -> Runs:
+        own = {} if self._forecasting is None else {"forecasting": self._forecasting.run}
+        return own if self._config.share is None else {**own, "offers": self._watch_offers}
 
     async def stop(self) -> None:
         """Stop the workers, and stop fetching and serving files."""
         self._documents.close()
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
-        if self._requests is not None:
-            await self._requests.close()
+        await self.calls.close()  # before the models: a call could start a transfer
         await self.models.close()
         if self.shared_inference is not None:
             await self.shared_inference.stop()
         if self._forecasting is not None:
             await self._forecasting.stop()
 
-    def apply(self, batch: Sequence[Delivered], outcomes: Sequence[Outcome]) -> None:
+    def report(self, report: dict[str, Any]) -> None:
+        if self._forecasting is not None:
+            report |= self._forecasting.report()
+        report["content"] = self.models.report()
+        if self.shared_inference is not None:
+            report["together"] = self.shared_inference.report()
+            report["shares"] = self.shared_inference.shares
+
+    def resources(self, resources: Resources) -> Resources:
+        if self._forecasting is not None:
+            worker = self._forecasting.worker_pid
+            resources = msgspec.structs.replace(
+                resources,
+                rss_mb=resources.rss_mb + (rss_mb(worker) if worker else 0.0),
+                runtime=self._forecasting.runtime[:RUNTIME_CHARACTERS_MAX],
+            )
+        shared = self.shared_inference
+        return resources if shared is None else shared.add_offers(resources)
+
+    def names(self) -> Mapping[str, Collection[str]]:
+        return {"model-status": self.models.status_names}
+
+    def current(self, topic_filter: str) -> Current:
+        if topic_filter == VERSIONS_TOPIC:
+            yield VERSIONS_TOPIC, msgspec.json.encode(self._documents.history.tried()), 1
+
+    async def _watch_offers(self) -> None:
+        assert self.shared_inference is not None, "there is [share]"
+        before: frozenset[str] = frozenset()
+        while True:
+            await asyncio.sleep(OFFERS_S)
+            if (offered := self.shared_inference.offered()) != before:
+                before = offered
+                self._tell(OffersChanged())
+
+    def _hear(self, batch: Batch) -> None:
         """Run the own model if one of its values is in a batch that the world has applied."""
         heard = [
             message
-            for message, outcome in zip(batch, outcomes, strict=True)
+            for message, outcome in zip(*batch, strict=True)
             if outcome is Outcome.APPLIED
             and any(matches(message.topic) for matches in self._followed)
         ]
@@ -175,33 +179,10 @@ class DeviceInference:
             runs = any(message.topic != self._results for message in heard)
             self._forecasting.hear(heard, runs=runs)
 
-    @property
-    def follows_values(self) -> bool:
-        """Whether `apply` has anything to do."""
-        return bool(self._followed)
-
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the device's own model."""
         if self._forecasting is not None:
             self._forecasting.observe(observation)
-
-    @property
-    def worker_pid(self) -> int | None:
-        """The process id of the own model's worker, if there is one."""
-        return self._forecasting.worker_pid if self._forecasting is not None else None
-
-    def runtime(self) -> str:
-        """Return what the own model runs on; empty if it does not run."""
-        return self._forecasting.runtime if self._forecasting is not None else ""
-
-    def report(self) -> dict[str, Any]:
-        """Return the state of models and workers."""
-        report = self._forecasting.report() if self._forecasting is not None else {}
-        report["content"] = self.models.report()
-        if self.shared_inference is not None:
-            report["together"] = self.shared_inference.report()
-            report["shares"] = self.shared_inference.shares
-        return report
 
     def _share(self, config: Config, world: World) -> SharedInference:
         from flockmq.agent.shared_inference.shared_inference import SharedInference  # noqa: PLC0415 - only devices that share need it

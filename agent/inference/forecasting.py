@@ -40,12 +40,13 @@ from flockmq.agent.interfaces.features import (
 )
 from flockmq.agent.interfaces.sensor import Observation
 from flockmq.agent.messages import Inference
+from flockmq.agent.part import Decided, Judged
 from flockmq.broker import topic_names
 from flockmq.broker.runtime.completion import run_to_completion
 from flockmq.broker.runtime.hidden_secrets import reason_of, traceback_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
 
     from flockmq.agent.config.models import LearnConfig, ModelConfig
@@ -55,7 +56,6 @@ if TYPE_CHECKING:
     from flockmq.agent.learn.learner import Learner
     from flockmq.agent.models.adopt.follower import ModelFollower
     from flockmq.agent.models.device_models import DeviceModels
-    from flockmq.agent.observer import Observer
     from flockmq.agent.publishing.publisher import Publisher
     from flockmq.agent.shared_inference.shared_client import SharedClient
     from flockmq.agent.shared_inference.shared_inference import SharedInference
@@ -91,19 +91,19 @@ class Forecasting:
         device: The device's id.
         config: `[model]` of device.toml.
         world: The device's world, for the features.
-        observer: Is notified of decisions.
+        tell: Passes events on to other parts.
 
     Raises:
         AgentError: The configured features or models cannot be used.
     """
 
     def __init__(
-        self, device: str, config: ModelConfig, world: World, observer: Observer | None
+        self, device: str, config: ModelConfig, world: World, tell: Callable[[object], None]
     ) -> None:
         self._device = device
         self._name = config.name
         self._world = world
-        self._observer = observer
+        self._tell = tell
         self._features: Features = call_factory(
             config.features, device, config.options, Features, INSTEAD
         )
@@ -169,7 +169,7 @@ class Forecasting:
             )
             self.follower.report_errors(self._errors.means)
 
-    def learn(self, config: LearnConfig, folder: Path, models: DeviceModels) -> None:
+    def learn(self, config: LearnConfig, folder: Path, models: DeviceModels) -> Learner:
         """Let people teach labels; call it after `attach`."""
         assert self._publisher is not None
         assert self.follower is not None
@@ -185,6 +185,7 @@ class Forecasting:
             self._publisher,
             self._world,
         )
+        return self.learner
 
     def ask_others(self, shared: SharedInference, ask: AskConfig) -> None:
         """Let other devices run this model, or help with it."""
@@ -272,8 +273,8 @@ class Forecasting:
             return
         if outcome is not None:
             judged = self._judge.came(_second(observation), outcome)
-            if judged is not None and self._observer is not None:
-                self._observer.forecast_judged(*judged)
+            if judged is not None:
+                self._tell(Judged(*judged))
             if self._errors is not None:
                 self._errors.came(_second(observation), outcome)
         if self.follower is not None and self.follower.active is not None:
@@ -425,8 +426,7 @@ class Forecasting:
         tick_s = _second(observation)
         if outcome is not None:
             self._add_forecast(decision, outcome)
-        if self._observer is not None:
-            self._observer.decided(decision.latency_ns)
+        self._tell(Decided(decision.latency_ns))
         assert self.follower is not None, "it has loaded the model"
         label = self.learner.recognise(decision) if self.learner is not None else ""
         version = self.follower.version_of(decision.model.sha256)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
+from flockmq.agent.interfaces.sensor import UNNAMED
+
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     import numpy as np
     import numpy.typing as npt
 
-__all__ = ["HasPictures", "PictureAccess", "Pictures", "Shot"]
+__all__ = ["HasPictures", "PictureAccess", "Pictures", "Shot", "pictures_of"]
 
 PictureAccess: TypeAlias = Literal["device", "fleet"]
 """Where pictures may go: they stay on the device, or others may see them."""
@@ -45,3 +47,12 @@ class HasPictures(Protocol):
 
     pictures: Pictures | None
     """None: its owner does not allow that pictures are kept or shown."""
+
+
+def pictures_of(sensors: Mapping[str, object]) -> dict[str, Pictures]:
+    """Return the pictures of those sensors whose owner allows any, by name."""
+    return {
+        name or UNNAMED: sensor.pictures
+        for name, sensor in sensors.items()
+        if isinstance(sensor, HasPictures) and isinstance(sensor.pictures, Pictures)
+    }

@@ -22,6 +22,7 @@ from flockmq.agent.models.package.manifest import ManifestInvalid, read_manifest
 from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.models.transfer.transfers import Transfers
 from flockmq.agent.models.transfer.upload_receiver import UploadReceiver
+from flockmq.agent.part import ModelRuns
 from flockmq.broker import topic_names
 from flockmq.broker.signing.model_envelope import SignatureInvalid, manifest_in, read_envelope
 
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
     from flockmq.agent.models.adopt.acceptance import Acceptance, AcceptedManifest
     from flockmq.agent.models.content_store import ContentStore
     from flockmq.agent.models.package.package_folder import PackageFolder
-    from flockmq.agent.observer import Observer
     from flockmq.agent.publishing.publisher import Publisher
     from flockmq.agent.signed.device_documents import DeviceDocuments
     from flockmq.agent.world.world import World
@@ -95,7 +95,7 @@ class DeviceModels:
         packages: Its folder of packages.
         documents: The manifests that it has accepted.
         accepts: Returns the rules for the manifests of a model, or of one of its stages.
-        observer: Is notified of versions that start to run.
+        tell: Passes events on to other parts.
     """
 
     def __init__(
@@ -107,13 +107,13 @@ class DeviceModels:
         packages: PackageFolder,
         documents: DeviceDocuments,
         accepts: Accepts,
-        observer: Observer | None = None,
+        tell: Callable[[object], None],
     ) -> None:
         self._publisher = publisher
         self._world = world
         self._documents = documents
         self._accepts = accepts
-        self._observer = observer
+        self._tell = tell
         transfers = Transfers(publisher.node, calls, store, publisher.site, self._holders)
         self.library = ModelLibrary(packages, store, transfers)
         self._uploads = UploadReceiver(calls, publisher.device, self.library, self._check)
@@ -230,5 +230,5 @@ class DeviceModels:
             site=self._publisher.site, device=self._publisher.device, name=status.name
         )
         self._publisher.publish(topic, status)
-        if status.state in RUNNING and self._observer is not None:
-            self._observer.model_active(status.name, status.version, status.sha256)
+        if status.state in RUNNING:
+            self._tell(ModelRuns(status.name, status.version, status.sha256))

@@ -6,6 +6,8 @@ Once a second the device asks each sensor for better pictures. They are encoded 
 On failure: the picture is missing, and `flockmq status` shows why.
 """
 
+# ruff: noqa: D102 - `Part` describes them
+
 from __future__ import annotations
 
 import asyncio
@@ -13,8 +15,14 @@ import logging
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq.agent.config.history import HistoryConfig
+from flockmq.agent.interfaces.pictures import pictures_of
+from flockmq.agent.part import Part
+from flockmq.agent.payloads.problem import NOTE
+from flockmq.agent.pictures.album import Album
 from flockmq.agent.pictures.limits import (
     BYTES_MAX,
     HELD_MAX,
@@ -25,22 +33,26 @@ from flockmq.agent.pictures.limits import (
     SENT_SIDE_MAX,
     SIDE_MAX,
 )
+from flockmq.agent.problems.found import Found
 from flockmq.broker.topic_names import picture_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator
 
     import numpy as np
     import numpy.typing as npt
 
     from flockmq.agent.interfaces.pictures import Pictures
-    from flockmq.agent.pictures.album import Album, Kept
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.part import Runs
+    from flockmq.agent.parts import Home
+    from flockmq.agent.pictures.album import Kept
 
 __all__ = ["DevicePictures"]
 
 logger = logging.getLogger(__name__)
 
+FOLDER: Final = "pictures"
+"""In the state folder."""
 LOOK_S: Final = 1.0
 """How often sensors are asked. Each improvement of a picture costs about 10 ms of a thread."""
 
@@ -55,51 +67,52 @@ class _Held:
     since_s: float
 
 
-class DevicePictures:
-    """The pictures of one device.
+class DevicePictures(Part):
+    """The pictures of a device with a sensor that has any."""
 
-    Args:
-        sensors: By name.
-        album: Takes the best ones.
-        publisher: The device's publisher.
-        wall_ms: Returns milliseconds since 1970.
-    """
-
-    def __init__(
-        self,
-        sensors: Mapping[str, Pictures],
-        album: Album,
-        publisher: Publisher,
-        wall_ms: Callable[[], int],
-    ) -> None:
-        self.sensors = sensors
-        self._album = album
-        self._publisher = publisher
-        self._wall_ms = wall_ms
+    def __init__(self, home: Home) -> None:
+        self.sensors = pictures_of(home.sensors)
+        kept = home.config.history or HistoryConfig()
+        folder = Path(home.config.state) / FOLDER
+        self._album = Album(folder, kept.pictures_mb * 1_000_000, kept.days)
+        self._publisher = home.publisher
+        self._wall_ms = home.publisher.now_ms
         self._thread = ThreadPoolExecutor(1, "pictures")
         self._first_ms: dict[tuple[str, str], int] = {}
         """When objects in sight were first kept, by sensor and id."""
         self._held: dict[tuple[str, str], _Held] = {}
         self._problem = ""
 
-    async def run(self) -> None:
+    def runs(self) -> Runs:
+        return {"pictures": self._run}
+
+    async def stop(self) -> None:
+        self._thread.submit(self._write, list(self._held))
+        self._thread.shutdown(wait=False)
+
+    def report(self, report: dict[str, Any]) -> None:
+        access = {name: pictures.access for name, pictures in self.sensors.items()}
+        report["pictures"] = {"sensors": access, "problem": self._problem}
+
+    def problems(self) -> Iterator[Found]:
+        if self._problem:
+            do = "free some space, or make the state folder writable"
+            yield Found("pictures", "pictures are missing", self._problem, do, NOTE)
+
+    async def _run(self) -> None:
         """Keep and publish pictures until cancelled."""
         send_at = aged_at = time.monotonic()
-        try:
-            while True:
-                await asyncio.sleep(LOOK_S)
-                for name, pictures in self.sensors.items():
-                    await self._look(name, pictures)
-                now_s = time.monotonic()
-                if now_s >= send_at:
-                    send_at = now_s + SEND_S
-                    await self._send()
-                if now_s >= aged_at:
-                    aged_at = now_s + 60
-                    await self._in_thread(self._album.forget_aged, self._wall_ms())
-        finally:
-            self._thread.submit(self._write, list(self._held))
-            self._thread.shutdown(wait=False)
+        while True:
+            await asyncio.sleep(LOOK_S)
+            for name, pictures in self.sensors.items():
+                await self._look(name, pictures)
+            now_s = time.monotonic()
+            if now_s >= send_at:
+                send_at = now_s + SEND_S
+                await self._send()
+            if now_s >= aged_at:
+                aged_at = now_s + 60
+                await self._in_thread(self._album.forget_aged, self._wall_ms())
 
     async def newest(self, sensor: str) -> bytes | None:
         """Return the newest picture of a sensor as JPEG; None if there is none."""
@@ -115,11 +128,6 @@ class DevicePictures:
         """Return a kept picture; None if there is none with this name."""
         found: bytes | None = await self._in_thread(self._album.read, name)
         return found
-
-    def report(self) -> dict[str, Any]:
-        """Return the state for `flockmq status`."""
-        access = {name: pictures.access for name, pictures in self.sensors.items()}
-        return {"sensors": access, "problem": self._problem}
 
     async def _look(self, name: str, pictures: Pictures) -> None:
         """Take better pictures of a sensor, and write those that have waited for long enough."""

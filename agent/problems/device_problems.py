@@ -16,8 +16,9 @@ from flockmq.agent.problems.problem_list import ProblemList
 from flockmq.agent.reports.report_fields import DeviceReport
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
+    from flockmq.agent.problems.found import Found
     from flockmq.agent.world.world import World
 
 __all__ = ["DeviceProblems", "free_share"]
@@ -41,13 +42,13 @@ class DeviceProblems:
         self._own: frozenset[tuple[str, str, str]] = frozenset()
         """The keys of those that it finds itself, and others cannot."""
 
-    def look(self, report: dict[str, Any]) -> tuple[Problem, ...]:
-        """Return all problems now, the worst first."""
+    def look(self, report: dict[str, Any], of_parts: Iterable[Found] = ()) -> tuple[Problem, ...]:
+        """Return all problems now, with those that parts name themselves, the worst first."""
         fields = msgspec.convert(report, DeviceReport)
         world, now_ns = self._world.snapshot(), self._clock()
         self._was_linked |= any(link.established for link in fields.links)
         own = own_problems(fields, world.states(now_ns), was_linked=self._was_linked)
-        named = [each._replace(device=each.device or world.device) for each in own]
+        named = [each._replace(device=each.device or world.device) for each in (*own, *of_parts)]
         self._own = frozenset((each.kind, each.device, each.about) for each in named)
         self.now = self._list.look(
             [*fleet_problems(world, now_ns, without=world.device), *named], now_ns / 1e9

@@ -8,6 +8,8 @@ No name or text can change a template: most are fixed, and `home_assistant_value
 Source: https://www.home-assistant.io/integrations/mqtt/#mqtt-discovery
 """
 
+# ruff: noqa: D102 - `Part` describes them
+
 from __future__ import annotations
 
 import asyncio
@@ -20,14 +22,15 @@ import orjson
 
 from flockmq.agent.config.addresses import is_loopback
 from flockmq.agent.interfaces.sensor import UNNAMED, WORKING_STATES, silent_sensors
+from flockmq.agent.part import Part
 from flockmq.broker import topic_names
 from flockmq.broker.errors import Refused
 from flockmq.version import version
 
 if TYPE_CHECKING:
-    from flockmq.agent.config.config import Config, HttpConfig
-    from flockmq.agent.publishing.publisher import Publisher
-    from flockmq.agent.world.world import World
+    from flockmq.agent.config.config import HttpConfig
+    from flockmq.agent.part import Runs
+    from flockmq.agent.parts import Home
     from flockmq.broker.node import Node
 
 __all__ = ["HomeAssistant", "home_assistant_topics"]
@@ -61,18 +64,16 @@ class _Described(msgspec.Struct):
     components: dict[str, dict[str, Any]] = {}
 
 
-class HomeAssistant:
+class HomeAssistant(Part):
     """Publishes what Home Assistant needs to know about one device.
 
-    Args:
-        publisher: The device's publisher.
-        world: The device's world.
-        config: From device.toml; without `[home_assistant]`, earlier descriptions are deleted and nothing is published.
+    Without `[home_assistant]`, earlier descriptions are deleted and nothing is published.
     """
 
-    def __init__(self, publisher: Publisher, world: World, config: Config) -> None:
-        self._publisher = publisher
-        self._world = world
+    def __init__(self, home: Home) -> None:
+        self._publisher = home.publisher
+        self._world = home.world
+        config = home.config
         self._prefix = config.home_assistant.prefix if config.home_assistant is not None else None
         self._model = config.model.name if config.model is not None else None
         self._rules = [rule.name for rule in config.rule]
@@ -84,10 +85,16 @@ class HomeAssistant:
             if sensor.options.get("pictures") == "fleet"  # others publish no picture
         ]
         self._page = _page(config.http)
-        self.crowds: dict[str, str] = {}
+        self._crowds: dict[str, str] = {}
         """Who has taken all places in a table; empty if some are free."""
 
-    async def run(self) -> None:
+    def runs(self) -> Runs:
+        return {"Home Assistant": self._run}
+
+    def report(self, report: dict[str, Any]) -> None:
+        report["crowds"] |= self._crowds
+
+    async def _run(self) -> None:
         """Delete what was published under earlier settings, and publish changes until cancelled."""
         ends = _ends(self._publisher.site, self._publisher.device)
         if self._prefix is None:
@@ -95,9 +102,9 @@ class HomeAssistant:
         else:
             config, obstacles, rules = (self._prefix + end for end in ends)
             topics = (config, obstacles, rules) if self._rules else (config, obstacles)
-            await asyncio.gather(
-                self._delete_others(topics), self._publish_changes(config, obstacles, rules)
-            )
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._delete_others(topics))
+                await self._publish_changes(config, obstacles, rules)
 
     async def _delete_others(self, topics: tuple[str, ...]) -> None:
         """Delete all but these topics, and again what a limit refuses.
@@ -142,7 +149,7 @@ class HomeAssistant:
                     key: value for key, value in published.items() if retained(key) == value
                 }
             has_changed = entities.find_values(self._world.snapshot(), time.monotonic_ns())
-            self.crowds = {"values in Home Assistant": entities.crowd}
+            self._crowds = {"values in Home Assistant": entities.crowd}
             if has_changed or not description:
                 described["components"] = fixed | self._while_up(entities.of_values())
                 description = orjson.dumps(described)

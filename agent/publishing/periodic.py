@@ -1,27 +1,31 @@
-"""Publishes what a device reports regularly: heartbeat, presence, counts, links and resources."""
+"""The part that publishes what a device tells others regularly: heartbeat, presence, counts, links and resources."""
+
+# ruff: noqa: D102 - `Part` describes them
 
 from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Literal
 
-from flockmq.agent.limits import RELEASE_CHARACTERS_MAX, RUNTIME_CHARACTERS_MAX
+from flockmq.agent.limits import RELEASE_CHARACTERS_MAX
+from flockmq.agent.local_topics import COUNT_TOPIC, REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq.agent.messages import Heartbeat, Resources
+from flockmq.agent.part import LinkChanged, Observed, OffersChanged, Part
 from flockmq.agent.publishing.counts import Counts
 from flockmq.agent.publishing.link_topics import LinkTopics
+from flockmq.agent.publishing.presence import Presence
 from flockmq.agent.publishing.resources import CpuMeter, rss_mb, temperature_c
 from flockmq.agent.world.liveness import heartbeat_seconds
 from flockmq.broker import topic_names
 from flockmq.version import version
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable
+    from collections.abc import Mapping
 
-    from flockmq.agent.payloads.problem import Problem
-    from flockmq.agent.publishing.presence import Presence
-    from flockmq.agent.publishing.publisher import Publisher
-    from flockmq.agent.world.world import World
+    from flockmq.agent.part import Listeners, Runs
+    from flockmq.agent.parts import Home
+    from flockmq.broker.delivered import Delivered
 
 __all__ = ["PeriodicPublisher"]
 
@@ -43,71 +47,33 @@ COUNT_ALONE_FROM_S: Final = 15.0
 """The same for a device that finds no other. Guess."""
 
 
-class Offers(Protocol):
-    """What a device does for others, such as running models."""
+class PeriodicPublisher(Part):
+    """Publishes one device's regular messages, from its status `up` to its status `down`."""
 
-    def offered(self) -> frozenset[str]:
-        """Return the ids of what it offers."""
-
-    def add_offers(self, resources: Resources) -> Resources:
-        """Return its resources with what it offers."""
-
-
-class PeriodicPublisher:
-    """Publishes one device's regular reports.
-
-    Args:
-        publisher: The device's publisher.
-        world: The device's world.
-        presence: Creates status messages.
-        worker_pid: Returns the inference worker's process id, for its memory.
-        neighbours: Configured neighbours, which this device declares lost if they do not appear.
-    """
-
-    def __init__(
-        self,
-        publisher: Publisher,
-        world: World,
-        presence: Presence,
-        worker_pid: Callable[[], int | None],
-        neighbours: Iterable[str],
-    ) -> None:
-        self._publisher = publisher
-        self._node = publisher.node
+    def __init__(self, home: Home) -> None:
+        self._publisher = publisher = home.publisher
+        self._node = node = home.node
         self._site, self._device = publisher.site, publisher.device
-        self._world = world
-        self._presence = presence
-        self._worker_pid = worker_pid
-        self.links = LinkTopics(publisher, world)
+        self._world = world = home.world
+        self._parts = home.parts
+        self._is_secured = home.tls is not None
+        self._has_rules = bool(home.config.rule)
+        self._presence = Presence(self._device, lambda: node.incarnation, node.rise_above)
+        self._links = LinkTopics(publisher, world)
         self._links_up: set[str] = set()
-        self._links_lost: dict[str, None] = dict.fromkeys(neighbours)
-        self.counts = Counts(publisher, world)
-        """The counters that this device adds to."""
+        self._links_lost: dict[str, None] = dict.fromkeys(
+            each.name for each in home.config.neighbour
+        )
+        """Those that this device declares lost if they are silent."""
+        self._counts = Counts(publisher, world)
         self._sequence = 0
         self._seconds_silent = 0
         """Since the last heartbeat."""
         self._loop_lag_ms = 0.0
         self._cpu = CpuMeter()
-        self.offers: Offers | None = None
-        """What this device does for others, published with its resources."""
-        self.models: Collection[str] = ()
-        """The names on `model-status/` of the models that this device follows."""
-        self.runtime: Callable[[], str] = str
-        """Returns what the device's own model runs on."""
-        self.sensors: Callable[[], dict[str, str]] = dict
-        """Returns the state of each sensor."""
-        self.problems: Callable[[], tuple[Problem, ...]] = tuple
-        """Returns what is wrong with the device."""
-        self.rules: tuple[str, ...] = ()
-        """The names of the device's rules."""
-        self.hourly: tuple[str, ...] = ()
-        """The names under which the device publishes hourly counts."""
-        self.lessons: Collection[str] = ()
-        """The names of the models about which the device shares lessons."""
         self._tells_rules = False
         """Whether a new neighbour may not know them."""
         self._release = version()[:RELEASE_CHARACTERS_MAX]
-        self._offered: frozenset[str] = frozenset()
         self._started_ns = time.monotonic_ns()
 
     @property
@@ -115,11 +81,40 @@ class PeriodicPublisher:
         """Seconds since the device was created."""
         return (time.monotonic_ns() - self._started_ns) / 1e9
 
-    def on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called by the node
-        """Note that a link to a neighbour went up or down."""
-        if up:
+    def listens(self) -> Listeners:
+        return {
+            "local": self._on_local,
+            LinkChanged: self._on_link,
+            Observed: lambda observed: self._counts.add(observed.counts),
+            OffersChanged: lambda _: self._publish_resources(),
+        }
+
+    async def start(self) -> None:
+        self._publish_status("up")
+
+    def runs(self) -> Runs:
+        return {"periodic messages": self._run}
+
+    async def stop(self) -> None:
+        self._publish_status("down")
+        self._publish_count()
+
+    def _publish_status(self, state: Literal["up", "down"]) -> None:
+        topic = topic_names.status_topic(site=self._site, device=self._device)
+        self._publisher.publish(topic, self._presence.own_status(state, self._publisher.now_ms()))
+
+    def _on_local(self, message: Delivered, _: object) -> None:
+        if message.topic == REMOVE_TOPIC:
+            removed = self._links.remove(message.payload, secured=self._is_secured)
+            self._publisher.publish_local(REMOVED_TOPIC, removed)
+        elif message.topic.startswith(COUNT_TOPIC):
+            self._counts.correct(message.topic, message.payload)
+
+    def _on_link(self, link: LinkChanged) -> None:
+        peer = link.peer
+        if link.up:
             self._links_up.add(peer)
-            self._tells_rules = bool(self.rules)
+            self._tells_rules = self._has_rules
             self._links_lost.pop(peer, None)
         else:
             self._links_up.discard(peer)
@@ -127,9 +122,9 @@ class PeriodicPublisher:
             if len(self._links_lost) > FORMER_NEIGHBOURS_MAX:
                 del self._links_lost[next(iter(self._links_lost))]
             self._world.liveness.link_lost(peer)
-            self.links.publish_down(peer)
+            self._links.publish_down(peer)
 
-    async def run(self) -> None:
+    async def _run(self) -> None:
         """Publish until cancelled."""
         slow_at = 0.0
         while True:
@@ -153,10 +148,9 @@ class PeriodicPublisher:
             self._seconds_silent = 0
             self._publish_heartbeat(now_ms)
         self._publish_presence(now_ms)
-        self.publish_count()
-        self.counts.publish_totals()
-        has_news = self.offers is not None and self.offers.offered() != self._offered
-        if has_news or self._tells_rules:
+        self._publish_count()
+        self._counts.publish_totals()
+        if self._tells_rules:
             self._publish_resources()
 
     def _heartbeat_seconds(self) -> int:
@@ -197,10 +191,10 @@ class PeriodicPublisher:
         for name, status in lost:
             self._publisher.publish(topic_names.status_topic(site=self._site, device=name), status)
 
-    def publish_count(self) -> None:
+    def _publish_count(self) -> None:
         """Publish what was counted since the last time."""
         if self._may_count():
-            self.counts.publish()
+            self._counts.publish()
 
     def _may_count(self) -> bool:
         uptime_s = self.uptime_s
@@ -210,31 +204,33 @@ class PeriodicPublisher:
 
     def _publish_slow(self) -> None:
         self._publish_resources()
-        self.links.publish_changes()
-        self._delete_former()
-        if self.uptime_s >= FORMER_RULES_S:
-            self._delete_former_alerts()
+        self._links.publish_changes()
+        in_use = self._parts.names()
+        if in_use is not None:
+            self._delete_former(in_use)
+            if self.uptime_s >= FORMER_RULES_S:
+                self._delete_former_alerts(in_use["alert"])
 
-    def _delete_former(self) -> None:
+    def _delete_former(self, in_use: Mapping[str, set[str]]) -> None:
         """Delete what this device has published under names that device.toml no longer has."""
         world = self._world.snapshot()
         for published, names, topic in (
-            (world.model_status, self.models, topic_names.model_status_topic),
-            (world.hourly, self.hourly, topic_names.hourly_topic),
-            (world.lessons, self.lessons, topic_names.lesson_topic),
+            (world.model_status, in_use["model-status"], topic_names.model_status_topic),
+            (world.hourly, in_use["hourly"], topic_names.hourly_topic),
+            (world.lessons, in_use["lesson"], topic_names.lesson_topic),
         ):
             for device, name in published:
                 if device == self._device and name not in names:
                     self._publisher.delete(topic(site=self._site, device=device, name=name))
 
-    def _delete_former_alerts(self) -> None:
+    def _delete_former_alerts(self, own: set[str]) -> None:
         """Delete this device's alerts of rules that neither it nor any living device has."""
         world = self._world.snapshot()
         if not any(heard.message.by == self._device for heard in world.alerts.values()):
             return
         heard_of = map(world.resources.get, world.alive(time.monotonic_ns()))
         rules = {rule for each in heard_of if each is not None for rule in each.message.rules}
-        rules.update(self.rules)
+        rules.update(own)
         for (rule, device, name), heard in world.alerts.items():
             if heard.message.by == self._device and rule not in rules:
                 self._publisher.delete(
@@ -243,21 +239,13 @@ class PeriodicPublisher:
 
     def _publish_resources(self) -> None:
         self._tells_rules = False
-        worker = self._worker_pid()
         resources = Resources(
             cpu_percent=self._cpu.percent(),
-            rss_mb=rss_mb() + (rss_mb(worker) if worker else 0.0),
+            rss_mb=rss_mb(),
             loop_lag_ms=self._loop_lag_ms,
             temperature_c=temperature_c(),
             at_ms=self._publisher.now_ms(),
             release=self._release,
-            runtime=self.runtime()[:RUNTIME_CHARACTERS_MAX],
-            sensors=self.sensors(),
-            rules=self.rules,
-            problems=self.problems(),
         )
-        if self.offers is not None:
-            self._offered = self.offers.offered()
-            resources = self.offers.add_offers(resources)
         topic = topic_names.resources_topic(site=self._site, device=self._device)
-        self._publisher.publish(topic, resources)
+        self._publisher.publish(topic, self._parts.resources(resources))

@@ -1,5 +1,7 @@
 """The rules of one device: passes the world to `Decisions`, and publishes what these decide."""
 
+# ruff: noqa: D102 - `Part` describes them
+
 from __future__ import annotations
 
 import asyncio
@@ -8,7 +10,10 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from flockmq.agent.messages import Alert, PayloadInvalid, encode
+from flockmq.agent.part import Batch, Part
 from flockmq.agent.rules.decisions import Act, Decisions
 from flockmq.agent.rules.memory import Memory
 from flockmq.agent.rules.rule import Rule
@@ -16,82 +21,72 @@ from flockmq.agent.world.value_paths import entries, lacking
 from flockmq.broker import topic_names
 from flockmq.broker.alert_mark import read_mark
 from flockmq.broker.errors import Refused
-from flockmq.broker.runtime.completion import run_to_completion
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from flockmq.agent.config.rules import RuleConfig
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.messages import Resources
+    from flockmq.agent.part import Listeners, Runs
+    from flockmq.agent.parts import Home
     from flockmq.agent.rules.webhook import Webhook
-    from flockmq.agent.world.world import World
-    from flockmq.broker.node import Delivered
 
 __all__ = ["DeviceRules"]
 
 logger = logging.getLogger(__name__)
 
-FAILED_S: Final = 1.0
-"""Pause after a bug, so that it does not fill the log."""
 LOOK_S: Final = 0.2
 """How often the world is compared with the rules. Of the values that arrived meanwhile, the newest counts."""
 
 
-class DeviceRules:
-    """The rules of one device.
+class DeviceRules(Part):
+    """The rules of a device with `[[rule]]`."""
 
-    Args:
-        publisher: The device's publisher.
-        world: The device's world.
-        rules: Its `[[rule]]`.
-        folder: Its state folder.
-    """
-
-    def __init__(
-        self, publisher: Publisher, world: World, rules: Iterable[RuleConfig], folder: Path
-    ) -> None:
-        self._publisher = publisher
-        self._world = world
-        self._configs = {rule.name: rule for rule in rules}
+    def __init__(self, home: Home) -> None:
+        self._publisher = publisher = home.publisher
+        self._world = home.world
+        self._configs = {rule.name: rule for rule in home.config.rule}
         self._rules = {name: Rule(rule) for name, rule in self._configs.items()}
         self._settings: Mapping[str, Any] = {}
         self._untuned: dict[str, str] = {}
         """By rule: why its setting is not used."""
-        self.names = tuple(self._rules)
         self._decisions = Decisions(
             publisher.device,
             tuple(self._rules.values()),
             time.monotonic_ns(),
-            lambda key: world.is_deleted(self._topic(*key)),
+            lambda key: home.world.is_deleted(self._topic(*key)),
         )
-        self._memory = Memory(folder)
+        self._memory = Memory(Path(home.config.state))
+        self._has_recalled = False
         self._webhooks: dict[str, Webhook] = {}
         for name, rule in self._rules.items():
             if rule.webhook:
                 self._webhooks[name] = self._webhook(self._configs[name])
-        publisher.node.subscribe(self._deliver)
 
-    async def run(self) -> None:
-        """Act until cancelled."""
+    def listens(self) -> Listeners:
+        return {Batch: self._note_marks}
+
+    async def start(self) -> None:
         known, off_ns = self._memory.recall(self._publisher.node.clock())
         self._decisions.recall(known, off_ns, time.monotonic_ns())
-        try:
-            async with asyncio.TaskGroup() as group:
-                for webhook in self._webhooks.values():
-                    group.create_task(self._repeat(webhook.run))
-                group.create_task(self._repeat(self._remember_often))
-                await self._repeat(self._look_often)
-        finally:
-            await run_to_completion(self._remember())
+        self._has_recalled = True
 
-    async def _repeat(self, run: Callable[[], Coroutine[None, None, None]]) -> None:
-        """Run until cancelled, and again after an exception: the other rules must go on."""
-        while True:
-            try:
-                await run()
-            except Exception:
-                logger.exception("%s: the rules failed, and go on", self._publisher.device)
-            await asyncio.sleep(FAILED_S)
+    def runs(self) -> Runs:
+        webhooks = {f"webhook of {name}": each.run for name, each in self._webhooks.items()}
+        return {**webhooks, "rules": self._look_often, "memory of rules": self._remember_often}
+
+    async def stop(self) -> None:
+        if self._has_recalled:
+            await self._remember()
+
+    def report(self, report: dict[str, Any]) -> None:
+        report["rules"] = {name: self._state(name, rule) for name, rule in self._rules.items()}
+
+    def resources(self, resources: Resources) -> Resources:
+        return msgspec.structs.replace(resources, rules=tuple(self._rules))
+
+    def names(self) -> Mapping[str, Collection[str]]:
+        return {"alert": self._rules}
 
     async def _look_often(self) -> None:
         while True:
@@ -107,10 +102,6 @@ class DeviceRules:
     async def _remember(self) -> None:
         known = self._decisions.remember(time.monotonic_ns())
         await self._memory.write(known, self._publisher.node.clock())
-
-    def report(self) -> dict[str, Any]:
-        """Return the state of each rule, for `flockmq status`."""
-        return {name: self._state(name, rule) for name, rule in self._rules.items()}
 
     def _state(self, name: str, rule: Rule) -> dict[str, Any]:
         values, on = self._decisions.counted(name)
@@ -191,8 +182,8 @@ class DeviceRules:
             site=self._publisher.site, rule=rule, device=device, name=name
         )
 
-    def _deliver(self, batch: list[Delivered]) -> None:
-        for message in batch:
+    def _note_marks(self, batch: Batch) -> None:
+        for message in batch.messages:
             if message.properties and not message.retained:  # those may be old, and may be repeated
                 mark = read_mark(message.properties)
                 if mark is not None and mark.by == message.origin and not message.via:

@@ -4,15 +4,22 @@ Each sensor has its own task and its own obstacles. A sensor reports all obstacl
 camera would remove what another one sees. One that fails is restarted (`sensors/runner.py`) and disturbs no other.
 """
 
+# ruff: noqa: D102 - `Part` describes them
+
 from __future__ import annotations
 
 import time
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from flockmq.agent.config.factories import call_factory
 from flockmq.agent.errors import AgentError
 from flockmq.agent.interfaces.sensor import UNNAMED, KnowsName, Sensor
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_CHARACTERS_MAX
+from flockmq.agent.messages import Obstacle, PayloadInvalid, decode
+from flockmq.agent.part import Observed, ObstaclePublished, Part
+from flockmq.agent.publishing.counts import OBSTACLES_COUNT
 from flockmq.agent.sensors.asks_others import AsksOthers
 from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
 from flockmq.agent.sensors.loop_share import LoopShare
@@ -20,16 +27,16 @@ from flockmq.agent.sensors.observations import ObservationPublisher
 from flockmq.agent.sensors.obstacles import ObstacleTracker
 from flockmq.agent.sensors.runner import SensorRunner
 from flockmq.agent.sensors.silence import SilenceWatch
+from flockmq.broker import topics
+from flockmq.broker.tracing.service import serve_traces
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator, Mapping
-
     from flockmq.agent.config.config import Config
     from flockmq.agent.interfaces.sensor import Observation
-    from flockmq.agent.messages import Obstacle
-    from flockmq.agent.observer import Observer
-    from flockmq.agent.publishing.publisher import Publisher
-    from flockmq.agent.shared_inference.shared_models import SharedModels
+    from flockmq.agent.messages import Resources
+    from flockmq.agent.part import Listeners, Runs
+    from flockmq.agent.parts import Home
+    from flockmq.broker.delivered import Delivered
 
 __all__ = ["DeviceSensors", "make_sensors"]
 
@@ -54,30 +61,12 @@ def make_sensors(config: Config) -> dict[str, Sensor]:
     return sensors
 
 
-class DeviceSensors:
-    """The sensors of one device.
+class DeviceSensors(Part):
+    """The sensors of one device."""
 
-    Args:
-        sensors: By name, from `make_sensors`.
-        publisher: The device's publisher.
-        incarnation: Returns the number of this start of the device.
-        on_observation: Is called with each observation and the number of obstacles that have come into sight.
-        observer: Is notified of published obstacle events.
-    """
-
-    def __init__(
-        self,
-        sensors: Mapping[str, Sensor],
-        publisher: Publisher,
-        incarnation: Callable[[], int],
-        on_observation: Callable[[Observation, int], None],
-        observer: Observer | None,
-    ) -> None:
-        self.publisher = publisher
-        self.incarnation = incarnation
-        self.on_observation = on_observation
-        self.observer = observer
-        self._sensors = {name: _OneSensor(self, name, each) for name, each in sensors.items()}
+    def __init__(self, home: Home) -> None:
+        self.home = home
+        self._sensors = {name: _OneSensor(self, name, each) for name, each in home.sensors.items()}
         self._givers: dict[str, str] = {}
         """By reading: the sensor that gives it, of those whose names begin alike."""
         hearing = [
@@ -85,23 +74,19 @@ class DeviceSensors:
             for each in self._sensors.values()
             if isinstance(each.sensor, HearsClients)
         ]
-        self._messages = ClientMessages(publisher.node, hearing) if hearing else None
+        messages = ClientMessages(home.node, hearing) if hearing else None
+        serve_traces(home.node, home.calls, lambda topic: bool(messages and messages.read(topic)))
+        inference = home.parts.get("inference")
+        if inference is not None and inference.shared_inference is not None:
+            for sensor in home.sensors.values():
+                if isinstance(sensor, AsksOthers):
+                    sensor.use(inference.shared_inference.models)
 
-    def read(self, topic: str) -> bool:
-        """Return whether a sensor reads what this device's clients publish on a topic."""
-        return self._messages is not None and self._messages.read(topic)
+    def listens(self) -> Listeners:
+        return {"obstacle": self._resume} if self._sensors else {}
 
-    def use(self, models: SharedModels) -> None:
-        """Let the sensors that want to use models of the fleet."""
-        for each in self._sensors.values():
-            asking: object = each.sensor
-            if isinstance(asking, AsksOthers):
-                asking.use(models)
-
-    def runs(self) -> Iterator[tuple[Coroutine[None, None, None], str]]:
-        """Yield what runs each sensor until it ends, and its name for the log."""
-        for name, each in self._sensors.items():
-            yield each.runner.run(), f"sensor {name}".rstrip()
+    def runs(self) -> Runs:
+        return {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
 
     def in_sight_of_others(self, name: str) -> int:
         """Return how many obstacles all sensors but one have in sight."""
@@ -109,8 +94,16 @@ class DeviceSensors:
             each.obstacles.in_sight for other, each in self._sensors.items() if other != name
         )
 
-    def remember(self, obstacle: str, event: Obstacle) -> None:
-        """Resume an obstacle from before a restart of the device; see `ObstacleTracker.remember`."""
+    def _resume(self, message: Delivered, _: object) -> None:
+        """Resume an own obstacle from before a restart of the device; see `ObstacleTracker.remember`."""
+        if not message.rebuild or message.origin != self.home.node.device:
+            return
+        try:
+            event = decode("obstacle", message.payload)
+        except PayloadInvalid:
+            return  # counted by the world
+        assert isinstance(event, Obstacle)
+        obstacle = topics.parse(message.topic)["id"]
         names = [name for name in self._sensors if not name or obstacle.startswith(f"{name}-")]
         if names:  # of door and door-2, the latter has seen door-2-seen-1
             self._sensors[max(names, key=len)].obstacles.remember(obstacle, event)
@@ -127,18 +120,18 @@ class DeviceSensors:
         known = self._givers[reading] = max(self._givers.get(reading, ""), sensor, key=len)
         return known
 
-    def states(self) -> dict[str, str]:
-        """Return the state of each sensor, for the device's resources."""
-        return {
+    def resources(self, resources: Resources) -> Resources:
+        states = {
             name or UNNAMED: each.runner.state[:SENSOR_STATE_CHARACTERS_MAX]
             for name, each in self._sensors.items()
         }
+        return msgspec.structs.replace(resources, sensors=states)
 
-    def report(self) -> dict[str, Any]:
-        """Return the states for `flockmq status`: `sensor` is the one without a name, if it has anything to report."""
+    def report(self, report: dict[str, Any]) -> None:
+        """Add the states: `sensor` is the one without a name, if it has anything to report."""
         reports = {name: each.runner.report() for name, each in self._sensors.items()}
         unnamed = reports.pop("", None)
-        report: dict[str, Any] = {"sensor": unnamed} if unnamed is not None else {}
+        report |= {"sensor": unnamed} if unnamed is not None else {}
         report |= {"sensors": reports} if reports else {}
         silent = {
             reading: silence._asdict()
@@ -146,7 +139,7 @@ class DeviceSensors:
             if each.runner.state == "delivering"  # or the sensor is the problem
             for reading, silence in each.silence.silent(time.monotonic()).items()
         }
-        return report | {"silent_readings": silent} if silent else report
+        report |= {"silent_readings": silent} if silent else {}
 
 
 class _OneSensor:
@@ -156,12 +149,12 @@ class _OneSensor:
         self.sensor = sensor
         self._device = device
         self._name = name
-        publisher = device.publisher
+        publisher = device.home.publisher
         label = f"{publisher.device} {name}".rstrip()
         self.runner = SensorRunner(label, sensor, self._take, has_name=bool(name))
         self.obstacles = ObstacleTracker(
             sensor.ttl_ms,
-            device.incarnation,
+            lambda: publisher.node.incarnation,
             others=lambda: device.in_sight_of_others(name),
         )
         self._observations = ObservationPublisher(
@@ -188,9 +181,11 @@ class _OneSensor:
         published = self._observations.publish(observation)
         if observation.reading is not None and self.runner.readings_rejected == rejected:
             self.silence.hear(str(observation.name), time.monotonic())
-        device.on_observation(observation, obstacles.appeared - appeared)
-        if published and device.observer is not None:
-            await device.publisher.node.committed()
+        appeared, parts = obstacles.appeared - appeared, device.home.parts
+        seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
+        parts.tell(Observed(observation, (*seen, *observation.counts)))
+        if published and parts.is_heard(ObstaclePublished):
+            await device.home.node.committed()
             for key, published_ns in published:
-                device.observer.obstacle_published(key, published_ns)
+                parts.tell(ObstaclePublished(key, published_ns))
         await self._loop_share.pause()

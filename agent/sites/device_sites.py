@@ -2,92 +2,84 @@
 
 Only the gateways speak for other sites (`broker/border.py`).
 
-The parts are only loaded when one of these is the case.
+The other modules are only loaded when one of these is the case.
 """
+
+# ruff: noqa: D102 - `Part` describes them
 
 from __future__ import annotations
 
 import asyncio
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from flockmq.agent.part import Part
 from flockmq.broker.topic_names import is_of_other_site, wanted_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Sequence
+    from collections.abc import Callable, Sequence
 
-    from flockmq.agent.config.config import Config
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.network.device_network import DeviceNetwork
+    from flockmq.agent.part import Current, Listeners, Runs
+    from flockmq.agent.parts import Home
     from flockmq.agent.sites.backbone import Backbone
     from flockmq.agent.sites.elsewhere import Elsewhere
     from flockmq.agent.sites.messages import Summary
     from flockmq.agent.sites.outbox import Message
-    from flockmq.agent.world.world import World
-    from flockmq.broker.bridge.bridge import BridgeStatistics
-    from flockmq.broker.calls.calls import Calls
-    from flockmq.broker.identity.credentials import Credentials
-    from flockmq.broker.identity.trust import Trust
 
 __all__ = ["DeviceSites"]
 
 
-class DeviceSites:
-    """Other sites, for one device.
+class DeviceSites(Part):
+    """Other sites, for one device."""
 
-    Args:
-        config: The device's configuration.
-        publisher: Its publisher.
-        calls: Its calls.
-        world: What it knows of its own site.
-        trust: Its identity; None if it has none.
-        credentials: Applies what the authority publishes; None as well.
-        used: Topics of readings at other sites that the device's model uses.
-    """
-
-    def __init__(
-        self,
-        config: Config,
-        publisher: Publisher,
-        calls: Calls,
-        world: World,
-        trust: Trust | None,
-        credentials: Credentials | None,
-        used: Sequence[str] = (),
-    ) -> None:
-        self._publisher = publisher
-        self._world = world
-        self._used = used
+    def __init__(self, home: Home) -> None:
+        self._publisher = publisher = home.publisher
+        self._world = world = home.world
+        network: DeviceNetwork = home.parts.get("network")
+        inference = home.parts.get("inference")
+        self._used: Sequence[str] = inference.elsewhere if inference is not None else ()
+        """Topics of readings at other sites that the device's model uses."""
         self._elsewhere: Elsewhere | None = None
         """None until a client subscribes to another site."""
         publisher.node.border.site = publisher.site
         self._backbone: Backbone | None = None
-        self._calls = calls
-        at = next((bridge.backbone(trust) for bridge in config.bridge if bridge.sites), None)
+        self._calls = home.calls
+        at = next(
+            (bridge.backbone(network.trust) for bridge in home.config.bridge if bridge.sites), None
+        )
         if at is not None:
             from flockmq.agent.sites.backbone import Backbone  # noqa: PLC0415 - most devices are no gateways
 
             random = Random()  # noqa: S311 - jitter, nothing secret
-            self._backbone = Backbone(at, publisher, world, self._calls, random, credentials)
+            self._backbone = Backbone(
+                at, publisher, world, self._calls, random, network.credentials
+            )
         publisher.node.clients.watch_subscriptions(self._on_subscribed)
 
-    def start(self) -> Coroutine[None, None, None] | None:
-        """Resume what clients with a session want; return what runs the gateway, if this device is one."""
+    def listens(self) -> Listeners:
+        return {"wanted": lambda *_: self._publisher.node.border.look()}
+
+    async def start(self) -> None:
+        """Resume what clients with a session want."""
         node, site = self._publisher.node, self._publisher.site
         for topic_filter in node.clients.filters_below("flock", "v1"):
             self._on_subscribed(topic_filter)
         wanted = wanted_topic(site=site, device=node.device)
         if self._used or self._backbone is not None or node.retained_value(wanted):
             self._other_sites().look()  # also to take back what it wanted before it was stopped
-        return None if self._backbone is None else self._backbone.run()
 
-    def stop(self) -> None:
+    def runs(self) -> Runs:
+        return {} if self._backbone is None else {"gateway": self._backbone.run}
+
+    async def stop(self) -> None:
         """Let another gateway take over."""
         if self._backbone is not None:
             self._backbone.leave()
         if self._elsewhere is not None:
             self._elsewhere.close()
 
-    def current(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
+    def current(self, topic_filter: str) -> Current:
         """Return topic, payload and QoS of what is known of other sites for a client that subscribes."""
         return () if self._elsewhere is None else self._elsewhere.current(topic_filter)
 
@@ -103,9 +95,9 @@ class DeviceSites:
         """Return the newest summary of each site."""
         return await self._other_sites().summaries()
 
-    def report(self) -> BridgeStatistics | None:
-        """Return the state of the gateway; None if this device is none."""
-        return None if self._backbone is None else self._backbone.statistics()
+    def report(self, report: dict[str, Any]) -> None:
+        if self._backbone is not None:
+            report["bridges"].append(self._backbone.statistics()._asdict())
 
     def _on_subscribed(self, topic_filter: str) -> None:
         """Look at what clients want if a filter names another site, or the summaries of all."""

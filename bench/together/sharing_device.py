@@ -117,8 +117,8 @@ class SharingDevice(BenchRole):
         self._obstacles_ms: list[float] = []
         self._device.node.subscribe(self._on_messages)
         await self._device.start()
-        http = self._device._http
-        ports = {"http": http.port, "grpc": http.grpc_port} if http is not None else {}
+        http, served = map(self._device._parts.get, ("http", "open inference"))
+        ports = {"http": http.port, "grpc": served.grpc_port} if http is not None else {}
         return {"mqtt": self._device.node.port, **ports}
 
     async def dial(self, *, neighbours: list[list[Any]]) -> None:

@@ -76,12 +76,12 @@ def test_dead_sensor_is_reported_and_the_others_go_on(tmp_path, monkeypatch):
         states = {"door": "failed", "till": "delivering"}
         await until(lambda: world().resources["shop"].message.sensors == states, "the states")
         device.report()
-        answer = await ask(device._http, "/healthz")
+        answer = await ask(device._parts.get("http"), "/healthz")
         assert (answer.status, answer.json) == (
             200,
             {"status": "ok", "silent_sensors": ["door"], "kinds": ["sensor"]},
         )
-        metrics = (await ask(device._http, "/metrics")).body.decode()
+        metrics = (await ask(device._parts.get("http"), "/metrics")).body.decode()
         assert 'flockmq_sensor_delivering{sensor="door"} 0.0' in metrics
         assert 'flockmq_sensor_delivering{sensor="till"} 1.0' in metrics
         report, known = device.report(), world_report(world(), time.monotonic_ns())

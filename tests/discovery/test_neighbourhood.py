@@ -154,7 +154,7 @@ def test_useless_seeds_are_reported(tmp_path):
         async with running([config(tmp_path, "x", site="elsewhere")]) as [foreign]:
             seeds = [address(foreign), nobody]
             async with running([config(tmp_path, "a", seeds=seeds)]) as [device]:
-                heard = device._neighbourhood._seeds
+                heard = device._parts.get("network").neighbourhood._seeds
                 await until(lambda: len(heard) == 2, "answers")
                 said = device.report()["discovery"]["seeds"]
                 assert said[address(foreign)] == "x belongs to site elsewhere"
@@ -187,7 +187,10 @@ def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, monkeypa
                 with monkeypatch.context() as patch:
                     patch.setattr(neighbourhood, "AWAY_S", 0.3)
                     device.node.fault_switch.silence({"b"})
-                    await until(lambda: "c" in device._neighbourhood._dialled, "another choice")
+                    await until(
+                        lambda: "c" in device._parts.get("network").neighbourhood._dialled,
+                        "another choice",
+                    )
                 await until(lambda: established(device.node) == {"c", "f"}, "the next one")
                 device.node.fault_switch.restore()
                 await until(lambda: established(device.node) == {"b", "c", "f"}, "and the first")

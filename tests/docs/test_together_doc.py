@@ -53,7 +53,7 @@ def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path):
                 await caller.infer("occupancy", [[math.nan] * 4])
             with pytest.raises(NoAnswer, match=" other"):
                 await caller.infer("other", [0.1, 0.5])
-            program = PLAIN.replace("8080", str(helper._http.port))
+            program = PLAIN.replace("8080", str(helper._parts.get("http").port))
             await asyncio.to_thread(
                 exec, program, {"print": lambda *values: printed.extend(values)}
             )

@@ -17,7 +17,7 @@ def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
             for ppm in (10, 9_000, 10):
                 device.node.publish_nowait(topic, b'{"ppm": %d}' % ppm)
             await device.node.committed()
-            recorder = device._history.recorder
+            recorder = device._parts.get("history").recorder
             recorder._end_minute()
             [minute] = recorder._waiting
             return minute.values["sensor/a/gas/ppm"]

@@ -24,12 +24,12 @@ class Here:
         self.hour = START
         self.sent = []
         self.is_full = False
-        self.node = SimpleNamespace(subscribe=lambda deliver: None)
         self.start()
 
     def start(self):
         """Start the device, as after a crash."""
-        self.counts = HourlyCounts(self.hourly, self.folder, self)
+        config = SimpleNamespace(hourly=self.hourly, state=self.folder)
+        self.counts = HourlyCounts(SimpleNamespace(config=config, publisher=self))
 
     def now_ms(self):
         return int(self.hour * HOUR_MS)
@@ -48,7 +48,11 @@ class Here:
         payload = value if isinstance(value, bytes) else json.dumps({field: value}).encode()
         about = {"retained": False, "rebuild": False, "origin": "shop"} | changes
         message = Delivered(incarnation=1, clock=0, rank=0, topic=topic, payload=payload, **about)
-        self.counts._deliver([message])
+        self.counts._on_reading(message, None)
+
+    def report(self):
+        self.counts.report(report := {})
+        return report["hourly"]
 
     def look(self):
         """Do what the device does each second, and write everything."""

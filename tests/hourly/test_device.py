@@ -46,7 +46,7 @@ def test_counts_are_shown_until_device_toml_no_longer_names_them(tmp_path):
             assert "hourly visitors of shop: " in text
             text = await asyncio.to_thread(output_of, "status", "-p", device.node.port)
             assert "hourly visitors: there is no value sensor/+/door/passed yet" in text
-            recorder = device._history.recorder
+            recorder = device._parts.get("history").recorder
         assert PATH in recorder._paths
         async with Device(msgspec.structs.replace(config, hourly=())) as device:
             await until(lambda: not device.node.retained_value(TOPIC), "the deletion")

@@ -33,10 +33,13 @@ def test_device_serves_its_health(tmp_path):
             http=HttpConfig(port=0),
         )
         async with Device(config) as device:
-            answer = await ask(device._http, "/healthz")
+            answer = await ask(device._parts.get("http"), "/healthz")
             assert (answer.status, answer.json) == (200, {"status": "ok"})
-            assert (await ask(device._http, "/healthz", "HEAD")).status == 200
-            assert device.report()["http"]["address"] == f"http://127.0.0.1:{device._http.port}"
+            assert (await ask(device._parts.get("http"), "/healthz", "HEAD")).status == 200
+            assert (
+                device.report()["http"]["address"]
+                == f"http://127.0.0.1:{device._parts.get('http').port}"
+            )
 
     with closed_port() as away:
         asyncio.run(story(away))
@@ -93,13 +96,13 @@ def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
             device.node.publish_nowait("t", b"1", qos=1)
             await until(lambda: device.node.statistics().store_problem, "a problem")
             device.report()
-            answer = await ask(device._http, "/healthz")
+            answer = await ask(device._parts.get("http"), "/healthz")
             assert answer.status == 503
             assert answer.json["problems"][0].startswith("nothing can be stored")
             disk.room = None
             await device.node.publish("t", b"2", qos=1)
             device.report()
-            assert (await ask(device._http, "/healthz")).status == 200
+            assert (await ask(device._parts.get("http"), "/healthz")).status == 200
 
     asyncio.run(story())
 

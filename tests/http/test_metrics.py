@@ -63,7 +63,7 @@ def scraped(tmp_path_factory):
             await a.node.publish("t", b"x", qos=1)
             texts = []
             for accept in ("text/plain", "application/openmetrics-text;version=1.0.0"):
-                answer = await ask(a._http, "/metrics", headers={"Accept": accept})
+                answer = await ask(a._parts.get("http"), "/metrics", headers={"Accept": accept})
                 assert answer.status == 200
                 assert answer.headers["content-type"].startswith(accept.partition(";")[0])
                 texts.append(answer.body.decode())
@@ -113,7 +113,7 @@ def test_models_are_counted(tmp_path):
             a = fleet["a"]
             await a.publish_model(payload(draft, 1))
             await until(lambda: runner(a).served("occupancy").id, "the model")
-            text = (await ask(a._http, "/metrics")).body.decode()
+            text = (await ask(a._parts.get("http"), "/metrics")).body.decode()
         return {family.name: family for family in parse_text(text)}
 
     families = asyncio.run(story())

@@ -89,7 +89,7 @@ def test_prometheus_reads_a_device_and_answers_the_dashboard(tmp_path):
 
     async def story():
         async with device_with_neighbour(fleet) as device:
-            with prometheus(tmp_path, viewer, device._http.port) as address:
+            with prometheus(tmp_path, viewer, device._parts.get("http").port) as address:
                 async with aiohttp.ClientSession(address) as session:
                     ready = False
                     while not ready:
@@ -109,7 +109,9 @@ def test_metrics_follow_the_conventions(tmp_path):
 
     async def story():
         async with device_with_neighbour(fleet) as device:
-            return await ask(device._http, "/metrics", ssl=client_context(fleet, "desk"))
+            return await ask(
+                device._parts.get("http"), "/metrics", ssl=client_context(fleet, "desk")
+            )
 
     text = asyncio.run(story()).body
     found = subprocess.run(

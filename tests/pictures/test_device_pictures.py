@@ -67,14 +67,14 @@ async def fleet(tmp_path, video, access):
 
 async def get(device, path, **headers):
     """Return the status of a request, and the beginning of its answer."""
-    url = f"http://127.0.0.1:{device._http.port}{path}"
+    url = f"http://127.0.0.1:{device._parts.get('http').port}{path}"
     async with aiohttp.ClientSession() as browser, browser.get(url, headers=headers) as answer:
         return answer.status, (await answer.read())[:3]
 
 
 async def listed(device):
     """Return what the page lists."""
-    url = f"http://127.0.0.1:{device._http.port}/page/pictures"
+    url = f"http://127.0.0.1:{device._parts.get('http').port}/page/pictures"
     async with aiohttp.ClientSession() as browser, browser.post(url, json={}) as answer:
         return await answer.json()
 
@@ -93,7 +93,7 @@ def test_pictures_go_only_where_their_owner_allows(tmp_path, video, monkeypatch,
                 assert await get(shop, "/pictures/door") == (404, b"the")
                 assert not (tmp_path / "shop" / "pictures").exists()
                 assert await listed(shop) == {"cameras": [], "kept": []}
-                assert shop._pictures is None  # so nothing can be published
+                assert shop._parts.get("pictures") is None  # so nothing can be published
                 assert not heard
                 return
             await until(lambda: [*(tmp_path / "shop").glob("pictures/*.jpg")], "a kept picture")

@@ -2,9 +2,11 @@
 
 import asyncio
 import json
+from functools import partial
 from types import SimpleNamespace
 
 import aiomqtt
+import msgspec
 import pytest
 
 from flockmq.agent.cli.client import Target
@@ -80,6 +82,12 @@ def test_link_to_the_live_page_is_shown_where_it_works(host, port, link, monkeyp
     ips = [SimpleNamespace(ip=ip, is_IPv4=ip[0] == "1") for ip in ("::1", "127.0.0.1", "192.0.2.7")]
     monkeypatch.setattr("ifaddr.get_adapters", lambda: [SimpleNamespace(ips=ips)])
     assert home_assistant._page(HttpConfig(host=host, port=port)) == link
+
+
+def part(publisher, config):
+    return home_assistant.HomeAssistant(
+        SimpleNamespace(publisher=publisher, world=None, config=config)
+    )
 
 
 def test_entities_follow_the_device(tmp_path):
@@ -179,7 +187,7 @@ def test_named_sensors_have_entities_until_they_are_removed(tmp_path):
         shown = HomeAssistant()
         sensors = tuple(SensorConfig(name=name, options=trace) for name in states["sensors"])
         device = Device(config(tmp_path, sensor=sensors))
-        device._periodic.sensors = lambda: states["sensors"]
+        device._parts.get("sensors").resources = partial(msgspec.structs.replace, **states)
         async with device, shown.connected(device.node.port):
             for name, problem in (("door", "ON"), ("till", "OFF")):
                 entity = f"flockmq_town_lot-1_sensor_{name}"
@@ -204,7 +212,7 @@ def test_named_sensors_have_entities_until_they_are_removed(tmp_path):
 def test_only_pictures_that_may_leave_the_device_have_an_entity(tmp_path, pictures, images):
     door = SensorConfig(name="door", options={"pictures": pictures})
     publisher = SimpleNamespace(site="town", device="lot-1")
-    described = home_assistant.HomeAssistant(publisher, None, config(tmp_path, sensor=(door,)))
+    described = part(publisher, config(tmp_path, sensor=(door,)))
     found = described._picture_entities()
     topics = [each["image_topic"] for each in found.values()]
     assert topics == ["flock/v1/town/picture/lot-1/door"] * images
@@ -434,8 +442,8 @@ def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
         joining=False, retained_entries=lambda _: [(*each, 1) for each in retained.items()]
     )
     publisher = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
-    made = home_assistant.HomeAssistant(publisher, None, config(tmp_path, prefix=None))
-    asyncio.run(made.run())
+    made = part(publisher, config(tmp_path, prefix=None))
+    asyncio.run(made._run())
     assert not retained
 
 

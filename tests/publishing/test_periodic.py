@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq.agent.messages import Resources
+from flockmq.agent.parts import Home, Parts
 from flockmq.agent.publishing.periodic import PeriodicPublisher
-from flockmq.agent.publishing.presence import Presence
 from flockmq.agent.world.snapshot import Heard
 from flockmq.agent.world.world import World
 
@@ -18,7 +18,7 @@ def heartbeats(others, *, releases=()):
     publisher = SimpleNamespace(
         device="a",
         site="s",
-        node=SimpleNamespace(incarnation=1, joining=False),
+        node=SimpleNamespace(incarnation=1, joining=False, rise_above=None),
         now_ms=lambda: 0,
         publish=lambda topic, _: topics.append(topic),
     )
@@ -28,8 +28,9 @@ def heartbeats(others, *, releases=()):
     for number, release in enumerate(releases):
         resources = Resources(0, 0, 0, None, 0, release=release)
         world._resources.set(f"d{number}", Heard(resources, 0, 0))
-    presence = Presence("a", lambda: 1, lambda _: None)
-    periodic = PeriodicPublisher(publisher, world, presence, lambda: None, ())
+    config = SimpleNamespace(rule=(), neighbour=())
+    home = Home(config, publisher.node, world, publisher, None, None, {}, None, Parts("a"))
+    periodic = PeriodicPublisher(home)
     for _ in range(12):
         periodic._publish_often()
     return topics.count("flock/v1/s/heartbeat/a")

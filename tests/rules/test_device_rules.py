@@ -249,7 +249,7 @@ def test_value_is_known_after_a_restart(tmp_path):
 
 
 def test_rules_go_on_after_a_bug(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq.agent.rules.device_rules.FAILED_S", 0)
+    monkeypatch.setattr("flockmq.agent.parts.PAUSE_S", 0)
     look, failures = DeviceRules._look, []
 
     def fails_first(rules):

@@ -35,7 +35,7 @@ async def change(device, name, value, after=None, only=""):
 
 
 def past(device, name="speed"):
-    known = json.loads(device._settings.current("local/flockmq/settings")[0][1])
+    known = json.loads(device._parts.get("settings").current("local/flockmq/settings")[0][1])
     return [(each["counter"], each["version"]) for each in known[name]["history"]]
 
 
@@ -133,7 +133,7 @@ def test_of_two_from_a_split_network_all_devices_use_one_and_remember_both(tmp_p
                 lambda: a.node.retained_value(SPEED) == b.node.retained_value(SPEED), "one value"
             )
             assert f'"value":{winner}' in a.node.retained_value(SPEED).decode()
-            _, loser, last = a._settings._settings._history.past()["speed"]
+            _, loser, last = a._parts.get("settings")._settings._history.past()["speed"]
             assert _conflict(loser, last) == f"its publisher did not know version {loser.version}"
 
     asyncio.run(story())

@@ -79,7 +79,13 @@ def test_unsigned_versions_of_others_models_do_not_open_the_own_one():
         share=SimpleNamespace(unsigned=True),
         site="site",
     )
-    device = SimpleNamespace(_config=tables, _tls=None, _trust=None, _history=None, _moment=None)
+    device = SimpleNamespace(
+        _config=tables,
+        _tls=None,
+        _trust=None,
+        _documents=SimpleNamespace(history=None),
+        _moment=None,
+    )
     unsigned = [DeviceInference._rules(device, name, "")._unsigned for name in ("own", "other")]
     assert unsigned == [False, True]
 

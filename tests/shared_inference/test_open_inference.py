@@ -43,7 +43,7 @@ def ask(tmp_path):
                 await until(lambda: runner(a).served("occupancy").id, "the model")
                 await offered(b, "occupancy", "a")
                 for each in (a, b):
-                    address = f"http://127.0.0.1:{each._http.port}"
+                    address = f"http://127.0.0.1:{each._parts.get('http').port}"
                     async with aiohttp.ClientSession(address) as client:
                         await story(client, draft, a._inference._forecasting._client)
 

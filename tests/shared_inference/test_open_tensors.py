@@ -42,7 +42,7 @@ def test_classifier_answers_with_all_outputs(tmp_path):
             (a,) = fleet.values()
             await a.publish_model(payload(draft, 1))
             await until(lambda: runner(a).served("occupancy").id, "the model")
-            address = f"http://127.0.0.1:{a._http.port}"
+            address = f"http://127.0.0.1:{a._parts.get('http').port}"
             async with aiohttp.ClientSession(address) as client:
                 async with client.get("/v2/models/occupancy") as answer:
                     model = await answer.json()
@@ -116,7 +116,7 @@ def test_texts_are_bytes_over_http_and_grpc(tmp_path):
             (a,) = fleet.values()
             await a.publish_model(payload(draft, 1))
             await until(lambda: runner(a).served("occupancy").id, "the model")
-            infer = f"http://127.0.0.1:{a._http.port}/v2/models/occupancy/infer"
+            infer = f"http://127.0.0.1:{a._parts.get('http').port}/v2/models/occupancy/infer"
             async with aiohttp.ClientSession() as client:
                 async with client.post(infer, json=states("open", "closed")) as answer:
                     assert (await answer.json())["outputs"][0]["data"] == [33.5, -2.0]
@@ -128,7 +128,9 @@ def test_texts_are_bytes_over_http_and_grpc(tmp_path):
                     async with client.post(infer, json=request) as answer:
                         assert answer.status == 400
                         assert reason in (await answer.json())["error"]
-            assert np.frombuffer(await over_grpc(a._http.grpc_port), "<f4").tolist() == [33.5, -2]
+            assert np.frombuffer(
+                await over_grpc(a._parts.get("open inference").grpc_port), "<f4"
+            ).tolist() == [33.5, -2]
 
     asyncio.run(story())
 

@@ -48,7 +48,11 @@ def test_every_call_of_tritonclient(tmp_path, protocol):
             device = f["a"]
             await device.publish_model(payload(draft, 1))
             await until(lambda: runner(device).served("occupancy").id, "the model")
-            port = device._http.port if protocol == "http" else device._http.grpc_port
+            port = (
+                device._parts.get("http").port
+                if protocol == "http"
+                else device._parts.get("open inference").grpc_port
+            )
             said = await answer(PROGRAM, protocol, port)
             own = device._inference._forecasting._client
             values = np.float32([[0.1, 0.5, 0.2, 0.9]])
@@ -88,7 +92,11 @@ def test_tritonclient_sends_and_gets_texts(tmp_path, protocol):
             device = f["a"]
             await device.publish_model(payload(draft, 1))
             await until(lambda: runner(device).served("occupancy").id, "the model")
-            port = device._http.port if protocol == "http" else device._http.grpc_port
+            port = (
+                device._parts.get("http").port
+                if protocol == "http"
+                else device._parts.get("open inference").grpc_port
+            )
             said = await answer(TEXTS, protocol, port)
             assert said
             assert all(each == ["größe", ""] for each in said)

@@ -179,7 +179,7 @@ def test_history_has_the_value_of_an_operator_who_lost_at_the_broker(fleet, call
 
 
 def history(device, name):
-    known = json.loads(device._settings.current("local/flockmq/settings")[0][1])
+    known = json.loads(device._parts.get("settings").current("local/flockmq/settings")[0][1])
     return [
         (each["operator"], each["version"]) for each in known.get(name, {"history": []})["history"]
     ]

@@ -42,7 +42,9 @@ class Here(NamedTuple):
     @property
     def events(self):
         """What the page says about what people did."""
-        return [e[3:] for e in self.device._http.page.journal.events if e.kind == "act"]
+        return [
+            e[3:] for e in self.device._parts.get("http").page.journal.events if e.kind == "act"
+        ]
 
     async def publish(self, *versions, desk=None):
         """Publish versions like `flockmq model publish`, without an upload."""
@@ -86,7 +88,7 @@ def run(story, directory, *, operator="desk", model=None):
         )
         async with (
             Device(config) as device,
-            aiohttp.ClientSession(f"http://127.0.0.1:{device._http.port}") as browser,
+            aiohttp.ClientSession(f"http://127.0.0.1:{device._parts.get('http').port}") as browser,
         ):
             await story(Here(device, fleet, browser))
 
@@ -139,7 +141,7 @@ def expired(here):
 
 
 def revoked(here):
-    here.device._trust.adopt_revocations(here.fleet.revoke("desk"))
+    here.device._home.tls.trust.adopt_revocations(here.fleet.revoke("desk"))
 
 
 def foreign(here):
@@ -239,9 +241,11 @@ def test_stopping_device_publishes_as_a_whole_or_not_at_all(tmp_path, monkeypatc
         monkeypatch.setattr(module, name, slow)
         asking = asyncio.create_task(here.roll_back())
         await reached.wait()
-        await here.device._http.stop()
+        await here.device._parts.get("http").stop()
         status, text = await asking
-        late = await here.device._http.page._rollbacks.run("somebody", "occupancy", "2")
+        late = await here.device._parts.get("http").page._rollbacks.run(
+            "somebody", "occupancy", "2"
+        )
         assert late.text == "the device stops, and nothing was published"
         known = read_published(here.desk, SITE, "occupancy")
         if publishes:
@@ -267,7 +271,7 @@ def test_rollback_continues_after_the_browser_has_disconnected(tmp_path, monkeyp
         asking = asyncio.create_task(here.roll_back())
         await reached.wait()
         asking.cancel()
-        connections = here.device._http._http._connections
+        connections = here.device._parts.get("http")._server._connections
         await until(lambda: not connections.open, "a closed connection")
         disconnected.set()
         await until(lambda: here.events, "its end")

@@ -1,0 +1,62 @@
+"""The part that finds a device's neighbours, and applies what the fleet's authority publishes."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from flockmq.agent.network.device_node import neighbourhood_settings
+from flockmq.agent.network.revoked_devices import remove_revoked
+from flockmq.agent.part import LinkChanged, Part, Reported
+from flockmq.agent.reports.report import identity_report
+from flockmq.broker.discovery.introduction import DEVICE_TOPIC, introduction
+from flockmq.broker.discovery.neighbourhood import Neighbourhood
+from flockmq.broker.identity.credentials import Credentials
+
+if TYPE_CHECKING:
+    from flockmq.agent.part import Listeners, Runs
+    from flockmq.agent.parts import Home
+
+__all__ = ["DeviceNetwork"]
+
+
+class DeviceNetwork(Part):
+    """The neighbours and the identity of one device."""
+
+    def __init__(self, home: Home) -> None:
+        self._home = home
+        config, tls = home.config, home.tls
+        self.trust = tls.trust if tls is not None else None
+        self.credentials: Credentials | None = None
+        if tls is not None:
+            self.credentials = Credentials(home.node, tls.trust, config.site, tls.seals)
+        host = config.broker.host if config.tls is None else config.tls.host
+        self.neighbourhood = Neighbourhood(
+            home.node, neighbourhood_settings(config), host, trust=self.trust
+        )
+        home.node.watch_links(lambda peer, up: home.parts.tell(LinkChanged(peer, up)))
+
+    def listens(self) -> Listeners:
+        return {Reported: self._remove_revoked}
+
+    async def start(self) -> None:
+        config = self._home.config
+        self._home.publisher.publish_local(DEVICE_TOPIC, introduction(config.device, config.site))
+        await self.neighbourhood.start()
+
+    def runs(self) -> Runs:
+        return {} if self.credentials is None else {"credentials": self.credentials.run}
+
+    async def stop(self) -> None:
+        await self.neighbourhood.stop()
+
+    def report(self, report: dict[str, Any]) -> None:
+        report |= self.neighbourhood.report()
+        if self.trust is not None and self.credentials is not None:
+            report["identity"] = identity_report(self.trust, self.credentials)
+
+    def _remove_revoked(self, _: Reported) -> None:
+        tls = self._home.tls
+        if tls is not None and tls.seals is not None:
+            remove_revoked(self._home.world, tls.seals)
