@@ -4,8 +4,8 @@ One name per line, whose number is the line's; or a number and a name on each li
 them. Then a heading above is skipped. Spreadsheets add empty columns, and people dashes. `label_structures.py` reads
 JSON, YAML and label maps.
 
-`30 km/h` and `50 km/h` are names: a number before a space is that of the class only if none comes twice, and if what
-follows tells the classes apart.
+`30 km/h` and `2-wheeler` are names: a number before a space or a hyphen is that of the class only if none comes twice,
+and if what follows tells the classes apart. In a list with dashes, one of the numbers must also be 0.
 """
 
 from __future__ import annotations
@@ -81,9 +81,11 @@ class Labels(NamedTuple):
             return self.names
         if self.counts_background and number == classes + 1:
             return without_background
-        raise ValueError(
-            f"has {classes} classes, but labels has {number} names; give the file that belongs to the model"
-        )
+        advice = "give the file that belongs to the model"
+        if len(self.names) == classes and 0 not in self.names and number > classes + 1:
+            first, name = next(iter(self.names.items()))
+            advice = f"if the numbers belong to the names, number the lines: `0 {first} {name}`"
+        raise ValueError(f"has {classes} classes, but labels has {number} names; {advice}")
 
 
 def labels_of(text: str) -> Labels:
@@ -137,12 +139,14 @@ def names_by_number(text: str) -> dict[int, str]:
     filled = [line for line in lines if line]
     if filled and filled[0].endswith(":"):
         lines = filled = filled[1:]  # the heading of a list
-    if all(map(_BULLET.match, filled)):
+    if is_list := all(map(_BULLET.match, filled)):
         lines = filled = [_BULLET.sub("", line, count=1) for line in filled]
     if len(filled) > 2 and _HEADING.fullmatch(filled[0]) and all(map(str.isdecimal, filled[1:])):
         raise ValueError("it has class numbers, but no names; write one on each line")
     _check_columns(filled)
-    names = _numbered(filled, _FIRST) or _numbered(filled, _LAST) or _in_order(lines)
+    names = (
+        _numbered(filled, _FIRST, is_list=is_list) or _numbered(filled, _LAST) or _in_order(lines)
+    )
     if not names:
         raise ValueError("it has no names; write one on each line")
     return names
@@ -159,7 +163,9 @@ def _check_columns(lines: list[str]) -> None:
             )
 
 
-def _numbered(lines: list[str], notation: re.Pattern[str]) -> dict[int, str]:
+def _numbered(
+    lines: list[str], notation: re.Pattern[str], *, is_list: bool = False
+) -> dict[int, str]:
     """Return the names if all lines have a number, except for a heading; empty if some have none.
 
     Raises:
@@ -172,7 +178,7 @@ def _numbered(lines: list[str], notation: re.Pattern[str]) -> dict[int, str]:
         found = found[1:]
     matches = [match for match in found if match]
     numbered = [(int(match["number"]), clean_name(match["name"])) for match in matches]
-    if not _count_classes(matches):
+    if not _count_classes(matches, is_list=is_list):
         return {}
     if len(numbered) == len(found):
         return dict(numbered)
@@ -182,7 +188,7 @@ def _numbered(lines: list[str], notation: re.Pattern[str]) -> dict[int, str]:
     return {}
 
 
-def _count_classes(matches: list[re.Match[str]]) -> bool:
+def _count_classes(matches: list[re.Match[str]], *, is_list: bool) -> bool:
     """Return whether the numbers in lines are those of classes, and not a part of the names.
 
     Raises:
@@ -190,8 +196,12 @@ def _count_classes(matches: list[re.Match[str]]) -> bool:
     """
     times = Counter(int(match["number"]) for match in matches)
     is_once = len(times) == len(matches)
-    if all(match["between"] == " " for match in matches):
-        return is_once and len(matches) < 2 * len({match["name"] for match in matches})
+    if all(match["between"] in {" ", "-"} for match in matches):
+        names = len({match["name"] for match in matches})
+        if is_list and 0 not in times:
+            return False
+        may_repeat = 0 in times or max(times, default=0) == len(times)  # they count
+        return is_once and (len(matches) < 2 * names if may_repeat else len(matches) == names)
     if not is_once:
         number = times.most_common(1)[0][0]
         raise ValueError(f"class {number} has several names; keep one")

@@ -13,7 +13,7 @@ from flockmq.agent.sensors.detections import (
     overlaps,
     read_label_file,
 )
-from flockmq.agent.sensors.label_notations import Labels
+from flockmq.agent.sensors.label_notations import Labels, labels_of
 
 LABELS = {0: "person", 2: "car", 7: "truck"}
 A, B = (0.0, 0.0, 0.5, 0.5), (0.5, 0.5, 1.0, 1.0)
@@ -136,6 +136,13 @@ THREE = {0: "person", 1: "car", 2: "truck"}
         ("1 cent\n2 cent\n3 cent", {0: "1 cent", 1: "2 cent", 2: "3 cent"}),
         ("30 km/h\n50 km/h\nstop", {0: "30 km/h", 1: "50 km/h", 2: "stop"}),
         ("nc: 2\nnames:\n- 30 km/h\n- 50 km/h", {0: "30 km/h", 1: "50 km/h"}),
+        ("2-wheeler\n3-wheeler\n4-wheeler", {0: "2-wheeler", 1: "3-wheeler", 2: "4-wheeler"}),
+        ("1-euro\n1-cent", {0: "1-euro", 1: "1-cent"}),
+        ("1 euro\n2 euro\n5 cent", {0: "1 euro", 1: "2 euro", 2: "5 cent"}),
+        ("names:\n  - 5 cent\n  - 1 euro", {0: "5 cent", 1: "1 euro"}),
+        ("- 0 person\n- 1 car\n- 2 truck", THREE),
+        ("0-person\n1-car\n2-truck", THREE),
+        ("0 person\n2 vehicle\n7 vehicle", {0: "person", 2: "vehicle", 7: "vehicle"}),
         ("2 car\n5 bus\n7 truck", {2: "car", 5: "bus", 7: "truck"}),
         ('["person", "car", "truck"]', THREE),
         ('{"0": "person", "1": "car", "2": "truck"}', THREE),
@@ -236,3 +243,10 @@ def test_number_of_labels_must_fit_the_model():
     label_map = Labels({1: "person", 2: "car"}, counts_background=True)
     assert label_map.fit(3) == {1: "person", 2: "car"}
     assert label_map.fit(2) == label_map.fit(None) == {0: "person", 1: "car"}
+
+
+def test_names_that_pass_for_numbered_ones_are_explained():
+    labels = labels_of("7 Up\n3 Musketeers")
+    with pytest.raises(ValueError, match="belong to the names, number the lines: `0 7 Up`"):
+        labels.fit(2)
+    assert labels_of("0 7 Up\n1 3 Musketeers").fit(2) == {0: "7 Up", 1: "3 Musketeers"}

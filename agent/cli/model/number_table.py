@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import numpy as np
 
 from flockmq.agent.errors import ModelUnusable
-from flockmq.agent.text.written_values import TableNotation
+from flockmq.agent.text.written_values import TableNotation, says_nothing
 from flockmq.broker.runtime.text_file import read_text
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def read_number_table(path: Path) -> Array:
     if stated:
         lines[0] = ""
     present = [each for each in SEPARATORS if any(each in line for line in lines)] or [","]
-    begun: tuple[list[_Row], TableNotation] | None = None
+    tried: list[tuple[list[_Row], TableNotation]] = []
     for separator in [stated[1]] if stated else present:
         rows = _rows(lines, separator)
         notation = TableNotation(is_local=separator == ";")
@@ -63,13 +63,18 @@ def read_number_table(path: Path) -> Array:
                 notation.note(cell)
         if any(_wrong(row.cells, notation) is None for row in rows):
             return np.array(_numbers(rows, notation))
-        if begun is None and any(
-            _is_like_a_number(cell, notation) for row in rows for cell in row.cells
-        ):
-            begun = rows, notation
-    if begun is not None:
-        _numbers(*begun)  # names what is wrong
+        tried.append((rows, notation))
+    begun = (each for each in tried if _has_numbers(*each))
+    rows, notation = next(begun, tried[0])
+    _numbers(rows, notation)  # names what is wrong, unless all rows pass for titles
+    for line, cells in reversed(rows):
+        if any(char.isdecimal() for cell in cells for char in cell):
+            raise ModelUnusable(f"line {line}{_problem(_wrong(cells, notation) or '', notation)}")
     raise ModelUnusable("it has no numbers; save a line of them for each example, or remove it")
+
+
+def _has_numbers(rows: Sequence[_Row], notation: TableNotation) -> bool:
+    return any(_is_like_a_number(cell, notation) for row in rows for cell in row.cells)
 
 
 def _rows(lines: Sequence[str], separator: str) -> list[_Row]:
@@ -118,7 +123,9 @@ def _is_title(rows: Sequence[_Row], notation: TableNotation) -> bool:
     """Return whether the first row is above the numbers: most of it is text, or it numbers the columns."""
     cells, *others = (row.cells for row in rows)
     numbers = [cell for cell in cells if _is_like_a_number(cell, notation)]
-    if cells[0] == "#" or 2 * len(numbers) <= len([cell for cell in cells if cell]):
+    if cells[0] == "#" or 2 * len(numbers) <= len(
+        [cell for cell in cells if not says_nothing(cell)]
+    ):
         return True  # numpy writes a # in front
     counted = [str(at) for at in range(len(numbers))]
     if numbers != counted or not others:
