@@ -11,7 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from flockmq.broker.links.links import LINKS_MAX
-from flockmq.broker.mesh.retained.shares import PROGRAMS, share_of
+from flockmq.broker.mesh.retained.room import PROGRAMS, share_of
 from flockmq.broker.regulars import crowd_of
 from flockmq.broker.statistics import RetainedStatistics
 

@@ -271,16 +271,10 @@ class Turn:
             schedule.due = None
         now_ns, began_ns = time.monotonic_ns(), time.thread_time_ns()
         unfinished = commits.unfinished_turn = mesh.finish_bundles(now_ns, commits.turn + 1)
-        committed = True
-        if mesh.must_store_before_sending:
-            self._route()
-            committed = self._commit()
+        committed = not mesh.must_store_before_sending or self._store()
         if self._send_frames(now_ns):
             self._let_receivers_run()
-        self._route()
-        if self._publisher.has_published:
-            self._publisher.on_turn_end(unfinished=unfinished > 0)
-        committed = self._commit() and committed  # a failed sync is reported only once
+        committed = self._store() and committed  # a failed sync is reported only once
         congested = mesh.is_congested
         self._broker.flush(
             TurnResult(
@@ -336,16 +330,19 @@ class Turn:
         if self._last_messages <= FEW_MESSAGES:
             os.sched_yield()
 
-    def _route(self) -> None:
-        """Route delivered messages to MQTT sessions: one commit stores the sessions and the mesh's position."""
+    def _store(self) -> bool:
+        """Route delivered messages to MQTT sessions, and commit these together with the mesh's positions.
+
+        Returns False if that fails, or if a sync has failed since the last commit.
+        """
         events = self._mesh.events
         while events:
             event = events.popleft()
             self._events.append(event)
             if isinstance(event, Deliver):
                 self._publisher.deliver(event)
-
-    def _commit(self) -> bool:
+        if self._publisher.has_published:
+            self._publisher.on_turn_end(unfinished=self._commits.unfinished_turn > 0)
         committed = self._commits.commit(self._mesh.take_changes(), self._broker.take_changes())
         if not committed:
             self._broker.changes_lost()

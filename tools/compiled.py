@@ -27,7 +27,6 @@ MESSAGE_PATH: Final = (
     "flockmq/broker/embedded/queues/in_flight.py",
     "flockmq/broker/embedded/queues/queued_message.py",
     "flockmq/broker/embedded/queues/replies.py",
-    "flockmq/broker/embedded/session_connection.py",
     "flockmq/broker/embedded/sessions/client_publisher.py",
     "flockmq/broker/embedded/sessions/router.py",
     "flockmq/broker/embedded/sessions/session.py",

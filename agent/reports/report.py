@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 __all__ = ["device_report", "identity_report", "node_report"]
 
 _SHARES: Final = ("programs", "flockmq", "control")
-"""Groups of retained values, in the order of `broker.mesh.retained.shares`."""
+"""Groups of retained values, in the order of `broker.mesh.retained.room`."""
 _CLIENT_COUNTERS: Final = (
     "shed",
     "dropped_offline",

@@ -36,8 +36,7 @@ from flockmq.broker.mesh.limits import (
 from flockmq.broker.mesh.peer.control_handler import ControlHandler
 from flockmq.broker.mesh.peer.name_search import NameSearch
 from flockmq.broker.mesh.peer.peer import Peer
-from flockmq.broker.mesh.repair.recall import Recall
-from flockmq.broker.mesh.repair.restore import restore
+from flockmq.broker.mesh.repair.restore import Recall, restore
 from flockmq.broker.mesh.retained.missing_values import MissingValues
 from flockmq.broker.mesh.retained.reconcile import Reconciler
 from flockmq.broker.mesh.retained.retained_map import RetainedMap, entry_of
@@ -51,12 +50,12 @@ from flockmq.broker.mesh.timers import Timers
 from flockmq.broker.mesh.trust.guard import Guard
 from flockmq.broker.mesh.wire import frame
 from flockmq.broker.mesh.wire.bundle import (
+    KEPT,
     QOS_SHIFT,
     VIA_SHIFT,
     Message,
     estimate_body_bytes,
     is_private,
-    lane_of,
     message_of,
 )
 from flockmq.broker.mesh.wire.control import Certificates, decode_control
@@ -122,6 +121,11 @@ class Mesh:
         self._unicast = Unicast(self._state, guard, self._name_search, self._missing_values)
         self._open_bytes = 0
         self._once_only = False  # whether a message at QoS 2 may not be stored yet
+        self.must_store_before_sending = False
+        """Whether changes must be committed before this turn's frames are sent; set by `finish_bundles`.
+
+        An incarnation must never be used twice, and a digest must not claim bundles that a crash would lose.
+        """
         self.is_congested = False
         """Whether a neighbour that still reads has such a long queue that publishers should wait."""
         self._next_timer_ns = 0
@@ -237,12 +241,13 @@ class Mesh:
             return clock
         self._open_bytes = open_bytes
         self._once_only |= qos > 1
+        lane = priority << 1 | (KEPT if qos else 0)
         if local or to:
             self._add_local(message, now_ns)
         elif will:
-            self._intake.publish_will(lane_of(priority, kept=qos > 0), message, will, now_ns)
+            self._intake.publish_will(lane, message, will, now_ns)
         elif not retained or self._intake.retain_own(message, now_ns):
-            state.origin.add(lane_of(priority, kept=qos > 0), message, size)
+            state.origin.add(lane, message, size)
         return clock
 
     def _add_local(self, message: Message, now_ns: int) -> None:
@@ -378,6 +383,10 @@ class Mesh:
         if self._recall.pending:
             self._recall.deliver_some()
         self.is_congested = state.measure_backlog()
+        changes = state.changes
+        self.must_store_before_sending = (
+            self._once_only or changes.incarnation is not None or bool(changes.relayed)
+        )
         return unfinished_turn
 
     def link_up(self, name: str, now_ns: int, steady_bytes: int = 0) -> None:
@@ -476,15 +485,6 @@ class Mesh:
     def hurry(self) -> None:
         """Make no pauses between the pieces of large messages any more, since the device stops."""
         self._state.origin.pauses = False
-
-    @property
-    def must_store_before_sending(self) -> bool:
-        """Return whether changes must be committed before this turn's frames are sent, not only before its events.
-
-        An incarnation must never be used twice, and a digest must not claim bundles that a crash would lose.
-        """
-        changes = self._state.changes
-        return self._once_only or changes.incarnation is not None or bool(changes.relayed)
 
     def take_changes(self) -> Changes | None:
         """Return the changes that must be committed before this turn's events are processed; None if there are none."""

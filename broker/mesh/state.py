@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 
     from flockmq.broker.mesh.peer.peer import Peer, PeerStatistics
     from flockmq.broker.mesh.spread.log import Stored
-    from flockmq.broker.mesh.spread.sequence_window import SequenceWindow
+    from flockmq.broker.mesh.spread.streams import SequenceWindow
     from flockmq.broker.mesh.wire.bundle import Message, Position, Stream, UnicastId
     from flockmq.broker.mesh.wire.tags import Authenticator
 

@@ -18,8 +18,7 @@ from flockmq.broker.mesh.retained import reconcile
 from flockmq.broker.mesh.retained.retained_map import RetainedMap
 from flockmq.broker.mesh.spread import log
 from flockmq.broker.mesh.spread.intake import Intake
-from flockmq.broker.mesh.spread.sequence_window import SequenceWindow
-from flockmq.broker.mesh.spread.streams import KeptStream
+from flockmq.broker.mesh.spread.streams import KeptStream, SequenceWindow
 from flockmq.broker.mesh.spread.unicast import Unicast
 
 if TYPE_CHECKING:

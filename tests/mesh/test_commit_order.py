@@ -94,6 +94,7 @@ def test_only_incarnation_and_relayed_bundles_are_committed_before_frames_are_se
         (Changes(passed={("a", 3): (1, 1)}, clock_bound=7), False),
     ):
         mesh._state.changes = changes
+        mesh.finish_bundles(0)
         assert mesh.must_store_before_sending is are_first
 
 

@@ -5,7 +5,7 @@ import pytest
 from flockmq.broker.mesh import limits
 from flockmq.broker.mesh.retained import retained_map, room
 from flockmq.broker.mesh.retained.retained_map import Entry, RetainedMap
-from flockmq.broker.mesh.retained.shares import CONTROL, OWN, PROGRAMS, share_of
+from flockmq.broker.mesh.retained.room import CONTROL, OWN, PROGRAMS, share_of
 from flockmq.broker.topics import TABLE, Priority
 
 TOPICS = {

@@ -11,7 +11,7 @@ from flockmq.broker.mesh.limits import (
     MS,
     UNICAST_HOPS_MAX,
 )
-from flockmq.broker.mesh.spread.sequence_window import SequenceWindow
+from flockmq.broker.mesh.spread.streams import SequenceWindow
 from flockmq.broker.mesh.wire import frame
 from flockmq.broker.mesh.wire.control import NoRoute
 from sim.graphs import line, ring

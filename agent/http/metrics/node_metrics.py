@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 __all__ = ["identity_metrics", "node_metrics"]
 
 _SHARES: Final = ("programs", "flockmq", "control")
-"""Groups of retained values, in the order of `broker.mesh.retained.shares`."""
+"""Groups of retained values, in the order of `broker.mesh.retained.room`."""
 _DROPPED: Final = {
     "slow subscriber": "shed",
     "absent subscriber": "dropped_offline",

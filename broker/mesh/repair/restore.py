@@ -16,20 +16,22 @@ from typing import TYPE_CHECKING
 
 from flockmq.broker.mesh.clock import wall_ms_of
 from flockmq.broker.mesh.events import Changes, OwnBundle, RelayedBundle, Restored
-from flockmq.broker.mesh.limits import MS
+from flockmq.broker.mesh.limits import MS, RECALL_MESSAGES_MAX
 from flockmq.broker.mesh.retained.retained_map import retained_message
 from flockmq.broker.mesh.spread.large_messages import without_unfinished
 from flockmq.broker.mesh.spread.log import Stored
 from flockmq.broker.mesh.wire.bundle import BundleInvalid, decode_body, decode_header
 from flockmq.broker.mesh.wire.frame import RESENT
+from flockmq.broker.mesh.wire.pieces import is_hidden
 from flockmq.broker.mesh.wire.tags import covered_bytes, with_tag
 
 if TYPE_CHECKING:
+    from flockmq.broker.mesh.spread.intake import Intake
     from flockmq.broker.mesh.state import State
     from flockmq.broker.mesh.trust.guard import Guard
     from flockmq.broker.mesh.wire.bundle import Stream
 
-__all__ = ["restore"]
+__all__ = ["Recall", "restore"]
 
 
 def restore(state: State, guard: Guard, restored: Restored, now_ns: int) -> None:
@@ -113,3 +115,44 @@ def _restore_own(state: State, own: OwnBundle, now_ns: int) -> None:
         state.start_stream(header.stream, header.position)
     state.add_to_log(stored)
     state.kept[header.stream].accept(stored)
+
+
+class Recall:
+    """Delivers the messages in the restored log to this device's programs, as history.
+
+    Decoded, the bundles would take ten times the memory. So only a few are decoded and delivered in each turn, while
+    the device already works. Each was decoded once before it entered the log, so decoding cannot fail here.
+
+    Args:
+        state: The mesh's state, with its log restored.
+        intake: Delivers the messages.
+        guard: Checks what their origins may publish.
+        now_ns: When the device booted.
+    """
+
+    __slots__ = ("_bundles", "_guard", "_intake", "_now_ns", "_state", "pending")
+
+    def __init__(self, state: State, intake: Intake, guard: Guard, now_ns: int) -> None:
+        self._state = state
+        self._intake = intake
+        self._guard = guard
+        self._now_ns = now_ns
+        self._bundles = state.log.all()
+        self.pending = len(state.log) > 0
+        """Whether messages remain, for this turn or a later one."""
+
+    def deliver_some(self) -> None:
+        """Deliver the next bundles with messages that have not expired, as many as one turn may bring."""
+        left = RECALL_MESSAGES_MAX
+        while left > 0:
+            stored = next(self._bundles, None)
+            if stored is None:
+                self.pending = False
+                return
+            if stored.remaining_ms(self._now_ns):
+                messages = decode_body(stored.header, stored.body)
+                if is_hidden(messages[0]):
+                    continue  # retained values are stored whole, and other large messages are no history
+                left -= len(messages)
+                stored.messages = self._guard.permitted(stored.header, messages)
+                self._intake.deliver_bundle(stored, self._now_ns, rebuild=True)

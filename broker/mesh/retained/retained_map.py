@@ -30,8 +30,7 @@ from flockmq.broker.mesh.limits import (
     TOMBSTONES_MIN,
 )
 from flockmq.broker.mesh.retained.ranges import RangeTree
-from flockmq.broker.mesh.retained.room import Room, Share
-from flockmq.broker.mesh.retained.shares import CONTROL, OWN, PROGRAMS, share_of
+from flockmq.broker.mesh.retained.room import CONTROL, OWN, PROGRAMS, Room, Share, share_of
 from flockmq.broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, message_of
 from flockmq.broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq.broker.mesh.wire.hashes import text_hash

@@ -17,18 +17,19 @@ are history: they are delivered once, marked `rebuild`, and do not change the po
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mesh.limits import LOG_BUNDLES_MAX, WAITING_BUNDLES_MAX
+from flockmq.broker.mesh.limits import DUPLICATE_WINDOW, LOG_BUNDLES_MAX, WAITING_BUNDLES_MAX
 from flockmq.broker.mesh.spread.log import gaps_between
-from flockmq.broker.mesh.spread.sequence_window import SequenceWindow
 from flockmq.broker.mesh.wire.bundle import START
 
 if TYPE_CHECKING:
     from flockmq.broker.mesh.spread.log import Stored
     from flockmq.broker.mesh.wire.bundle import Position
 
-__all__ = ["FreshStream", "KeptStream", "Verdict"]
+__all__ = ["FreshStream", "KeptStream", "SequenceWindow", "Verdict"]
+
+_MASK: Final = (1 << DUPLICATE_WINDOW) - 1
 
 
 class Verdict(Enum):
@@ -160,6 +161,38 @@ class KeptStream:
         if header.closes is not None and not header.closes_lost and header.closes > self.position:
             return None
         return first
+
+
+class SequenceWindow:
+    """Recognises duplicates by their numbers, with a sliding window as in IPsec (RFC 4303, section 3.4.3).
+
+    The window has the newest number, and one bit for each of the last DUPLICATE_WINDOW numbers. The caller decides
+    about older ones. Numbers start at 1. A number far ahead, forged or not, costs no more than any other.
+    """
+
+    __slots__ = ("_bits", "newest")
+
+    def __init__(self) -> None:
+        self.newest = 0
+        self._bits = 0
+
+    def reaches(self, number: int) -> bool:
+        """Return whether a number is new enough to be recognised as a duplicate."""
+        return self.newest - number < DUPLICATE_WINDOW
+
+    def has(self, number: int) -> bool:
+        """Return whether a number was received, if it is within the window."""
+        return number <= self.newest and bool(self._bits >> (self.newest - number) & 1)
+
+    def add(self, number: int) -> None:
+        """Record a received number."""
+        ahead = number - self.newest
+        if ahead <= 0:
+            self._bits |= 1 << -ahead
+            return
+        # Shifting by a forged number could create a huge integer.
+        kept = self._bits << ahead if ahead < DUPLICATE_WINDOW else 0
+        self.newest, self._bits = number, (kept | 1) & _MASK
 
 
 class FreshStream:

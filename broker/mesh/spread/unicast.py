@@ -32,7 +32,7 @@ from flockmq.broker.mesh.limits import (
 )
 from flockmq.broker.mesh.peer.name_search import BOOT_MIN
 from flockmq.broker.mesh.spread.log import Stored
-from flockmq.broker.mesh.spread.sequence_window import SequenceWindow
+from flockmq.broker.mesh.spread.streams import SequenceWindow
 from flockmq.broker.mesh.state import RelayedUnicast
 from flockmq.broker.mesh.wire import frame
 from flockmq.broker.mesh.wire.bundle import INTEGER_MAX, BundleInvalid, decode_body, is_device_id
