@@ -194,6 +194,7 @@ class Site:
         self.members: dict[str, Member] = {}
         self.away: set[str] = set()
         """Devices that a split has separated."""
+        self.revoked: set[str] = set()
         self.hears: Callable[[str, Message], None] = lambda _, __: None
         """Called with a device, and what is new to it of another site."""
 
@@ -317,6 +318,10 @@ class Member:
     def knows(self, device: str) -> bool:
         """See `SiteView`."""
         return device in self.site.members or device in self.site.away
+
+    def is_revoked(self, device: str) -> bool:
+        """See `SiteView`."""
+        return device in self.site.revoked
 
     # Faults.
 

@@ -1,4 +1,4 @@
-"""Removes devices from the world whose certificates are revoked.
+"""Removes devices from the world whose certificates are revoked: their lessons, their reports about models, and more.
 
 They will not return, and in a fleet with identities nobody else may delete their status, so it would stay for ever.
 """
@@ -15,11 +15,12 @@ __all__ = ["remove_revoked"]
 
 
 def remove_revoked(world: World, seals: BundleAuthenticator) -> None:
-    """Remove the devices that are not up and of which every known certificate is revoked."""
-    silent = {name for name, status in world.snapshot().status.items() if status.state != "up"}
-    if not silent:
+    """Remove what revoked devices have said. Their status stays until they are reported as lost, for MQTT clients."""
+    revoked = seals.revoked_devices()
+    if not revoked:
         return
-    signers = [signer for number in seals.signers if (signer := seals.signers.get(number))]
-    valid = {signer.name for signer in signers if not seals.models.is_revoked(signer.serial)}
-    for name in silent.intersection(signer.name for signer in signers) - valid:
-        world.remove_device(name)
+    world.remove_statements(revoked)
+    status = world.snapshot().status
+    for name in revoked & status.keys():
+        if status[name].state != "up":
+            world.remove_device(name)

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 
 __all__ = ["device_report", "identity_report", "node_report"]
 
+REVOKED_SHOWN: Final = 16
+"""Revoked devices that are named; a person does not read more. Guess."""
+
 _SHARES: Final = ("programs", "flockmq", "control")
 """Groups of retained values, in the order of `broker.mesh.retained.room`."""
 _CLIENT_COUNTERS: Final = (
@@ -138,6 +141,7 @@ def identity_report(trust: Trust, credentials: Credentials) -> dict[str, Any]:
     tags = credentials.tag_statistics
     return counted | {
         "tags": tags._asdict() if tags is not None else None,
+        "revoked_devices": sorted(credentials.revoked_devices)[:REVOKED_SHOWN],
         "refused_notices": credentials.refused,
         "last_refused_notice": credentials.last_refused,
     }

@@ -240,6 +240,7 @@ class IdentityState(msgspec.Struct, frozen=True):
     days_left: float = 0.0
     revocations: int = 0
     revoked: int = 0
+    revoked_devices: list[str] = []
     graced: int = 0
     refused: dict[str, int] = {}
     last_refused: str = ""

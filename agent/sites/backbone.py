@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 import time
 from itertools import count
 from typing import TYPE_CHECKING, Final
@@ -39,6 +40,7 @@ from flockmq.agent.sites.rollout import Rollout
 from flockmq.broker.bridge.bridge import BridgeStatistics
 from flockmq.broker.bridge.claim_topics import ClaimTopics
 from flockmq.broker.errors import FlockmqError, MalformedPacket, Refused
+from flockmq.broker.identity.expiry import life_of
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.client.client import Backoff, BrokerRefuses, connect
 from flockmq.broker.mqtt.client.packet_connection import KEEP_ALIVE_S, UNSENT_HIGH_BYTES
@@ -117,7 +119,7 @@ class Backbone:
         self._gateway = Gateway(
             node.device,
             publisher.site,
-            MeshView(publisher, world),
+            MeshView(publisher, world, self._revoked),
             f"{node.device}-{node.incarnation:x}",
             bytes_s_max=at.bytes_s_max,
             now_ns=time.monotonic_ns(),
@@ -175,7 +177,7 @@ class Backbone:
         )
 
     def _failure(self) -> str:
-        """Return why this gateway cannot take part, or will not be able to soon; empty if all is well."""
+        """Return why this gateway cannot take part; empty if all is well."""
         if wrong := self._wrong_certificate():
             return wrong
         if namesake := self._gateway.namesake:
@@ -183,10 +185,7 @@ class Backbone:
                 f"another mesh has this site's name, with the gateway {namesake}; if that is yours, link it with "
                 f"{self._node.device}, else rename one of the sites"
             )
-        days = None if self._client is None else self._client.days_left()
-        if self._last_failure or days is None:
-            return self._last_failure
-        return f"the broker's certificate expires in {days:.0f} days; run `flockmq fleet backbone`, and restart it"
+        return self._last_failure
 
     def _wrong_certificate(self) -> str:
         """Return why the broker refuses what this device publishes, if it knows sites by their certificates."""
@@ -202,6 +201,9 @@ class Backbone:
             f"the certificate of {device} names no site, so the broker refuses what it publishes; run "
             f"`flockmq fleet renew {device} --site {site}`"
         )
+
+    def _revoked(self) -> frozenset[str]:
+        return frozenset() if self._credentials is None else self._credentials.revoked_devices
 
     # Connection.
 
@@ -227,8 +229,11 @@ class Backbone:
 
     async def _connect(self) -> Client:
         address = self._address
+        if self._node.device in self._revoked():
+            raise ConnectionRefusedError("this device's certificate is revoked")
         packet = packets.encode_connect(
-            f"flockmq-{self._site}_{self._node.device}",  # no id has "_", so each device has its own
+            # Whoever could guess it could throw this gateway out, even a viewer.
+            f"flockmq-{self._site}_{self._node.device}_{secrets.token_hex(8)}",
             KEEP_ALIVE_S,
             username=address.username,
             password=address.password,
@@ -236,6 +241,9 @@ class Backbone:
         client = await connect(self._lookup, address.tls, packet, self)
         if not client.closed.done():
             self._client, self._last_failure = client, ""
+            fields = client.certificate()
+            if fields and self._credentials is not None and self._at.by_certificate:
+                self._credentials.see_broker(life_of(fields))
             logger.info("%s: connected to the backbone at %s", self._node.device, self._lookup)
             self._gateway.connected(time.monotonic_ns())
             self._act()
@@ -250,6 +258,8 @@ class Backbone:
     async def _tick_forever(self) -> None:
         while True:
             self._pace.tick()
+            if self._client is not None and self._node.device in self._revoked():
+                self._client.close("this device's certificate is revoked")
             if self._client is not None and not self._is_behind(self._client):
                 self._client.pause(paused=False)
             self._gateway.tick(time.monotonic_ns())

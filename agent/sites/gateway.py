@@ -93,6 +93,9 @@ class SiteView(Protocol):
     def knows(self, device: str) -> bool:
         """Return whether the mesh has a device of this name, alive or not."""
 
+    def is_revoked(self, device: str) -> bool:
+        """Return whether the mesh's device of this name is revoked."""
+
 
 class Subscribe(NamedTuple):
     """Subscribe at the backbone."""
@@ -239,7 +242,7 @@ class Gateway:
         self._update_role(now_ns)
         if self.claims.is_due(now_ns):
             self._commands.append(Claim(self.claims.claim(connected=self._is_connected)))
-        if self.namesake and (now_ns >= self._namesake_until_ns or self._view.knows(self.namesake)):
+        if self.namesake and (now_ns >= self._namesake_until_ns or self._is_ours(self.namesake)):
             self.namesake = ""
             self.telling.repeat()
             self._start(now_ns)
@@ -252,6 +255,10 @@ class Gateway:
             self._expire_wishes(now_ns)
             self.update_wishes(now_ns)
             self._write_summary(now_ns)
+
+    def _is_ours(self, device: str) -> bool:
+        """Return whether a device belongs to this mesh, or did until it was revoked."""
+        return self._view.knows(device) or self._view.is_revoked(device)
 
     def _update_role(self, now_ns: int) -> None:
         if not self.claims.update(now_ns, connected=self._is_connected):
@@ -332,6 +339,9 @@ class Gateway:
         """Find out who else speaks for this site."""
         summary = decode_summary(payload)
         if summary is None or summary.by == self._device:
+            return
+        if self._view.is_revoked(summary.by):  # the broker may not know that yet
+            self._summary = None  # replace it
             return
         if not self._takes_part and summary.is_away(self._view.summary().at_ms):
             return  # retained from a gateway that has gone; if only its clock is slow, more will come

@@ -11,7 +11,7 @@ from flockmq.agent.sites.summary import summarise
 from flockmq.broker.topic_names import topic_matcher, wanted_topic
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from flockmq.agent.publishing.publisher import Publisher
     from flockmq.agent.world.world import World
@@ -25,9 +25,13 @@ class MeshView:
     Args:
         publisher: The device's publisher.
         world: The device's world.
+        revoked: Returns the site's revoked devices.
     """
 
-    def __init__(self, publisher: Publisher, world: World) -> None:
+    def __init__(
+        self, publisher: Publisher, world: World, revoked: Callable[[], frozenset[str]]
+    ) -> None:
+        self._revoked = revoked
         self._publisher = publisher
         self._world = world
         self._wanted_prefix = wanted_topic(site=publisher.site, device="x")[:-1]
@@ -60,6 +64,10 @@ class MeshView:
     def summary(self) -> Summary:
         """See `SiteView.summary`."""
         return summarise(self._world.snapshot(), time.monotonic_ns(), self._publisher.now_ms())
+
+    def is_revoked(self, device: str) -> bool:
+        """See `SiteView.is_revoked`."""
+        return device in self._revoked()
 
     def knows(self, device: str) -> bool:
         """See `SiteView.knows`."""

@@ -20,7 +20,7 @@ previous value stays until the next valid one. Source: state-based replicated ty
 each row of `topics.md`.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from hashlib import blake2b
 from types import MappingProxyType
 from typing import Any, Final
@@ -249,9 +249,14 @@ class World:
     def remove_device(self, device: str) -> None:
         """Show nothing of a device any more that it has published itself, until it publishes again."""
         self._status.set(device, None)
-        for view in (self._model_status, self._links, self._lessons, self._hourly):
-            _remove_keys(view, device)
+        _remove_keys(self._links, (device,))
+        self.remove_statements((device,))
         self._remove_device(device)
+
+    def remove_statements(self, devices: Container[str]) -> None:
+        """Show nothing any more by which some devices move others: lessons, reports about models, obstacles."""
+        for view in (self._model_status, self._lessons, self._hourly, self._seen):
+            _remove_keys(view, devices)
 
     def newest(self, topic: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield topic, payload and QoS of the newest reading or result on a topic, as it arrived."""
@@ -449,7 +454,7 @@ class World:
         self.liveness.forget(device)
         self._resources.set(device, None)
         self._readings.remove_device(device)
-        _remove_keys(self._inferences, device)
+        _remove_keys(self._inferences, (device,))
 
     def _join_count(self, ids: dict[str, str], replica: PnCounter | None) -> None:
         name = ids["name"]
@@ -473,9 +478,9 @@ class World:
         return count
 
 
-def _remove_keys(view: View[tuple[str, str], Any], device: str) -> None:
+def _remove_keys(view: View[tuple[str, str], Any], devices: Container[str]) -> None:
     for key in view.frozen():
-        if key[0] == device:
+        if key[0] in devices:
             view.set(key, None)
 
 

@@ -114,6 +114,11 @@ class MeshMember(Member):
             by=self.name, at_ms=at_ms, devices={"up": up}, models={"forecaster": {"2": up}}
         )
 
+    def is_revoked(self, device: str) -> bool:
+        """See `SiteView`."""
+        del device
+        return False
+
     def knows(self, device: str) -> bool:
         """See `SiteView`."""
         return device in self._devices

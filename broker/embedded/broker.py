@@ -31,6 +31,7 @@ from flockmq.broker.embedded.statistics import BrokerStatistics
 from flockmq.broker.embedded.streams.byte_stream import ConnectionTable
 from flockmq.broker.embedded.streams.sockets import is_any_ipv6, listen_on
 from flockmq.broker.errors import CannotListen, NotStarted, PortInUse, Refused
+from flockmq.broker.identity.identity import Standing
 from flockmq.broker.identity.users import Anonymous, UsersAt
 from flockmq.broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
 from flockmq.broker.regulars import crowd_of
@@ -123,6 +124,7 @@ class EmbeddedBroker:
         self.counters = counters = self._router.counters
         self._connections = ConnectionTable(limits, counters, self._router.slices)
         self._trust = tls.trust if tls is not None else None
+        self._seals = tls.seals if tls is not None else None
         self._users = users.users if users is not None else None
         self._logins = None if users is None else PasswordLogins(users.users, limits, counters)
         self._plugins = self._load_plugins(plugins, limits) if plugins else None
@@ -239,13 +241,17 @@ class EmbeddedBroker:
             problem = self._users.problem
 
     def judge_again(self) -> None:
-        """Disconnect clients whose certificates are no longer valid."""
-        for session in list(self._router.sessions.values()):
+        """Disconnect clients whose certificates are no longer valid. The wills of revoked members are dropped."""
+        for peer in self._seals.revoked_devices() if self._seals is not None else ():
+            self._will_copies.revoke(peer)
+        for name, session in list(self._router.sessions.items()):
             output, holder = session.output, session.client.holder
-            if output is None or holder is None or self._trust is None:
+            if holder is None or self._trust is None:
                 continue
             standing = self._trust.standing(holder.certificate)
-            if not standing.counts:
+            if standing is Standing.REVOKED:
+                self._router.wills.revoke(name)
+            if output is not None and not standing.counts:
                 output.drop(f"its certificate is {standing.value}", ADMINISTRATIVE_ACTION)
 
     def statistics(self) -> BrokerStatistics:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq.broker.delivered import Delivered
+    from flockmq.broker.identity.expiry import Life
     from flockmq.broker.identity.trust import Trust
     from flockmq.broker.node import Node
     from flockmq.broker.signing.bundle_tags import BundleAuthenticator, TagStatistics
@@ -115,13 +116,14 @@ class Credentials:
         }
         if seals is not None:
             self._adopters[self._fleet_key_topic] = ("fleet key notice", seals.adopt_key)
+            trust.expiry.signs_until_ms = seals.signers.valid_until_ms
         self._handled: dict[str, bytes] = {}
         """The last payload that was handled, by topic."""
         self._lacks = asyncio.Event()
         """Set when a topic may lack what this device knows."""
         self._tells_after_s = crc32(node.device.encode()) % 1_000 / 1_000 * TELL_S
-        self._warned_on = 0
-        """The day, since 1970."""
+        self._warned: set[tuple[int, str]] = set()
+        """What was named as expiring, with the day since 1970."""
         self.refused = 0
         """Messages that could not be applied."""
         self.last_refused = ""
@@ -138,14 +140,23 @@ class Credentials:
         """The site that the device's certificate names; empty: none."""
         return self._trust.certificate.site
 
+    @property
+    def revoked_devices(self) -> frozenset[str]:
+        """The names of the site's devices that are revoked, and not replaced; it may be this one."""
+        return frozenset() if self._seals is None else self._seals.revoked_devices()
+
+    def see_broker(self, life: Life | None) -> None:
+        """Take note of the certificate of the broker where sites meet."""
+        self._trust.expiry.broker = life
+
     async def run(self) -> None:
         """Check topics and connections every CHECK_S, and soon if a topic may lack something, until cancelled."""
         while True:
             for topic in self._adopters:
                 self._adopt(topic, self._node.retained_value(topic) or b"")
             self._node.judge_again()
-            self._warn()
             await self._adopt_signers()
+            self._warn()
             self._tell()
             if self._seals is not None:
                 await self._save_signers(self._seals.signers)
@@ -206,7 +217,6 @@ class Credentials:
             read = _read(payload)
             if adopt(read.pem.encode()):
                 logger.info("%s: applied a new %s", self._node.device, what)
-                self._node.judge_again()
             if read.authority:
                 self._trust.adopt_authority(read.authority.encode())
         except (CertificateInvalid, IdentityUnusable, SecretUnusable, OSError) as error:
@@ -223,7 +233,7 @@ class Credentials:
         finally:  # also if they cannot be stored
             if self._trust.revocations_pem != before:
                 self._node.judge_again()
-                self._lacks.set()  # then its certificate is stored, by which it is known after a restart
+                self._lacks.set()  # also stores the certificates by which a revoked device is known
                 for forget in self._seals.models.on_revocation if self._seals else ():
                     forget()
 
@@ -236,12 +246,12 @@ class Credentials:
                 self._seals.signers.renew(pem)
 
     def _warn(self) -> None:
-        """Log which certificates expire soon, once a day."""
+        """Log which certificates expire soon: each at once, and again each day."""
         today = self._trust.moment().now_ms // DAY_MS
-        if today != self._warned_on:
-            self._warned_on = today
-            for notice in self._trust.expiring():
-                logger.warning("%s: %s", self._node.device, notice)
+        notices = {(today, each.partition(" expire")[0]): each for each in self._trust.expiring()}
+        for key in notices.keys() - self._warned:
+            logger.warning("%s: %s", self._node.device, notices[key])
+        self._warned = {*notices}
 
     async def _save_signers(self, signers: Signers) -> None:
         """Store new certificates of other devices, in a thread, since an SD card may take 0.1 s to sync."""

@@ -151,7 +151,7 @@ class Trust:
         """None: not read yet."""
         self._revocations = Revocations(directory)
         self._certificate_unsaved = False
-        self._expiry = ExpiryWatch()
+        self.expiry = ExpiryWatch()
         self._refused: Counter[str] = Counter()
         self._graced = 0
         self.signed_ms = 0
@@ -182,8 +182,12 @@ class Trust:
         return certificate_time(self.clock(), self.signed_ms, self.neighbours_ms())
 
     def standing(self, certificate: Certificate) -> Standing:
-        """Return whether a certificate is valid now."""
-        return judge(certificate, self._revocations.serials, self.moment())
+        """Return whether the certificate of a member is valid now, and take note if it expires soon."""
+        moment = self.moment()
+        standing = judge(certificate, self._revocations.serials, moment)
+        if standing.counts:
+            self.expiry.see(certificate, moment.now_ms)
+        return standing
 
     def statistics(self) -> TrustStatistics:
         """Return the state of the identity and the counters."""
@@ -203,8 +207,13 @@ class Trust:
 
     def expiring(self) -> tuple[str, ...]:
         """Return a sentence for each certificate that needs to be renewed soon, with the command to type."""
-        life = authority_life(self.server)
-        return self._expiry.notices(self.certificate, life, self.moment().now_ms)
+        moment, revoked = self.moment(), self._revocations.serials
+        return self.expiry.notices(
+            self.certificate,
+            authority_life(self.server),
+            moment.now_ms,
+            lambda certificate: judge(certificate, revoked, moment).counts,
+        )
 
     def seals(self, strength: Strength) -> BundleAuthenticator:
         """Return what creates and checks the tags of this device's bundles.
@@ -288,7 +297,6 @@ class Trust:
             raise self._refuse(standing.value, who, self._doubt_clock(standing))
         self._graced += standing is Standing.GRACE
         self.signed_ms = max(self.signed_ms, certificate.not_before_ms)
-        self._expiry.see(certificate, self.moment().now_ms)
         return Holder(identity, certificate)
 
     def admit_neighbour(self, fields: Mapping[str, Any] | None, peer: str, where: str) -> Holder:

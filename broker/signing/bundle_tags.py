@@ -156,6 +156,10 @@ class BundleAuthenticator:
         """The devices whose signatures can be checked."""
         self.models = ModelTrust(fleet, self._authority, revoked)
         """Checks model manifests."""
+        self._judged_by: object = None
+        self._revoked_devices: frozenset[str] = frozenset()
+        """By the revocations in `_judged_by`."""
+        self.revoked_devices()
         self._permissions = OriginPermissions(self.models.accepts)
         self._fleet_keys: dict[bytes, _FleetKey] = {}
         """By number, as in a tag."""
@@ -197,6 +201,8 @@ class BundleAuthenticator:
             return _UNSIGNED
         if len(tag) != _MAC_TAG:
             return _BAD_TAG
+        if header.origin in self._revoked_devices:  # it still has the key before, and may use a hub
+            return _REVOKED
         key = self._fleet_keys.get(tag[:4])
         if key is None:
             return _UNKNOWN_KEY
@@ -277,9 +283,19 @@ class BundleAuthenticator:
         Raises:
             UntrustedCertificate: It does not belong to a device of this fleet.
         """
-        return self.signers.add(certificate)
+        number = self.signers.add(certificate)
+        if self._revoked():
+            self._revoked_devices = self.signers.revoked_names(self._revoked())
+        return number
 
     # For the device.
+
+    def revoked_devices(self) -> frozenset[str]:
+        """Return the devices that are revoked, and not replaced by one of the same name. Their bundles are refused."""
+        revoked = self._revoked()
+        if revoked is not self._judged_by:
+            self._judged_by, self._revoked_devices = revoked, self.signers.revoked_names(revoked)
+        return self._revoked_devices
 
     def adopt_key(self, pem: bytes) -> bool:
         """Use the fleet keys in a notice from now on, and store them. Returns False if that changes nothing.

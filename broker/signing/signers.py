@@ -32,7 +32,7 @@ from flockmq.broker.mesh.clock import LOGICAL_BITS
 from flockmq.broker.mesh.wire.tags import UntrustedCertificate
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
     from pathlib import Path
 
     from flockmq.broker.identity.certificates import PublicKey
@@ -96,6 +96,16 @@ class Signers:
     def names(self) -> list[str]:
         """Return the names of the devices whose certificates are known."""
         return sorted({signer.name for signer in self._known.values()})
+
+    def valid_until_ms(self, name: str) -> int:
+        """Return when the newest known certificate of a device ends; 0 if there is none."""
+        ends = (each.until >> LOGICAL_BITS for each in self._known.values() if each.name == name)
+        return max((end_ms - GRACE_DAYS * DAY_MS for end_ms in ends), default=0)
+
+    def revoked_names(self, revoked: Collection[int]) -> frozenset[str]:
+        """Return the devices of which every known certificate is revoked."""
+        valid = {each.name for each in self._known.values() if each.serial not in revoked}
+        return frozenset(each.name for each in self._known.values()) - valid
 
     def mark_used(self, number: int) -> None:
         """Mark a key as the most recently used, after a valid signature."""

@@ -8,7 +8,7 @@ from flockmq.agent.world.world import World
 from flockmq.broker.identity.pem import first_block
 from flockmq.broker.signing.strength import Strength
 from tests.identity.fleet import Fleet
-from tests.world.world_inputs import SITE, link, status
+from tests.world.world_inputs import SITE, hourly, link, obstacle, status
 
 
 def test_revoked_device_is_removed_once_it_is_lost(tmp_path):
@@ -28,8 +28,12 @@ def test_revoked_device_is_removed_once_it_is_lost(tmp_path):
         join(name)
         world.apply(status(name), 1)
         world.apply(link(name, "a"), 1)
+        world.apply(obstacle(name), 1)
+        world.apply(hourly(name, 7), 1)
     trust.adopt_revocations(fleet.revoke("b"))
     assert states() == {"a": "up", "b": "unheard", "c": "unheard"}, "others may not know it yet"
+    said = world.snapshot()
+    assert {device for device, _ in (*said.obstacles, *said.hourly)} == {"c"}
     for name in ("b", "c"):
         world.apply(status(name, "lost", at=1, by="a"), 2)
     assert states() == {"a": "up", "c": "lost"}

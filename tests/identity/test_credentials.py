@@ -275,6 +275,8 @@ def test_certificates_of_signers_are_read_once_and_one_at_a_time(fleet):
     read, this_turn = [], []
 
     class Signers:
+        valid_until_ms = None
+
         def names(self):
             return list(topics)
 

@@ -1,6 +1,7 @@
 """A fleet that nobody looks after goes on for five years, and what does expire is announced in time."""
 
 import asyncio
+import ssl
 import time
 
 import pytest
@@ -79,6 +80,40 @@ def test_other_members_are_announced_once_they_connect(fleet):
     assert own.expiring() == ()
 
 
+def test_member_that_stays_connected_is_announced_until_it_is_revoked_or_gone(fleet):
+    for name in ("screen", "chip", "guest"):
+        fleet.join(name, Role.DEVICE if name == "chip" else Role.VIEWER, days=60)
+    now = [1]
+    own = fleet.trust("a", lambda: Moment(T_MS + int(now[0] * DAY_MS), synchronised=True))
+    connected = [fleet.trust(name).certificate for name in ("screen", "chip", "guest")]
+    for certificate in connected:
+        own.admit_member(certificate, "x")
+    now[0] = 59.5
+    assert all(own.standing(each).counts for each in connected)  # as a device does every minute
+    assert ["expires in 12 h" in each and "--out FOLDER" in each for each in own.expiring()] == [
+        True
+    ] * 3
+    own.adopt_revocations(fleet.revoke("screen"))
+    now[0] = 61
+    (notice,) = own.expiring()
+    assert "device chip expired 24 h ago" in notice
+
+
+def test_neighbour_is_no_longer_announced_once_it_is_renewed(fleet):
+    """Its link keeps the certificate with which it was made."""
+    pem = (fleet.join("b", days=60) / "own.pem").read_bytes()
+    own = fleet.trust("a", clock_after(57))
+    signers = own.seals("mac").signers
+    own.expiry.signs_until_ms = signers.valid_until_ms
+    signers.add(ssl.PEM_cert_to_DER_cert(pem.decode()))
+    own.standing(own.verify_member(pem))
+    (notice,) = own.expiring()
+    assert "renew b --via HOST" in notice
+    signers.renew(fleet.renew("b", T_MS + 57 * DAY_MS))
+    own.standing(own.verify_member(pem))
+    assert own.expiring() == ()
+
+
 def test_authority_is_announced_until_the_device_has_its_renewed_certificate(fleet):
     """Its key stays the same. Other programs check the date, although flockmq does not."""
     days = AUTHORITY_DAYS * 0.95
@@ -94,11 +129,11 @@ def test_authority_is_announced_until_the_device_has_its_renewed_certificate(fle
     assert fleet.trust("a", clock_after(days)).expiring() == (), "also after a restart"
 
 
-def test_log_names_what_expires_once_a_day(fleet, tmp_path, monkeypatch, caplog):
+def test_log_names_what_expires_at_once_and_then_once_a_day(fleet, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("flockmq.broker.identity.credentials.CHECK_S", 0.01)
     fleet.join("a", days=60)
-    now = [57]
-    tls = fleet.tls("a", lambda: Moment(T_MS + now[0] * DAY_MS, synchronised=True))
+    now = [53.99]
+    tls = fleet.tls("a", lambda: Moment(T_MS + int(now[0] * DAY_MS), synchronised=True))
 
     def said():
         return caplog.text.count("a: the certificate of device a expires")
@@ -106,6 +141,9 @@ def test_log_names_what_expires_once_a_day(fleet, tmp_path, monkeypatch, caplog)
     async def story():
         async with running(("a", tmp_path, tls)) as (node,):
             keeping = asyncio.ensure_future(Credentials(node, tls.trust, "home").run())
+            await asyncio.sleep(0)  # it has looked once on this day
+            assert not said()
+            now[0] = 54.01
             await until(lambda: said() == 1, "a warning")
             now[0] += 1
             await until(lambda: said() == 2, "one of the next day")

@@ -250,6 +250,22 @@ def test_signature_of_a_revoked_device_is_never_valid(fleet):
     assert not fault.blamed, "the neighbour may not know of the revocation yet"
 
 
+def test_revoked_device_cannot_use_the_key_that_it_still_has(fleet):
+    """A hub has no certificates to check, so it could come in there. Its successor may use the name."""
+    fleet.join("b")
+    a, trust = seals(fleet, "a"), fleet.trust("b")
+    b = trust.seals(Strength.MAC)
+    b.add_certificate(a.certificate(a.signers.own_number))
+    assert b.check_tag(*bundle(a)) is None
+    trust.adopt_revocations(fleet.revoke("a"))
+    assert b.revoked_devices() == {"a"}
+    assert "revoked" in b.check_tag(*bundle(a)).reason
+    (fleet.directory / "a").rename(fleet.directory / "stolen")
+    successor = seals(fleet, "a")
+    b.add_certificate(successor.certificate(successor.signers.own_number))
+    assert b.revoked_devices() == set()
+
+
 # On real nodes.
 
 

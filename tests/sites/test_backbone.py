@@ -17,6 +17,7 @@ import pytest
 from flockmq.agent.config.config import ModelConfig
 from flockmq.agent.settings.setting import Setting
 from flockmq.broker.identity.authority import Authority
+from flockmq.broker.identity.credentials import pem_payload
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms
 from flockmq.broker.signing.model_key import ModelKey
@@ -331,22 +332,51 @@ def test_status_says_which_certificate_is_wrong_or_expires(fleet, call):
     (fleet / "backbone" / "broker.pem").write_bytes(pem)
     (fleet / "backbone" / "broker.key").write_bytes(key)
 
+    def said(device):
+        return " ".join([gateway(device)["last_failure"], *device.report()["identity"]["expiring"]])
+
     async def story():
         port = free_ports(1)
         async with mosquitto(fleet / "backbone", port):
             for site, device, expected in (
                 ("east", "lone", "names no site, so the broker refuses what it publishes; run"),
                 ("west", "till-1", "is for site north, but its device.toml says west"),
-                ("south", "till-1", "the broker's certificate expires in 7 days"),
+                (
+                    "south",
+                    "till-1",
+                    "the broker where sites meet expires in 7 days: run `flockmq fleet backbone`",
+                ),
             ):
                 running = (await start(fleet, site, [device], port))[device]
                 try:
                     await until(
-                        lambda at=running, text=expected: text in gateway(at)["last_failure"],
+                        lambda at=running, text=expected: text in said(at),
                         expected,
                     )
                 finally:
                     await running.stop()
+
+    asyncio.run(story())
+
+
+@needs_mosquitto
+def test_gateway_leaves_the_broker_when_it_learns_that_it_is_revoked(fleet):
+    """The broker admits it until it is restarted."""
+
+    async def story():
+        port = free_ports(1)
+        async with mosquitto(fleet / "backbone", port):
+            running = (await start(fleet, "north", ["till-1"], port))["till-1"]
+            try:
+                await until(lambda: gateway(running)["state"] == "active", "the gateway")
+                with Authority.at(fleet / "ca", wall_ms()) as authority:
+                    authority.revoke("north/till-1", wall_ms())
+                    revoked = pem_payload(authority.revocation_list(wall_ms()))
+                await running.node.publish("flock/v1/north/revocation/shops", revoked)
+                await until(lambda: gateway(running)["state"] == "away", "that it leaves")
+                await until(lambda: "revoked" in gateway(running)["last_failure"], "the reason")
+            finally:
+                await running.stop()
 
     asyncio.run(story())
 

@@ -164,6 +164,24 @@ def test_wishes_of_a_gateway_that_died_expire(successor):
     assert active(north).gateway.telling.askers == []
 
 
+def test_revoked_gateway_that_stays_at_the_broker_does_not_silence_its_site():
+    """It has the smaller id, and its mesh no longer knows it."""
+    clock, broker, north, south = sites(1)
+    assert clock.run_until(knows(south, north), 10_000) is not None
+    north.split("north-a")
+    north.away.clear()
+    north.revoked.add("north-a")
+    clock.run(300_000)
+    assert north.members["north-b"].gateway.takes_part
+    assert (
+        clock.run_until(
+            lambda: decode_summary(broker.retained["flock/v1/north/summary"]).by == "north-b",
+            70_000,
+        )
+        is not None
+    )
+
+
 def test_second_mesh_with_the_same_name_stays_out():
     clock, broker, north, south = sites(1)
     assert clock.run_until(knows(south, north), 10_000) is not None

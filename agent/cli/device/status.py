@@ -123,7 +123,7 @@ def render(report: DeviceReport, console: Console) -> None:
         )
     if report.users is not None:
         console.print(f"users with a password: {report.users}")
-    if report.links or report.dial_failures:
+    if report.links or report.dial_failures or _revoked(report):
         console.print(_link_table(report))
     elif report.site is not None and not (report.known or report.hubs or _discovers(report)):
         console.print(
@@ -196,7 +196,16 @@ def _link_table(report: DeviceReport) -> Table:
         table.add_row(escaped(link.name), state, rtt, *map(str, numbers))
     for name, reason in report.dial_failures.items():
         table.add_row(escaped(name), "[red]down[/red]", escaped(reason))
+    for name in _revoked(report):
+        if name not in report.dial_failures:
+            table.add_row(escaped(name), "revoked")
     return table
+
+
+def _revoked(report: DeviceReport) -> list[str]:
+    """Return the other devices of the site that are revoked."""
+    names = report.identity.revoked_devices if report.identity is not None else []
+    return [name for name in names if name != report.device]
 
 
 def _discovers(report: DeviceReport) -> bool:

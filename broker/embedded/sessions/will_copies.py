@@ -136,6 +136,14 @@ class WillCopies:
             for key in list(neighbour.copies):
                 neighbour.drop(key)
 
+    def revoke(self, peer: str) -> None:
+        """Drop the wills from a device whose certificate is revoked."""
+        neighbour = self._neighbours.pop(peer, None)
+        if neighbour is not None:
+            for key in list(neighbour.copies):
+                neighbour.drop(key)
+            self._wills.give_back(peer, self._wills.taken_over_from(peer))
+
     def on_link(self, peer: str, *, up: bool) -> None:
         """Note that the link to a neighbour came up or went down."""
         if up:

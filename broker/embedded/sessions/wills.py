@@ -157,6 +157,13 @@ class Wills:
         if (held_last := self._release(held)) is not None:
             self._finish(held_last)
 
+    def revoke(self, session: str) -> None:
+        """Drop the will of a client whose certificate is revoked."""
+        if (held := self._held.get(session)) is not None:
+            self.discard(held)
+        if (due := self._due.get(session)) is not None:
+            self._finish(due)
+
     def publish_now(self, held: HeldWill) -> None:
         """Publish the will of the program that this broker is a part of: it is about to end."""
         if (held_last := self._release(held)) is not None:

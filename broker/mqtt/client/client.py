@@ -11,11 +11,10 @@ import fcntl
 import struct
 import termios
 from collections import deque
-from ssl import SSLError, cert_time_to_seconds
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from ssl import SSLError
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from flockmq.broker.errors import MalformedPacket
-from flockmq.broker.identity.limits import expires_soon
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.client.answers import Connack, read_connack, read_disconnect
 from flockmq.broker.mqtt.client.packet_connection import PacketConnection
@@ -32,7 +31,6 @@ from flockmq.broker.mqtt.reason_codes import (
 )
 from flockmq.broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq.broker.runtime.quickack import acknowledge_now, descriptor_of
-from flockmq.broker.runtime.wall_clock import wall_ms
 
 if TYPE_CHECKING:
     from random import Random
@@ -57,7 +55,6 @@ laptop."""
 BACKOFF_S_MIN: Final = 0.1
 BACKOFF_S_MAX: Final = 3.0
 """A broker that returns is found within this time. One that is away costs one SYN in it."""
-DAY_S: Final = 86_400
 TLS_ALERT: Final = b"\x15\x03"
 """What a TLS port answers to plain MQTT, if anything."""
 MQTT5_START: Final = b"\x00\x04MQTT\x05"
@@ -176,15 +173,10 @@ class Client(PacketConnection):
         """Whether the broker has closed it because of another connection with the same client id. Needs MQTT 5."""
         return self._disconnected_for == SESSION_TAKEN_OVER
 
-    def days_left(self) -> float | None:
-        """Return for how many days the broker's certificate is still valid, if people should know; otherwise None."""
+    def certificate(self) -> dict[str, Any] | None:
+        """Return the fields of the broker's certificate; None without one."""
         transport = self._transport
-        fields = None if transport is None else transport.get_extra_info("peercert")
-        if not fields:
-            return None
-        begin_s, end_s = (cert_time_to_seconds(fields[name]) for name in ("notBefore", "notAfter"))
-        left_s = end_s - wall_ms() / 1_000
-        return left_s / DAY_S if expires_soon(left_s, end_s - begin_s) else None
+        return None if transport is None else transport.get_extra_info("peercert") or None
 
     def close(self, reason: str = "") -> None:
         """Close at once; `Handler.lost` follows."""
