@@ -219,11 +219,12 @@ class Turn:
         """How the topics begin that any of the subscribers wants."""
         self._undelivered_watchers: list[Callable[[Undelivered], None]] = []
         self._congestion_ended = asyncio.Event()
-        self._last_messages = 0
-        """How many messages the last turn has delivered."""
+        self._messages = self._last_messages = 0
+        """How many messages this turn and the last one have delivered."""
         self._to_clients = 0
         """How many messages clients had been sent when they last got the processor."""
         self._events: list[Event] = []
+        """Those of this turn that concern programs or links; they wait for its commit."""
 
     @property
     def closed(self) -> bool:
@@ -288,7 +289,10 @@ class Turn:
         )
         if self._counters.messages_out != self._to_clients:
             self._let_receivers_run()
-        messages = self._last_messages = self._handle_events() if self._events else 0
+        messages = self._last_messages = self._messages
+        self._messages = 0
+        if self._events:
+            self._handle_events()
         if congested and not schedule.closed:
             self._congestion_ended.clear()
         else:
@@ -338,9 +342,15 @@ class Turn:
         events = self._mesh.events
         while events:
             event = events.popleft()
-            self._events.append(event)
-            if isinstance(event, Deliver):
-                self._publisher.deliver(event)
+            if not isinstance(event, Deliver):
+                self._events.append(event)
+                continue
+            self._publisher.deliver(event)
+            self._messages += len(event.messages)
+            for message in event.messages if self._prefixes else ():
+                if message.topic.startswith(self._prefixes):
+                    self._events.append(event)
+                    break
         if self._publisher.has_published:
             self._publisher.on_turn_end(unfinished=self._commits.unfinished_turn > 0)
         committed = self._commits.commit(self._mesh.take_changes(), self._broker.take_changes())
@@ -348,18 +358,13 @@ class Turn:
             self._broker.changes_lost()
         return committed
 
-    def _handle_events(self) -> int:
-        """Pass events to the programs of this process. Returns how many messages were delivered."""
+    def _handle_events(self) -> None:
+        """Pass events to the programs of this process."""
         events, self._events = self._events, []
-        delivered = 0
         for event in events:
             match event:
                 case Deliver():
-                    delivered += len(event.messages)
-                    for message in event.messages if self._prefixes else ():
-                        if message.topic.startswith(self._prefixes):
-                            self._deliver(event)
-                            break
+                    self._deliver(event)
                 case Replaced():
                     self._broker.on_replaced(event)
                 case CloseLink():
@@ -379,7 +384,6 @@ class Turn:
                         self._links.drop_all_name_taken()
                 case ProtocolViolation(peer, reason):
                     self._problems.report(f"bad frame from {peer}: {reason}")
-        return delivered
 
     def _deliver(self, event: Deliver) -> None:
         batch, site = batch_of(event), self._broker.site

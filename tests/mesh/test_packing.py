@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from flockmq.broker.mesh.limits import PACKED_BODY_BYTES_MAX
 from flockmq.broker.mesh.spread.log import Stored
 from flockmq.broker.mesh.wire import frame
-from flockmq.broker.mesh.wire.bundle import Header, Message, encode_body, encode_header
+from flockmq.broker.mesh.wire.bundle import Header, Message, encode_body, encode_header, is_packable
 from flockmq.broker.mesh.wire.frame import FrameInvalid
 from flockmq.broker.mesh.wire.packing import pack, unpack
 from sim.graphs import names, random_graph
@@ -49,8 +49,8 @@ def test_receiver_gets_the_same_bytes(tag, to, count):
 
 
 def test_long_bundles_and_those_of_programs_are_not_packed():
-    assert Stored(*bundle(40), None, 0).packed() is None
-    assert Stored(*bundle(2, topic="home/lamp/%d"), None, 0).packed() is None
+    assert not is_packable(bundle(40)[2])
+    assert not is_packable(bundle(2, topic="home/lamp/%d")[2])
 
 
 def packed_record():

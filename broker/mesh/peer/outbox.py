@@ -37,7 +37,7 @@ from flockmq.broker.mesh.limits import (
     RECORDS_MAX,
 )
 from flockmq.broker.mesh.wire import frame
-from flockmq.broker.mesh.wire.bundle import KEPT, PRIORITIES
+from flockmq.broker.mesh.wire.bundle import KEPT, PRIORITIES, is_packable
 from flockmq.broker.mesh.wire.control import Ping, encode_control
 from flockmq.broker.mesh.wire.frame import NO_EXPIRY, RESENT
 from flockmq.broker.mesh.wire.parts import (
@@ -423,7 +423,12 @@ class FrameBuilder:
         head, body = stored.head, stored.body if remaining_ms else b""
         kind = frame.UNICAST if stored.header.to else frame.BUNDLE
         # Not what was requested: that may be thousands, each for one neighbour.
-        if self.packs and body and hops != RESENT and (packed := stored.packed()) is not None:
+        if (
+            self.packs
+            and hops != RESENT
+            and is_packable(body)
+            and (packed := stored.packed()) is not None
+        ):
             kind, (head, body) = frame.PACKED, packed
         record = frame.encode_bundle(head, body, remaining_ms, hops, kind)
         self.bundles_sent += 1

@@ -19,7 +19,6 @@ from flockmq.broker.mesh.wire.bundle import (
     START,
     decode_header,
     is_compressed,
-    is_packable,
     read_body_bytes,
 )
 from flockmq.broker.mesh.wire.frame import NO_EXPIRY
@@ -82,11 +81,10 @@ class Stored:
         return -(-left_ns // MS) if left_ns > 0 else 0
 
     def packed(self) -> tuple[bytes, bytes] | None:
-        """Return header and body for a PACKED record; None if the bundle is sent as it is."""
+        """Return header and body for a PACKED record, if the body `is_packable`; None if it is sent as it is."""
         if not self._is_packed:
             self._is_packed = True
-            if not self.header.compressed and is_packable(self.body):
-                self._packed = pack(self.head, self.body)
+            self._packed = None if self.header.compressed else pack(self.head, self.body)
         return self._packed
 
 
