@@ -1,4 +1,4 @@
-"""Updates the table of `docs/bench.md`: `python -m bench.page chain.json fleet.json ...`.
+"""Updates `docs/developers/benchmarks.md`: `python -m bench.page chain.json fleet.json ...`.
 
 Takes what benchmarks print with `--json`. Rows of other benchmarks and the text of the page stay as they are.
 """
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["PAGE", "main", "row"]
 
-PAGE: Final = Path(__file__).parent.parent / "docs" / "bench.md"
+PAGE: Final = Path(__file__).parent.parent / "docs" / "developers" / "benchmarks.md"
 
 
 def row(benchmark: str, ratio: str, value: Figure) -> str:

@@ -85,7 +85,7 @@ check() {  # in the namespaces
   done
   .venv/bin/flockmq sub --count 1 -W 60 home/lamp
   for version in 1 2; do
-    .venv/bin/flockmq model publish "$root/device/models/$version" --wait 1
+    .venv/bin/flockmq model publish "$root/device/models/$version" --wait-for 1
     .venv/bin/flockmq sub --count 1 -W 60 'flock/v1/here/inference/#'
   done
   .venv/bin/flockmq status

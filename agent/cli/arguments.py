@@ -15,6 +15,7 @@ from flockmq.agent.errors import ConfigError
 __all__ = [
     "LOOPBACK",
     "Device",
+    "EarlierDevice",
     "Host",
     "IdentityFolder",
     "Json",
@@ -96,10 +97,13 @@ Json = Annotated[bool, typer.Option("--json", help="Print one JSON object.")]
 Device = Annotated[
     str | None,
     typer.Option(
-        "--device",
-        help="Id of the device you expect; any other is rejected. Requires --identity.",
+        "--expect",
+        metavar="NAME",
+        help="The device that must answer; any other is rejected. Requires --identity.",
     ),
 ]
+EarlierDevice = Annotated[str | None, typer.Option("--device", hidden=True)]
+"""The name of --expect in release 0.3.0. In `setting set` it is the device that gets the value."""
 
 
 def address_of(host: str, port: int | None, identity: Path | None) -> Address:

@@ -1,6 +1,6 @@
 """Connects a command to the MQTT broker of a device.
 
-Over TLS, the device must have a valid certificate of the fleet, and be the one that `--device` names, if given. This is
+Over TLS, the device must have a valid certificate of the fleet, and be the one that `--expect` names, if given. This is
 checked before any MQTT packet is sent. Without TLS, nothing proves which device answers.
 """
 
@@ -120,7 +120,7 @@ def target_of(
 
         tls = FleetTls(Trust(identity, system_moment), device)
     elif device is not None:
-        raise ConfigError("--device is checked by TLS; add --identity with your identity folder")
+        raise ConfigError("--expect is checked by TLS; add --identity with your identity folder")
     login = None
     if user is not None or password_file is not None:
         from flockmq.agent.cli.password import read_login
@@ -294,7 +294,7 @@ def _no_device(target: Target, error: ConnectionEnded) -> NoDevice:
     tls = target.tls
     if tls is not None and tls.refused:
         return NoDevice(
-            f"the device on {target} is not accepted: {tls.refused}; check --host, --port and --device"
+            f"the device on {target} is not accepted: {tls.refused}; check --host, --port and --expect"
         )
     if error.code == _NOT_AUTHORIZED and target.identity is not None:
         return NoDevice(

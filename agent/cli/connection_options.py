@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 from flockmq.agent.cli.arguments import (
     LOOPBACK,
     Device,
+    EarlierDevice,
     Host,
     IdentityFolder,
     PasswordFile,
@@ -59,11 +60,12 @@ def _to_device(
     host: Host = LOOPBACK,
     port: Port = None,
     identity: IdentityFolder = None,
-    device: Device = None,
+    expect: Device = None,
+    device: EarlierDevice = None,
     user: UserName = None,
     password_file: PasswordFile = None,
 ) -> ConnectionOptions:
-    return ConnectionOptions(host, port, identity, user, password_file, device)
+    return ConnectionOptions(host, port, identity, user, password_file, expect or device)
 
 
 def _to_any_device(
@@ -111,7 +113,7 @@ def with_options(
 
 connects_to_device = with_options(connection=_to_device)
 connects_to_any_device = with_options(connection=_to_any_device)
-"""For a command that any device of the fleet can serve: without `--device`."""
+"""For a command that any device of the fleet can serve: without `--expect`."""
 
 
 def run_async(command: Coroutine[Any, Any, ResultT]) -> ResultT:

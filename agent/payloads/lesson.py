@@ -30,7 +30,7 @@ class LabelMean(msgspec.Struct, frozen=True, gc=False):
     examples: Annotated[int, Meta(ge=1, le=EXAMPLES_MAX)]
     """How many examples it has."""
     mean: Annotated[bytes, Meta(min_length=2, max_length=MEAN_BYTES_MAX)]
-    """The mean of their vectors (docs/learning.md): float16, little-endian, in base64."""
+    """The mean of their vectors (docs/models.md): float16, little-endian, in base64."""
 
     def __post_init__(self) -> None:
         """Reject what is no mean of vectors."""

@@ -6,7 +6,7 @@ between `a` and `c` passes the attacked device. The attacker has the lowest prio
 machine but shares this one's cores. Quiet and attacked windows alternate. The benchmark records the 99th percentile of
 latency from publish to reduced, at the attacked device and at the others (ratios and differences of neighbouring
 windows, and their medians), the memory of `b` compared with what its limits allow, and what `b` counted.
-`docs/security.md` describes the attacks and defences.
+`docs/developers/threats.md` describes the attacks and defences.
 
 A first run without an attack shows the noise. The memory that `b` gains in that run, as the log of its traffic fills,
 is added to what each attack may use.
@@ -52,7 +52,7 @@ class Attack:
     """Behaviour of a dishonest device; empty if the attack uses connections."""
     tags: str = "mac"
     accepted: tuple[str, ...] = ()
-    """What the fleet accepts nevertheless, as docs/security.md says; anything else is a problem."""
+    """What the fleet accepts nevertheless, as docs/developers/threats.md says; anything else is a problem."""
 
 
 _WAITING_MB: Final = 24.0

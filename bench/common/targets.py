@@ -1,4 +1,4 @@
-"""The targets of the benchmarks: the rows of the table in `docs/bench.md`."""
+"""The targets of the benchmarks: the rows of the table in `docs/developers/benchmarks.md`."""
 
 from __future__ import annotations
 

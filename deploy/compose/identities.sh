@@ -10,7 +10,7 @@ OWNER=${OWNER:-flockmq:flockmq}
 ca() {
   command=$1
   shift
-  flockmq ca "$command" --directory "$CA" "$@"
+  flockmq fleet "$command" --directory "$CA" "$@"
 }
 
 [ -e "$CA/ca.key" ] || ca init city

@@ -1,4 +1,4 @@
-"""Each attack of docs/security.md, run very small by its own process against a fleet of processes.
+"""Each attack of threats.md, run very small by its own process against a fleet of processes.
 
 Checks what is refused and counted, what is accepted nevertheless, that all messages of the other devices arrive, and
 that memory stays within its limits. Timing is not tested.

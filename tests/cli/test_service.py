@@ -78,7 +78,7 @@ def test_unit_file_installer_and_page_name_the_same_paths():
     (started,) = values("ExecStart")
     program, *arguments = started.split()
     folder = Path(arguments[-1]).parent
-    assert f"{program} enroll" in PAGE
+    assert f"{program} fleet enroll" in PAGE
     assert f"\nENVIRONMENT={Path(program).parent.parent}\n" in INSTALLER
     assert [f"/var/lib/{name}" for name in values("StateDirectory")] == [str(folder)]
     assert values("WorkingDirectory") == [str(folder)]
@@ -172,3 +172,11 @@ def test_notification_socket_may_be_abstract(monkeypatch):
 def test_missing_notification_socket_is_ignored(monkeypatch, tmp_path):
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
     Supervisor().notify("READY=1")
+
+
+def test_unit_that_renews_certificates_runs_a_valid_command(tmp_path, monkeypatch):
+    monkeypatch.setattr("flockmq.agent.cli.ca.authority.keep", lambda step: step())
+    unit = UNIT.with_name("flockmq-keep.service").read_text()
+    (line,) = (line for line in unit.splitlines() if line.startswith("ExecStart="))
+    told = run_cli(*line.split()[1:], "--directory", tmp_path / "nowhere")
+    assert "nowhere" in told.err

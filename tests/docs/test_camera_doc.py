@@ -1,4 +1,4 @@
-"""The device.toml files of docs/camera.md, with small models in place of those that it names."""
+"""The device.toml files of camera.md and forecaster.md, with small models in place of those that they name."""
 
 import asyncio
 import re
@@ -19,7 +19,9 @@ pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 pytest.importorskip("onnx", reason="a model is built with onnx")
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "camera.md").read_text()
+PAGE = "".join(
+    (ROOT / "docs" / name).read_text() for name in ("camera.md", "developers/forecaster.md")
+)
 TOMLS = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 (PUBLISH,) = re.findall(r"`flockmq (model publish \S+)`", PAGE)
 
@@ -41,7 +43,8 @@ def here(tmp_path, monkeypatch):
 
 
 def test_every_camera_can_be_made(here):
-    for text in TOMLS[:2]:
+    assert len(TOMLS) == 2
+    for text in TOMLS:
         (here / "device.toml").write_text(text)
         (sensor,) = load(here / "device.toml").sensors
         assert call_factory(sensor.factory, "one", sensor.options, Sensor)

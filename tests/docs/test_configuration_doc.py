@@ -12,7 +12,8 @@ from flockmq.agent.junctions.trace import TraceOptions
 from flockmq.agent.sensors import camera
 from flockmq.broker.discovery.topology import Kind
 
-PAGE = (Path(__file__).parents[2] / "docs" / "configuration.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "configuration.md").read_text()
 *SMALL, TOML = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 OTHER_WAYS = re.sub(
     r"^# (teacher|gate|below|equals|silent_s|sites) =", r"\1 =", TOML, flags=re.MULTILINE
@@ -44,17 +45,23 @@ def test_page_shows_every_key_and_its_example_is_valid(tmp_path):
     assert set(shown["bridge"][0]["in"][0]) == {"filter", "qos"}
 
 
-def first_column(heading):
-    table = PAGE.partition(heading)[2].partition("\n\n")[2].partition("\n\n")[0]
+def first_column(heading, page="configuration.md"):
+    table = (
+        (DOCS / page).read_text().partition(heading)[2].partition("\n\n")[2].partition("\n\n")[0]
+    )
     return re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
 
 
 def test_page_shows_every_option_of_the_trace():
-    assert first_column("Options of the recorded trace") == list(TraceOptions.__struct_fields__)
+    assert first_column("Options of the recorded trace", "developers/forecaster.md") == list(
+        TraceOptions.__struct_fields__
+    )
 
 
 def test_page_shows_every_option_of_a_camera():
-    assert first_column("Options of a camera") == list(camera.Options.__struct_fields__)
+    assert first_column("Options of a camera", "camera.md") == list(
+        camera.Options.__struct_fields__
+    )
 
 
 def test_page_shows_every_kind_of_topology():

@@ -39,3 +39,18 @@ def test_links_of_a_page_lead_somewhere(page):
         target = page.parent / name if name else page
         assert target.is_file(), name
         assert not anchor or anchor in anchors(target), f"{name}#{anchor}"
+
+
+def test_manual_is_short_and_the_readme_leads_to_each_page():
+    """Words as `wc -w` counts them: with code, and the bars of tables. The reference is generated."""
+    readme = ROOT / "README.md"
+    pages = [page for page in ROOT.glob("docs/*.md") if page.name != "reference.md"]
+    assert len([readme, *pages]) <= 18
+    assert sum(len(page.read_text().split()) for page in (readme, *pages)) <= 25_000
+    listed = readme.read_text().partition("## Documentation")[2]
+    assert [page.name for page in pages if f"(docs/{page.name})" not in listed] == []
+
+
+@pytest.mark.parametrize("page", sorted(ROOT.glob("docs/*.md")), ids=lambda page: page.name)
+def test_remarks_about_earlier_releases_are_left_to_the_changelog(page):
+    assert not re.findall(r"[Rr]eleases?\s+0\.\d", page.read_text())

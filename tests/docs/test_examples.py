@@ -7,7 +7,6 @@ import shlex
 import shutil
 import struct
 import time
-import tomllib
 from pathlib import Path
 
 import msgspec
@@ -50,8 +49,7 @@ def tomls(text):
 def prepare(directory):
     """Create the folder that a reader of docs/models.md has who adds a model with a module."""
     (text,) = tomls(OCCUPANCY)
-    assert tomllib.loads(text)["broker"]["port"] == 1883
-    (directory / "device.toml").write_text(text.replace("port = 1883", "port = 0"))
+    (directory / "device.toml").write_text(text.replace("[model]", "[broker]\nport = 0\n\n[model]"))
     shutil.copy(MODEL, directory / "occupancy.tflite")
 
 
@@ -59,8 +57,8 @@ def test_own_sensors_can_be_made(tmp_path):
     for number, text in enumerate(tomls(section("sensors.md", "Your own sensor"))):
         path = tmp_path / f"{number}.toml"
         path.write_text(text)
-        (sensor,) = load(path).sensors
-        call_factory(sensor.factory, "one", sensor.options, Sensor)
+        for sensor in load(path).sensors:
+            assert call_factory(sensor.factory, "one", sensor.options, Sensor)
 
 
 @pytest.mark.parametrize(
@@ -97,9 +95,8 @@ def test_example_sensor_shares_its_readings(tmp_path, module, readings):
 
 
 def command(name):
-    """A command that docs/models.md shows there, without the program."""
-    (line,) = [line for line in OCCUPANCY.splitlines() if line.startswith(f"flockmq {name} ")]
-    return shlex.split(line)[1:]
+    """The first such command of a version's life, without the program."""
+    return next(each for each in documented_commands() if each[:2] == name.split())
 
 
 def pack(directory):
@@ -119,15 +116,15 @@ def test_own_sensor_and_model_run_on_a_device(tmp_path):
         arguments = (*command("model publish"), "-p", device.node.port)
         said = await asyncio.to_thread(output_of, *arguments, cwd=tmp_path)
         assert "unsigned = true" in said
-        assert "occupancy version 1 is current at site town, counter 1" in said
-        inference = "flock/v1/town/inference/lot-1/occupancy"
-        obstacle = "flock/v1/town/obstacle/lot-1/row-0"
+        assert "occupancy version 1 is current at site home, counter 1" in said
+        inference = "flock/v1/home/inference/lot-1/occupancy"
+        obstacle = "flock/v1/home/obstacle/lot-1/row-0"
         await until(lambda: {inference, obstacle} <= heard.keys(), "an inference and an obstacle")
         result = json.loads(heard[inference])
         assert result["version"] == "1"
         assert len(result["forecast"]) == 3
-        assert json.loads(heard["flock/v1/town/sensor/lot-1/junction"])["standing"]
-        told = "flock/v1/town/model-status/lot-1/occupancy"
+        assert json.loads(heard["flock/v1/home/sensor/lot-1/junction"])["standing"]
+        told = "flock/v1/home/model-status/lot-1/occupancy"
         await until(lambda: json.loads(heard[told])["state"] == "active", "the status")
         assert json.loads(heard[told])["running"] == "1"
         shown = await asyncio.to_thread(output_of, "model", "status", "-p", device.node.port)
@@ -141,20 +138,18 @@ def unsigned(draft, counter):
     """What a device without identity takes from anybody."""
     now_ms = time.time_ns() // 1_000_000
     made = {"counter": counter, "made_ms": now_ms, "expires_ms": now_ms + 60_000}
-    return write_envelope(encode_manifest(manifest_from_draft(draft, site="town", **made)))
+    return write_envelope(encode_manifest(manifest_from_draft(draft, site="home", **made)))
 
 
 def documented_commands():
     """What docs/models.md shows of a version's life, without the program."""
-    text = (ROOT / "docs" / "models.md").read_text().partition("```\n")[2].partition("```")[0]
+    text = section("models.md", "Versions").partition("```\n")[2].partition("```")[0]
     return [shlex.split(line, comments=True)[1:] for line in text.splitlines()]
 
 
-def replaced(arguments, port):
-    """The same for a device on loopback, and without long waits."""
-    where = {"192.0.2.7": "127.0.0.1", "60": "1"}
-    arguments = [where.get(argument, argument) for argument in arguments]
-    return [*arguments, "-p", port] if "--host" in arguments else arguments
+def replaced(arguments):
+    """The same without long waits."""
+    return ["1" if argument == "60" else argument for argument in arguments]
 
 
 @pytest.mark.slow
@@ -173,13 +168,15 @@ def test_model_commands_of_the_documentation_work(tmp_path, monkeypatch):
     ):
         output_of("ca", *arguments)
     text = (tmp_path / "device.toml").read_text().replace("unsigned = true", "unsigned = false")
-    text = text.replace('directory = "models"\n', "")
     text += '[tls]\nidentity = "identity-lot-1"\nhost = "127.0.0.1"\nport = 0\n'
     (tmp_path / "device.toml").write_text(text)
     said = {}
     with running_device(tmp_path / "device.toml", cwd=tmp_path) as (_, plain, secured):
-        for arguments in documented_commands():
-            said.setdefault(arguments[1], []).append(output_of(*replaced(arguments, secured)))
+        with monkeypatch.context() as desk:
+            desk.setenv("FLOCKMQ_IDENTITY", "identity-desk")
+            desk.setenv("FLOCKMQ_PORT", str(secured))
+            for arguments in documented_commands():
+                said.setdefault(arguments[1], []).append(output_of(*replaced(arguments)))
         poll_until(
             lambda: output_of("model", "status", "-p", plain),
             lambda shown: shown.splitlines()[1].split()[2:5] == ["1", "1", "active"],
@@ -189,12 +186,12 @@ def test_model_commands_of_the_documentation_work(tmp_path, monkeypatch):
     assert "delta from version 1, tflite: " in said["pack"][1]
     assert "counter 2" in said["publish"][1]
     assert manifest["counter"] == 3
-    assert "version 1 is current at site town, counter 3" in said["rollback"][0]
+    assert "version 1 is current at site home, counter 3" in said["rollback"][0]
     assert said["key"][0].count("model key ") == 1
 
 
 def heard_manifest(port):
-    told = asyncio.run(fetch_retained(Target("127.0.0.1", port), ["flock/v1/town/model/occupancy"]))
+    told = asyncio.run(fetch_retained(Target("127.0.0.1", port), ["flock/v1/home/model/occupancy"]))
     (payload,) = told.retained.values()
     return json.loads(payload)["manifest"]
 
@@ -209,8 +206,10 @@ def test_state_that_is_too_old_is_not_decided_on_until_it_is_fresh_again(tmp_pat
     prepare(tmp_path)
     pack(tmp_path)
     path = tmp_path / "device.toml"
-    path.write_text(path.read_text() + "state_age_max_ms = 50\ndeadline_ms = 60000\n")
-    draft = read_package(tmp_path / "models" / "occupancy-1").draft
+    path.write_text(
+        path.read_text() + 'directory = "."\nstate_age_max_ms = 50\ndeadline_ms = 60000\n'
+    )
+    draft = read_package(tmp_path / "occupancy-1").draft
     inferences = []
     age_ns = [50_000_001]
     monkeypatch.setattr(OccupancyFeatures, "state_age_ns", lambda _: age_ns[0])

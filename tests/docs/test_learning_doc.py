@@ -1,4 +1,4 @@
-"""docs/learning.md: its commands teach a device a label."""
+"""docs/models.md: its commands teach a device a label."""
 
 import asyncio
 import re
@@ -13,11 +13,18 @@ from tests.program import output_of
 from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "learning.md").read_text()
+PAGE = (
+    (ROOT / "docs" / "models.md")
+    .read_text()
+    .partition("## Teaching labels")[2]
+    .partition("\n## ")[0]
+)
 (TOML,) = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
-PACK, RUN, *COMMANDS = re.search(r"```\n(flockmq.*?)```", PAGE, re.DOTALL)[1].splitlines()
+PACK, PUBLISH, MEASURE, TEACH, LABELS = re.search(r"```\n(flockmq.*?)```", PAGE, re.DOTALL)[
+    1
+].splitlines()
 MODEL = ROOT / re.search(r"copy `(.*?)`", PAGE)[1]
-_, _, TOPIC, _, READING = shlex.split(re.search(r"```\n(mosquitto_pub .*?)\n```", PAGE)[1])
+_, _, TOPIC, _, READING = shlex.split(MEASURE)
 
 
 def result(each):
@@ -29,7 +36,6 @@ def test_the_five_commands_teach_a_label(tmp_path):
     (tmp_path / "motion.tflite").write_bytes(MODEL.read_bytes())
     path = tmp_path / "device.toml"
     path.write_text(TOML.replace("[model]", "[broker]\nport = 0\n\n[model]"))
-    assert RUN.startswith("flockmq run")
 
     async def run(command, *options):
         arguments = shlex.split(command, comments=True)[1:]
@@ -45,14 +51,13 @@ def test_the_five_commands_teach_a_label(tmp_path):
         config = load(path)
         async with Device(msgspec.structs.replace(config, state=str(tmp_path / "state"))) as each:
             port = "-p", str(each.node.port)
-            publish, teach, labels = COMMANDS
-            await run(publish, *port)
+            await run(PUBLISH, *port)
             await until(lambda: each.report()["models"].get("motion", {}).get("version"), "1")
             await measure(each)
             await until(lambda: each._learner.report()["version"], "that it can learn")
-            await run(teach, *port)
+            await run(TEACH, *port)
             await measure(each)
             assert result(each).label == "bearing worn"
-            assert "bearing worn" in await run(labels, *port)
+            assert "bearing worn" in await run(LABELS, *port)
 
     asyncio.run(story())

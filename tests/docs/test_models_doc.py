@@ -28,7 +28,7 @@ pytestmark = pytest.mark.skipif(not is_installed(), reason="no ONNX Runtime")
 
 DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "models.md").read_text()
-TOML, TEXT, WINDOW, _, PHOTOS = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+TOML, TEXT, WINDOW, _, PHOTOS, _ = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 PACK, PHOTO, TEACH = (
     shlex.split(re.search(rf"^{command} .*{word}.*", PAGE, re.MULTILINE)[0], comments=True)
     for command, word in (
@@ -37,7 +37,7 @@ PACK, PHOTO, TEACH = (
         ("flockmq model teach", ""),
     )
 )
-((TOPIC, READING),) = re.findall(r"mosquitto_pub -t (\S+) -m '(.*)'", PAGE)
+(TOPIC, READING), _ = re.findall(r"mosquitto_pub -t (\S+) -m '(.*)'", PAGE)
 (FEATURES,) = [
     block
     for block in re.findall(r"```python\n(.*?)```", (DOCS / "python.md").read_text(), re.DOTALL)
@@ -48,7 +48,7 @@ PACK, PHOTO, TEACH = (
 def device(folder, text):
     """Return a device of the page with a free port."""
     path = folder / "device.toml"
-    path.write_text(text.replace("[model]", "[broker]\nport = 0\n\n[model]"))
+    path.write_text(text.replace("[model]", '[broker]\nport = 0\n\n[model]\ndirectory = "."'))
     config = load(path)
     return Device(msgspec.structs.replace(config, state=str(folder / "state")))
 
@@ -59,13 +59,13 @@ def packed(folder, kind="outlier_detector", *shape, name="vibration"):
 
     described = VersionDescription(name, "1", "a test", Rollout(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("own.onnx", getattr(onnx_models, kind)(*shape))])
-    write_package(folder / "models" / f"{name}-1", draft, contents)
+    write_package(folder / f"{name}-1", draft, contents)
     return draft
 
 
-async def publish(each, draft, site="plant"):
+async def publish(each, draft):
     """Publish the model, and wait until it runs."""
-    await each.publish_model(payload(draft, 1, site=site))
+    await each.publish_model(payload(draft, 1, site="home"))
     await until(lambda: each.report()["models"].get(draft.name, {}).get("version"), "version 1")
 
 
@@ -89,10 +89,12 @@ def test_device_fills_a_model_from_a_reading(tmp_path):
 
 def test_device_fills_a_model_with_text(tmp_path):
     draft = packed(tmp_path, "door", name="heating")
+    text = re.sub("inputs = .*\n", "", TOML) + TEXT
+    text = text.replace('"pump"', '"gateway"').replace('"vibration"', '"heating"')
 
     async def story():
-        async with device(tmp_path, TEXT) as each:
-            await publish(each, draft, "home")
+        async with device(tmp_path, text) as each:
+            await publish(each, draft)
             topic = "flock/v1/home/sensor/gateway/house"
             await each.node.publish(f"{topic}-door", '{"state": "open"}')
             await each.node.publish(f"{topic}-hall", '{"celsius": 21.5}')
@@ -105,7 +107,7 @@ def test_device_fills_a_model_with_text(tmp_path):
 @pytest.mark.parametrize("shape", [(None, 64, 3), (1, 3, 64), (None, 192), (None, 3)])
 def test_device_fills_a_model_with_the_last_readings(tmp_path, shape):
     draft = packed(tmp_path, "echo", *shape)
-    text = re.sub("options = .*\n", WINDOW.replace("X =", "x ="), TOML)
+    text = re.sub("inputs = .*\n", "", TOML) + WINDOW.replace("X =", "x =")
 
     async def story():
         async with device(tmp_path, text) as each:
@@ -125,7 +127,7 @@ def test_class_gives_the_last_readings_as_rows(tmp_path, monkeypatch):
     module = ModuleType("last_readings")
     exec(FEATURES, module.__dict__)
     monkeypatch.setitem(sys.modules, "last_readings", module)
-    text = TOML.replace("flockmq.agent.infer.fields", "last_readings")
+    text = re.sub("inputs = .*", 'features = "last_readings:make"', TOML)
 
     draft = packed(tmp_path)
 
@@ -151,7 +153,7 @@ def test_device_learns_what_photos_show(tmp_path, monkeypatch):
         (tmp_path / folder).mkdir()
     (tmp_path / PACK[3]).write_bytes(onnx_models.photo_classifier())
     output_of(*PACK[1:], cwd=tmp_path)
-    draft = read_package(tmp_path / "models" / "photos-1").draft
+    draft = read_package(tmp_path / "photos-1").draft
     assert draft.inputs[0].shape == (1, 3, 224, 224)
     _, _, topic, _, photo = PHOTO
 
@@ -167,7 +169,7 @@ def test_device_learns_what_photos_show(tmp_path, monkeypatch):
 
     async def story():
         async with device(tmp_path, PHOTOS) as each:
-            await publish(each, draft, "shop")
+            await publish(each, draft)
             await show(each, (0, 0, 200))
             await until(lambda: each._learner.report()["version"], "that it can learn")
             await each.teach(TEACH[3])

@@ -56,7 +56,7 @@ def test_page_names_every_setting_and_placeholder():
 
 
 def test_flow_for_node_red_is_connected():
-    nodes = json.loads(re.findall(r"```json\n(\[.*?)```", PAGE, re.DOTALL)[0])
+    nodes = json.loads((ROOT / "docs" / re.search(r"\[this flow\]\((.*?)\)", PAGE)[1]).read_text())
     known = {node["id"] for node in nodes}
     used = {target for node in nodes for wire in node.get("wires", ()) for target in wire}
     assert used <= known

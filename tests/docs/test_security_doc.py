@@ -1,4 +1,4 @@
-"""Each threat in docs/security.md has tests; the tables here name them."""
+"""Each threat in docs/developers/threats.md has tests; the tables here name them."""
 
 import re
 from pathlib import Path
@@ -9,6 +9,7 @@ from tools.rights import with_table
 
 TESTS = Path(__file__).parents[1]
 PAGE = (TESTS.parent / "docs" / "security.md").read_text()
+DETAILS = (TESTS.parent / "docs" / "developers" / "threats.md").read_text()
 
 THREATS = {
     "stranger without a certificate, or with an expired one or old TLS": "identity/test_identity identity/test_tls",
@@ -65,7 +66,7 @@ FLOODS = {
 
 @pytest.mark.parametrize(("heading", "table"), [("## Threats", THREATS), ("### Floods", FLOODS)])
 def test_each_threat_has_its_tests(heading, table):
-    text = PAGE.partition(f"\n{heading}\n")[2].partition("\n#")[0]
+    text = DETAILS.partition(f"\n{heading}\n")[2].partition("\n#")[0]
     _, *rows = re.findall(r"^\| (.+?) \|", text, re.MULTILINE)
     assert rows == list(table)
     named = {name for names in table.values() for name in names.split()}

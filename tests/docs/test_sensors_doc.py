@@ -17,7 +17,7 @@ from tests.waiting import DEADLINE_S, until
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "sensors.md").read_text()
-SEVERAL, MQTT, *_, HOURLY = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+MQTT, SEVERAL, HOURLY = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 CODE = re.compile(r"`([^`]+)`")
 
 
@@ -39,10 +39,10 @@ def published_and_read(path, published):
     return asyncio.run(story())
 
 
-def test_several_cameras_are_valid(tmp_path):
+def test_several_sensors_are_valid(tmp_path):
     path = tmp_path / "device.toml"
     path.write_text(SEVERAL)
-    assert [sensor.name for sensor in load(path).sensors] == ["door", "till"]
+    assert [sensor.name for sensor in load(path).sensors] == ["drive", "gas"]
 
 
 def test_each_payload_of_the_page_gives_its_reading(tmp_path):

@@ -15,18 +15,23 @@ from flockmq.agent.errors import NoAnswer
 from tests.models.follow import good, payload
 from tests.shared_inference.fleet import helpers, offered
 
-PAGE = (Path(__file__).parents[2] / "docs" / "together.md").read_text()
-HELPER, CALLER = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "together.md").read_text()
+HELPER, ADDED = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+CALLER = (DOCS / "models.md").read_text().partition("## Features in Python")[2].split("```")[
+    1
+].removeprefix("toml") + ADDED
 TRITON, PLAIN = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
 
 
 def device(folder, text, near=None):
     """Return a device of the page with free ports, linked to the one whose node is `near`."""
     path = folder / "device.toml"
-    text = re.sub(r"\b188[34]\b|\b8080\b", "0", text)
-    path.write_text(
-        text.replace("port = 0\n\n[sensor]", f"port = {near.port}\n\n[sensor]") if near else text
-    )
+    if near:
+        text = text.replace("1884", "0").replace('"127.0.0.1"', f'"127.0.0.1:{near.port}"')
+    else:
+        text += "port = 0\n[broker]\nport = 0\n"
+    path.write_text(text)
     config = load(path)
     return Device(msgspec.structs.replace(config, state=str(folder / config.device)))
 
@@ -42,7 +47,7 @@ def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path):
                 '"occupancy"\n', f'"occupancy"\ndirectory = "{tmp_path}/models"\n'
             )
             caller = await stack.enter_async_context(device(tmp_path, text, helper.node))
-            await caller.publish_model(payload(draft, 1))
+            await caller.publish_model(payload(draft, 1, site="home"))
             await offered(caller, draft.variants[0].content.sha256, helper.node.device)
             assert helpers(helper, "occupancy") == set()
             answer = await caller.infer("occupancy", [[0.1, 0.5, 0.2, 0.9]])

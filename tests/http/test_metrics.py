@@ -26,7 +26,7 @@ from tests.shared_inference.fleet import MODEL, devices, runner
 from tests.waiting import until
 
 ROOT = Path(__file__).parent.parent.parent
-PAGE = (ROOT / "docs" / "metrics.md").read_text()
+PAGE = (ROOT / "docs" / "monitoring.md").read_text().partition("\n## Metrics\n")[2]
 EMPTY_REPORT = {
     "device": "a",
     "site": "s",

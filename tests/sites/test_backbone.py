@@ -123,7 +123,7 @@ def test_one_command_brings_a_version_to_the_sites_that_it_names(fleet, call):
                 )
                 assert_one_line(unaware, f"within the site has {counter_in(within)}")
                 alone = await asyncio.to_thread(publish, port, "north", "--wait", "1", "--first")
-                assert_one_line(alone, "--first and --wait cannot be used with --site")
+                assert_one_line(alone, "--first and --wait-for cannot be used with --site")
                 viewer = await asyncio.to_thread(publish, port, "all", "--identity", "north-till-1")
                 assert_one_line(viewer, "only an operator may publish models")
                 second = await asyncio.to_thread(publish, port, "all")

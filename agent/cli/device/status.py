@@ -288,7 +288,7 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
     ]
     if strangers:
         console.print(
-            f"linked, but of another site or without an agent: {escaped(', '.join(strangers))}"
+            f"linked, but of another site or only a broker: {escaped(', '.join(strangers))}"
         )
     console.print(f"obstacles known: {report.obstacles}")
     for title, sensor in report.titled_sensors():

@@ -40,8 +40,13 @@ Days = Annotated[
     float, number_option(min=0.001, max=400, help="For how many days devices may adopt it.")
 ]
 Wait = Annotated[
-    int, typer.Option(min=0, max=10_000, help="Wait until this many devices run the version.")
+    int,
+    typer.Option(
+        min=0, max=10_000, metavar="DEVICES", help="Wait until this many devices run the version."
+    ),
 ]
+EarlierWait = Annotated[int, typer.Option("--wait", min=0, max=10_000, hidden=True)]
+"""The name of --wait-for in release 0.3.0, which people took for seconds."""
 Within = Annotated[float, number_option(min=0.1, max=604_800, help="Seconds to wait at most.")]
 DetectorFormat = Annotated[
     str, typer.Option(help="What cameras need for a detection model: ssd, yolo, yolox, detr, ...")
@@ -245,7 +250,8 @@ def publish(
             "repeated."
         ),
     ] = None,
-    wait: Wait = 0,
+    wait_for: Wait = 0,
+    wait: EarlierWait = 0,
     within: Within = 300,
     json: Json = False,
 ) -> None:
@@ -270,7 +276,7 @@ def publish(
         first=first,
         upload=upload,
         rollout={key: value for key, value in rollout.items() if value is not None},
-        devices=wait,
+        devices=wait_for or wait,
         wait_s=within,
         sites=tuple(site or ()),
     )
@@ -317,14 +323,15 @@ def list_models(
 def status(
     connection: ConnectionOptions,
     name: Annotated[str | None, typer.Argument(help="Show only this model.")] = None,
-    wait: Wait = 0,
+    wait_for: Wait = 0,
+    wait: EarlierWait = 0,
     within: Within = 300,
     json: Json = False,
 ) -> None:
     """Show which version each device runs, and what it rejected."""
     from flockmq.agent.cli.model import show as model_show
 
-    model_show.status(connection.target(), name, wait, within, as_json=json)
+    model_show.status(connection.target(), name, wait_for or wait, within, as_json=json)
 
 
 @model_app.command()

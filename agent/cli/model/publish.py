@@ -170,7 +170,7 @@ def _check_options(settings: PublishSettings) -> None:
         "--counter": settings.counter is not None,
         "--first": settings.first,
         "--no-upload": not settings.upload,
-        "--wait": settings.devices > 0,
+        "--wait-for": settings.devices > 0,
     }
     if wrong := [name for name, is_given in given.items() if is_given]:
         raise ModelUnusable(

@@ -136,7 +136,7 @@ def status(
     """
     if devices:
         if name is None:
-            raise ModelUnusable("--wait needs the name of a model")
+            raise ModelUnusable("--wait-for needs the name of a model")
         asyncio.run(wait_for_version(target, name, devices, wait_s))
     fleet = asyncio.run(fetch_retained(target, [MODELS, STATUSES]))
     names = {name, *_stages_of(name, fleet, target)} if name is not None else None

@@ -1,4 +1,4 @@
-"""Waits until devices run the published version, for `flockmq model status --wait` and `publish --wait`.
+"""Waits until devices run the published version, for `--wait-for` of `flockmq model status` and `publish`.
 
 A device counts if its status is `active` with the manifest that is published now. Manifest and statuses are retained,
 so none is missed. If another version is published during the wait, the wait continues for that one. It ends early if a

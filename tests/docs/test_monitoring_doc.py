@@ -1,4 +1,4 @@
-"""The device.toml files of docs/page.md serve a page with readings."""
+"""The device.toml files of docs/monitoring.md serve a page with readings."""
 
 import asyncio
 import re
@@ -10,7 +10,7 @@ from flockmq.agent.config.config import load
 from flockmq.agent.device import Device
 from tests.waiting import until
 
-PAGE = (Path(__file__).parents[2] / "docs" / "page.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "monitoring.md").read_text()
 SENSES, PROXIED = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
 
 
