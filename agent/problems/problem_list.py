@@ -6,6 +6,7 @@ event, such as a refused login, is a problem for some minutes after it has happe
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.agent.payloads.problem import LEVELS, TEXT_CHARACTERS_MAX, Problem
@@ -18,6 +19,8 @@ __all__ = ["ProblemList", "problem_of"]
 
 PROBLEMS_MAX: Final = 100
 """More than anybody reads. The worst are kept."""
+ALIKE_MAX: Final = 8
+"""Further problems of one kind, or alerts of one rule, give way to all others. Guess."""
 RECENT_S: Final = 300.0
 """For how long an event is a problem after it has happened last. Guess."""
 
@@ -63,7 +66,7 @@ class ProblemList:
                 continue
             if now_s - known.since_s >= each.after_s:
                 problems.append(problem_of(each, now_s - known.since_s))
-        return tuple(sorted(_with_lost_together(problems), key=_rank)[:PROBLEMS_MAX])
+        return _worst(_with_lost_together(problems))
 
 
 def problem_of(found: Found, for_s: float = 0.0) -> Problem:
@@ -73,6 +76,18 @@ def problem_of(found: Found, for_s: float = 0.0) -> Problem:
         found.about[:TEXT_CHARACTERS_MAX], found.why[:TEXT_CHARACTERS_MAX],
         found.do[:TEXT_CHARACTERS_MAX], max(0, int(for_s)),
     )  # fmt: skip
+
+
+def _worst(problems: Iterable[Problem]) -> tuple[Problem, ...]:
+    """Return those that fit, the worst first. Many of one kind, as about passing phones, keep out no other."""
+    counted: Counter[tuple[str, str]] = Counter()
+    placed = []
+    for each in sorted(problems, key=_rank):
+        alike = each.kind, each.about.partition("/")[0] if each.kind == "alert" else ""
+        counted[alike] += 1
+        placed.append((counted[alike] > ALIKE_MAX, each))
+    kept = sorted(placed, key=lambda pair: pair[0])[:PROBLEMS_MAX]
+    return tuple(sorted((each for _, each in kept), key=_rank))
 
 
 def _with_lost_together(problems: list[Problem]) -> list[Problem]:

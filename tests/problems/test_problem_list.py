@@ -20,6 +20,13 @@ def test_worst_is_first():
     assert names(ProblemList().look(later, 0))[-1] == "of a later release"
 
 
+def test_many_alerts_of_one_rule_keep_out_no_other_problem():
+    phones = [Found("alert", "near", about=f"near/phone-{number}") for number in range(200)]
+    others = [Found("alert", "warm", about="warm/freezer"), Found("table", "full", level=NOTE)]
+    found = names(ProblemList().look(phones + others, 0))
+    assert (len(found), found.index("warm"), found[-1]) == (100, 8, "full")
+
+
 def test_what_passes_by_itself_is_no_problem():
     problems, away = ProblemList(), Found("link", "away", after_s=10)
     assert not problems.look([away], 0)
