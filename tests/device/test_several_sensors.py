@@ -94,7 +94,7 @@ def test_dead_sensor_is_reported_and_the_others_go_on(tmp_path, monkeypatch):
     assert "door of shop delivers nothing: failed\n" in out.getvalue()
     text = shown(report)
     assert text.startswith(
-        "1 problem\nshop: door delivers nothing\n   the lens is dirty; clean it\n"
+        "shop reports: 1 problem\nshop: door delivers nothing\n   the lens is dirty; clean it\n"
     )
     assert f"sensor door ({EYE[:-4]}): failed\n" in text
     assert "its last problem: the lens is dirty; clean it" in text

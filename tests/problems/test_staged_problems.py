@@ -223,7 +223,7 @@ def test_device_without_problems_is_well():
     assert not report["problems"]
     assert text_of(
         lambda console: render(msgspec.convert(report, DeviceReport), console)
-    ).startswith("All is well\n")
+    ).startswith("a reports: All is well\n")
 
 
 def test_device_that_restarts_during_a_handshake_is_no_problem():

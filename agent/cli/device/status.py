@@ -97,9 +97,9 @@ def read_report(target: Target, payload: bytes) -> DeviceReport:
 
 
 def render_problems(report: DeviceReport, console: Console) -> None:
-    """Print whether everything is fine, and each problem with its cause and remedy."""
+    """Print who answers, whether everything is fine, and each problem with its cause and remedy."""
     problems = report_problems(report)
-    console.print(answer(problems))
+    console.print(f"{escaped(report.device)} reports:", answer(problems))
     for each in problems:
         console.print(in_full(each))
 
