@@ -28,6 +28,7 @@ NAMES: Final = (
     "slow",
     "idle",
     "memory",
+    "writers",
     "watched",
     "placement",
     "durability",

@@ -27,7 +27,7 @@ class RawClient:
         self.raw = socket.create_connection(("127.0.0.1", port), timeout=STALLED_S)
         self.raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.raw.sendall(packets.encode_connect(name, 0, mqtt5=mqtt5))
-        kind, body = self._answer()
+        kind, body = self.packet()
         if kind != packets.CONNACK or body[1]:
             raise BenchFailed(f"the broker refuses {name}")
 
@@ -46,12 +46,12 @@ class RawClient:
         self.raw.sendall(
             packets.encode_subscribe(1, [(each, qos) for each in filters], mqtt5=self._mqtt5)
         )
-        kind, body = self._answer()
+        kind, body = self.packet()
         # In MQTT 5, a 0 precedes the codes: the length of the properties.
         if kind != packets.SUBACK or any(code > 2 for code in body[2:]):
             raise BenchFailed("the broker refuses a subscription")
 
-    def _answer(self) -> tuple[int, bytes]:
+    def packet(self) -> tuple[int, bytes]:
         """Read one packet; return its type and body."""
         parser = packets.PacketParser()
         while (answer := next(parser.packets(), None)) is None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-__all__ = ["Memory", "memory_of"]
+__all__ = ["Memory", "memory_of", "own_mb"]
 
 PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 ENTRY_BYTES: Final = 8
@@ -37,15 +37,20 @@ class Memory(NamedTuple):
         return self.own_mb + self.files_mb
 
 
+def own_mb(pid: int) -> float:
+    """Return what a process has written. Raises OSError if it has ended."""
+    (found,) = _OWN.findall(Path(f"/proc/{pid}/smaps_rollup").read_text())
+    return int(found) * 1024 / 1e6
+
+
 def memory_of(pids: Iterable[int]) -> Memory:
     """Return the memory of processes of this user. Raises OSError if one has ended."""
-    own_bytes = 0
+    own = 0.0
     files: set[tuple[str, str, int]] = set()
     for pid in pids:
-        (found,) = _OWN.findall(Path(f"/proc/{pid}/smaps_rollup").read_text())
-        own_bytes += int(found) * 1024
+        own += own_mb(pid)
         files.update(_file_pages(pid))
-    return Memory(own_bytes / 1e6, len(files) * PAGE_BYTES / 1e6)
+    return Memory(own, len(files) * PAGE_BYTES / 1e6)
 
 
 def _file_pages(pid: int) -> Iterator[tuple[str, str, int]]:
