@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from flockmq.agent.messages import Resources
     from flockmq.agent.part import Current, Listeners, Runs
     from flockmq.agent.parts import Home
+    from flockmq.agent.problems.found import Found
     from flockmq.agent.shared_inference.shared_inference import SharedInference
     from flockmq.agent.world.world import World
 
@@ -138,6 +139,9 @@ class DeviceInference(Part):
         if self.shared_inference is not None:
             report["together"] = self.shared_inference.report()
             report["shares"] = self.shared_inference.shares
+
+    def problems(self) -> list[Found]:
+        return self._documents.problems(self.models.expiring())
 
     def resources(self, resources: Resources) -> Resources:
         if self._forecasting is not None:

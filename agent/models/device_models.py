@@ -23,11 +23,14 @@ from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.models.transfer.transfers import Transfers
 from flockmq.agent.models.transfer.upload_receiver import UploadReceiver
 from flockmq.agent.part import ModelRuns
+from flockmq.agent.payloads.problem import NOTE
+from flockmq.agent.problems.found import Found
 from flockmq.broker import topic_names
+from flockmq.broker.identity.expiry import Life
 from flockmq.broker.signing.model_envelope import SignatureInvalid, manifest_in, read_envelope
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from flockmq.agent.infer.failover_client import FailoverClient
     from flockmq.agent.infer.records import ModelInfo
@@ -178,6 +181,22 @@ class DeviceModels:
         if followers and payload:
             for follower in followers:
                 follower.on_manifest(payload)
+
+    def expiring(self) -> Iterator[Found]:
+        """Yield the running versions that a new device, or one that has lost its disk, will soon refuse."""
+        now_ms = self._publisher.now_ms()
+        for topic, followers in self._followers.items():
+            active = followers[0].active
+            if active is None or active.payload != self._publisher.node.retained_value(topic):
+                continue
+            manifest = active.manifest
+            life = Life(manifest.made_ms, manifest.expires_ms)
+            if life.expires_soon(now_ms):
+                yield Found(
+                    "signed", f"version {manifest.version} of {manifest.name} {life.left(now_ms)}",
+                    "devices that run it go on, but others then refuse it",
+                    "run `flockmq model publish` with its package again", NOTE, about=topic,
+                )  # fmt: skip
 
     def report(self) -> dict[str, Any]:
         """Describe the files that are being fetched."""

@@ -17,6 +17,7 @@ from flockmq.broker.identity.credentials import Credentials
 if TYPE_CHECKING:
     from flockmq.agent.part import Listeners, Runs
     from flockmq.agent.parts import Home
+    from flockmq.broker.delivered import Delivered
 
 __all__ = ["DeviceNetwork"]
 
@@ -38,7 +39,7 @@ class DeviceNetwork(Part):
         home.node.watch_links(lambda peer, up: home.parts.tell(LinkChanged(peer, up)))
 
     def listens(self) -> Listeners:
-        return {Reported: self._remove_revoked}
+        return {Reported: self._remove_revoked, "model": self._on_model}
 
     async def start(self) -> None:
         config = self._home.config
@@ -55,6 +56,11 @@ class DeviceNetwork(Part):
         report |= self.neighbourhood.report()
         if self.trust is not None and self.credentials is not None:
             report["identity"] = identity_report(self.trust, self.credentials)
+
+    def _on_model(self, message: Delivered, _: object) -> None:
+        """Let any version follow one that the mesh has dropped, as its operator is revoked: nobody else can delete."""
+        if self.trust is not None and not message.payload:
+            self._home.world.forget_deleted(message.topic)
 
     def _remove_revoked(self, _: Reported) -> None:
         tls = self._home.tls

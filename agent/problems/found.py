@@ -32,6 +32,6 @@ class Found(NamedTuple):
         if self.kind == "link":  # both ends see it
             first, second = sorted((self.device, self.about))
             return self.kind, first, second
-        if self.kind == "certificate":  # each device that it connects to sees it
+        if self.kind in {"certificate", "signed"}:  # many devices see the same one
             return self.kind, "", self.about
         return self.kind, self.device, self.about

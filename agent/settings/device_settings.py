@@ -14,6 +14,7 @@ from flockmq.agent.signed.kinds import SETTING
 if TYPE_CHECKING:
     from flockmq.agent.part import Current, Listeners
     from flockmq.agent.parts import Home
+    from flockmq.agent.problems.found import Found
     from flockmq.agent.settings.settings import Settings
     from flockmq.broker.delivered import Delivered
 
@@ -54,6 +55,9 @@ class DeviceSettings(Part):
             return []
         report = b"{}" if self._settings is None else self._settings.report()
         return [(SETTINGS_TOPIC, report, 1)]
+
+    def problems(self) -> list[Found]:
+        return [] if self._settings is None else self._settings.problems()
 
     async def stop(self) -> None:
         if self._settings is not None:

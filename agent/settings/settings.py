@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from flockmq.agent.problems.found import Found
     from flockmq.agent.publishing.publisher import Publisher
     from flockmq.agent.signed.documents import Document
     from flockmq.agent.world.world import World
@@ -121,6 +122,10 @@ class Settings:
             known[key] = KnownSetting(setting.value, past.get(key, []), setting.counter)
         return msgspec.json.encode(dict(sorted(known.items())))
 
+    def problems(self) -> list[Found]:
+        """Return the settings that have ended, since their operator is revoked."""
+        return self._documents.problems()
+
     def close(self) -> None:
         """Stop."""
         if self._task is not None:
@@ -145,11 +150,8 @@ class Settings:
 
     def _on_revocation(self) -> None:
         """End the settings of revoked operators."""
-        for key in [key for key, held in self._held.items() if self._is_revoked(key, held)]:
-            ended = self._held.pop(key).setting.shown
-            text = f"{in_words(key)} is no longer {ended}, since its operator is revoked"
-            logger.warning("%s: setting %s", self._node.device, text)
-            self._note(text)
+        held = self._held.items()
+        self._held = {key: each for key, each in held if not self._is_revoked(key, each)}
         self._recall()
 
     def _is_revoked(self, key: str, held: _Held) -> bool:

@@ -6,6 +6,8 @@ import logging
 import time
 from typing import TYPE_CHECKING
 
+from flockmq.agent.payloads.problem import NOTE
+from flockmq.agent.problems.found import Found
 from flockmq.agent.signed.history import ManifestHistory
 from flockmq.agent.signed.kinds import in_words
 from flockmq.agent.signed.restorer import ManifestRestorer
@@ -13,7 +15,7 @@ from flockmq.agent.signed.rivals import Rivals
 from flockmq.broker.errors import NotBelieved, Refused
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from flockmq.agent.publishing.publisher import Publisher
@@ -57,6 +59,23 @@ class DeviceDocuments:
         self.rivals = Rivals(kind.name, publisher, self.history, trust, self._others, self._on_lost)
         self._restorers: dict[str, ManifestRestorer] = {}
         """By topic."""
+        self._logged: set[tuple[str, str, str]] = set()
+        """The keys of the problems that there are."""
+
+    def problems(self, more: Iterable[Found] = ()) -> list[Found]:
+        """Return what revoked operators have left, after some other problems. Each is logged once."""
+        kind, found = self._kind, [*more]
+        for key, last in self.history.of_revoked().items():
+            what = kind.is_revoked.format(
+                by=last.operator, version=last.version, about=in_words(key)
+            )
+            do = f"let another operator run `{kind.command}`"
+            found.append(Found("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}"))
+        for each in found:
+            if each.key not in self._logged:
+                logger.warning("%s: %s: %s", self._node.device, each.what, each.do)
+        self._logged = {each.key for each in found}
+        return found
 
     def restore(self, topic: str, payload: bytes, lesser: bytes) -> None:
         """Publish the document that counts again, if a topic keeps a lesser one; empty: none."""

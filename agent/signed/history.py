@@ -172,6 +172,16 @@ class ManifestHistory:
         counting = (floor for floor in floors if not self._is_revoked(floor.serial))
         return max(counting, key=lambda floor: (floor.counter, floor.sha256), default=None)
 
+    def of_revoked(self) -> dict[str, PastVersion]:
+        """Return the last version of each model whose operator is revoked."""
+        return {
+            model: past[-1]
+            for model, past in self._history.past.items()
+            if past
+            and (floor := self._history.floors.get(model, {}).get(past[-1].operator))
+            and self._is_revoked(floor.serial)
+        }
+
     def taken(self, model: str) -> tuple[bytes, ...]:
         """Return the stored manifests of a model, as published: each operator's last one, and the last good one."""
         history = self._history

@@ -29,6 +29,10 @@ class Kind(NamedTuple):
     """Tells an operator that another one was faster."""
     has_lost: str
     """Tells everybody of one that does not count."""
+    is_revoked: str
+    """Tells everybody what has become of one whose operator is revoked."""
+    command: str
+    """Replaces one."""
 
 
 MODEL: Final = Kind(
@@ -41,6 +45,8 @@ MODEL: Final = Kind(
     "version {version} of {about}, signed by {by}, was published at the same time, and site {site} runs that one; to "
     "replace it, publish yours again",
     "{by} published version {version} of {about} at the same time as another one, which counts",
+    "version {version} of {about} is from {by}, who is revoked; devices that run it go on",
+    "flockmq model publish",
 )
 SETTING: Final = Kind(
     "setting",
@@ -51,6 +57,8 @@ SETTING: Final = Kind(
     "it is {version}, with {counter}",
     "{by} has set {about} to {version} at the same time, which counts; set it again to replace that",
     "{by} set {about} to {version} at the same time as another value, which counts",
+    "{about} is no longer {version}, since {by} is revoked",
+    "flockmq setting set",
 )
 
 

@@ -258,6 +258,13 @@ class World:
         for view in (self._model_status, self._lessons, self._hourly, self._seen):
             _remove_keys(view, devices)
 
+    def forget_deleted(self, topic: str) -> None:
+        """Forget that a retained value was deleted, so that one of a lower rank may follow."""
+        register = self._kept.get(topic)
+        if register is not None and not register.payload:
+            self._kept.remove([topic])
+            self._forget([topic])
+
     def newest(self, topic: str) -> Iterator[tuple[str, bytes, int]]:
         """Yield topic, payload and QoS of the newest reading or result on a topic, as it arrived."""
         register = self._fresh.get(topic)

@@ -1,8 +1,8 @@
 """`writers`: measures how much memory a program on one device can take from another device, by kind of message.
 
 For each kind two new devices are started as `flockmq run` does. The second one has a page, and so a history, and a rule
-that watches all readings. A program on the first publishes FLOOD_BYTES under ever new names, in the form that takes most
-memory when it is decoded. The figure is by how much the second one's own memory has grown at its highest.
+that watches all readings. A program on the first publishes FLOOD_BYTES under ever new names, in the form that takes
+most memory when it is decoded. The figure is by how much the second one's own memory has grown at its highest.
 """
 
 from __future__ import annotations

@@ -99,9 +99,24 @@ def test_setting_before_returns_also_for_devices_that_never_had_it(fleet):
                 assert (a.setting("door"), b.setting("door")) == (None, None)
                 shown = [each for _, each, _ in b.node.retained_matching("local/flockmq/setting/+")]
                 assert shown == [b"10"]
+                said = [each["what"] for each in a.report()["problems"] if each["kind"] == "signed"]
+                assert "door is no longer 1, since bert is revoked" in said
         async with running(fleet, "a") as a:
             assert (a.setting("speed"), a.setting("door")) == (10, None), "also after a restart"
             report = await anext(a.messages(SETTINGS_TOPIC))
             assert json.loads(report.payload)["speed"]["counter"] == 1
+
+    asyncio.run(story())
+
+
+def test_world_shows_a_version_with_a_lower_counter_than_that_of_a_thief(fleet):
+    async def story():
+        async with running(fleet, "a") as a:
+            await a.node.publish(MODEL, signed(fleet, "bert", MODEL, COUNTER_MAX))
+            await until(lambda: a.world.snapshot().models, "the version of bert")
+            await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+            await until(lambda: not a.world.snapshot().models, "its end")
+            await a.node.publish(MODEL, signed(fleet, "anna", MODEL, 1))
+            await until(lambda: a.world.snapshot().models, "the version of anna")
 
     asyncio.run(story())
