@@ -38,6 +38,7 @@ MEMORY_BYTES_MIN = 4 << 30
 
 def pytest_configure():
     """Keep temporary files in memory if there is room, since devices wait for the disk at every step."""
+    os.environ["XDG_CONFIG_HOME"] = os.devnull  # the developer's flockmq.toml names a real device
     if "TMPDIR" in os.environ or not MEMORY.is_dir():
         return
     found = os.statvfs(MEMORY)

@@ -10,11 +10,11 @@ Each key is a command's option. The command line comes first, then the environme
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
-from flockmq.agent.config.typed_values import expanded
+from flockmq.agent.config.typed_values import exists, expanded, whole_numbers
 from flockmq.agent.errors import ConfigError
 
 if TYPE_CHECKING:
@@ -22,12 +22,12 @@ if TYPE_CHECKING:
 
 __all__ = ["use_defaults"]
 
-FILE: Final = "~/.config/flockmq.toml"
+FILE: Final = "flockmq.toml"
 
 
 class _Defaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     host: str = ""
-    port: int = 0
+    port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
     identity: str = ""
     user: str = ""
     password_file: str = ""
@@ -39,12 +39,15 @@ def use_defaults(path: Path | None = None) -> None:
     Raises:
         ConfigError: The file is invalid.
     """
-    path = path or expanded(FILE)
-    try:
-        found = msgspec.toml.decode(path.read_bytes(), type=_Defaults)
-    except FileNotFoundError:
+    path = path or expanded(os.environ.get("XDG_CONFIG_HOME") or "~/.config") / FILE
+    if not exists(path):
         return
-    except (OSError, ValueError) as error:
-        raise ConfigError(f"{path} cannot be used: {error}; correct or delete it") from None
+    from flockmq.agent.config.errors import Explainer  # noqa: PLC0415 - many people have no such file
+    from flockmq.agent.config.file import read_table  # noqa: PLC0415
+
+    try:
+        found = msgspec.convert(whole_numbers(read_table(path)), _Defaults)
+    except msgspec.ValidationError as error:
+        raise ConfigError(f"{path}: {Explainer({'': _Defaults}, {}).explain(str(error))}") from None
     for name, value in msgspec.to_builtins(found).items():
         os.environ.setdefault(f"FLOCKMQ_{name.upper()}", str(value))

@@ -61,7 +61,7 @@ def test_device_to_connect_to_comes_from_a_file_unless_the_environment_names_one
     monkeypatch.setattr(os, "environ", {"FLOCKMQ_PORT": "1885"})
     path = tmp_path / "flockmq.toml"
     use_defaults(path)
-    path.write_text('host = "192.0.2.7"\nport = 1884\nuser = "anna"\n')
+    path.write_text('host = "192.0.2.7"\r\nport = 1884\r\nuser = "anna"', encoding="utf-8-sig")
     use_defaults(path)
     assert os.environ == {
         "FLOCKMQ_PORT": "1885",
@@ -69,7 +69,7 @@ def test_device_to_connect_to_comes_from_a_file_unless_the_environment_names_one
         "FLOCKMQ_USER": "anna",
     }
     path.write_text('hots = "x"\n')
-    with pytest.raises(ConfigError, match="hots"):
+    with pytest.raises(ConfigError, match='"hots"; did you mean "host"'):
         use_defaults(path)
 
 

@@ -49,7 +49,7 @@ def test_expected_device_is_accepted(fleet, tmp_path, capsys, expected):
 
 
 def test_unexpected_device_of_the_fleet_is_refused(fleet, tmp_path):
-    with pytest.raises(NoDevice, match=r"a at 127.0.0.1, expected device b: wrong name.*--device"):
+    with pytest.raises(NoDevice, match=r"a at 127.0.0.1, expected device b: wrong name.*--expect"):
         run_status(fleet, tmp_path, expected="b")
 
 

@@ -185,10 +185,14 @@ def cuts(
 
 @model_app.command()
 def verify(
+    context: typer.Context,
     package: PackageName,
     host: Annotated[
         str | None,
-        typer.Option(help="Also check the version published in the fleet of this device."),
+        typer.Option(
+            envvar="FLOCKMQ_HOST",
+            help="Also check the version published in the fleet of this device.",
+        ),
     ] = None,
     port: Port = None,
     identity: IdentityFolder = None,
@@ -204,10 +208,14 @@ def verify(
     from flockmq.agent.cli.model import pack as model
     from flockmq.agent.cli.text import print_result
 
+    def is_typed(*options: str) -> bool:  # not taken from the environment or flockmq.toml
+        sources = map(context.get_parameter_source, options)
+        return any(each is not None and each.name == "COMMANDLINE" for each in sources)
+
     target = None
-    if host is not None or port is not None:
+    if is_typed("host", "port"):
         target = target_of(host or LOOPBACK, port, identity, user, password_file)
-    elif identity is not None or user is not None or password_file is not None:
+    elif is_typed("identity", "user", "password_file"):
         sys.stderr.write("flockmq: only the package is checked; add --host to check the fleet\n")
     print_result(lambda: model.verify(package, target), as_json=json)
 
