@@ -21,6 +21,7 @@ from flockmq.broker.embedded.broker import EmbeddedBroker
 from flockmq.broker.embedded.client_list import list_clients, writers_of
 from flockmq.broker.links.fault_switch import FaultSwitch
 from flockmq.broker.links.links import Links
+from flockmq.broker.log.upkeep import Upkeep
 from flockmq.broker.mesh.mesh import Mesh
 from flockmq.broker.mesh.peer.name_search import BOOT_RANDOM_BITS, new_boot
 from flockmq.broker.payload import payload_bytes
@@ -126,7 +127,9 @@ class Node:
             users=users,
             plugins=plugins,
             sessions=store.sessions,
+            log=store.log,
         )
+        self._upkeep = Upkeep(self._broker.log, self._commits.saved, self.request_flush)
         self.border = Border(self._mesh.retained, self._broker, self.clock, self.request_flush)
         self._publisher.serve(self._broker)
         self._turn = Turn(
@@ -168,6 +171,7 @@ class Node:
             self._spawn(bridge.run(), "bridge")
         self._spawn(keep_wall_clock(self._mesh, self._broker.on_clock_set), "clock")
         self._spawn(self._commits.keep(), "disk")
+        self._spawn(self._upkeep.keep(), "delivery log")
         self._spawn(self._broker.keep_users(), "users")
         self._spawn(self.border.keep(), "border")
         self.request_flush()

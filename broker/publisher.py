@@ -25,7 +25,7 @@ from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC
 from flockmq.broker.errors import NotBelieved, Refused, TooLong
 from flockmq.broker.mesh.events import MeshFull, MessageTooLong
 from flockmq.broker.mesh.limits import LIFETIME_MS_MAX, MS
-from flockmq.broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT
+from flockmq.broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
 from flockmq.broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq.broker.permissions import needs_signature, refusal_of
 from flockmq.broker.retained_values import retained_values
@@ -144,7 +144,7 @@ class Publisher:
         else:
             self._routed.add(clock)
             source = self._device, clock, False
-            self._broker.route(topic, payload, qos, properties=properties, source=source)
+            self._broker.route(topic, payload, qos, properties=properties, source=source, via=via)
         self.request_flush()
         return clock
 
@@ -247,6 +247,7 @@ class Publisher:
                 retained=bool(flags & FLAG_RETAINED),
                 properties=properties,
                 source=(event.origin, message.clock, event.late),
+                via=flags >> VIA_SHIFT,
             )
 
     def on_turn_end(self, *, unfinished: bool = False) -> None:

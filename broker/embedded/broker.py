@@ -33,6 +33,7 @@ from flockmq.broker.embedded.streams.sockets import is_any_ipv6, listen_on
 from flockmq.broker.errors import CannotListen, NotStarted, PortInUse, Refused
 from flockmq.broker.identity.identity import Standing
 from flockmq.broker.identity.users import Anonymous, UsersAt
+from flockmq.broker.log.losses import Kind
 from flockmq.broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
 from flockmq.broker.regulars import crowd_of
 from flockmq.broker.runtime.os_errors import error_text
@@ -48,6 +49,8 @@ if TYPE_CHECKING:
     from flockmq.broker.embedded.sessions.wills import Wills
     from flockmq.broker.embedded.shares.shared_subscriptions import SharedSubscriptions
     from flockmq.broker.identity.trust import TlsAt
+    from flockmq.broker.log.reader import Reader
+    from flockmq.broker.log.stored import LogChanges, StoredLog
     from flockmq.broker.mesh.events import Replaced
 
 logger = logging.getLogger(__name__)
@@ -85,6 +88,7 @@ class EmbeddedBroker:
         plugins: amqtt's plugins for plain clients: options by the dotted path of the class.
         limits: Bounds.
         sessions: The persistent sessions as they were stored.
+        log: The same of the delivery log; None: it has only memory.
 
     Raises:
         PluginUnusable: A plugin cannot be imported, or is of a kind that cannot work here.
@@ -104,6 +108,7 @@ class EmbeddedBroker:
         plugins: Mapping[str, Mapping[str, object]] | None = None,
         limits: Limits | None = None,
         sessions: Iterable[StoredSession] = (),
+        log: StoredLog | None = None,
     ) -> None:
         limits = limits or Limits()
         self._addresses = {_TCP: (host, port)}
@@ -113,7 +118,9 @@ class EmbeddedBroker:
             self._addresses[_TLS] = (tls.host, tls.port)
         self._listeners: dict[str, _Listener] = {}
         self._links = links
-        self._router = Router(ingress, device, limits, secured=tls is not None)
+        self._router = Router(ingress, device, limits, secured=tls is not None, log=log)
+        self.log = self._router.log
+        self._taken_log: LogChanges | None = None
         self._router.restore(sessions)
         self._will_copies = WillCopies(
             self._router.wills, links, device, limits, secured=tls is not None
@@ -166,6 +173,14 @@ class EmbeddedBroker:
         """See `Router.keep_place`."""
         return self._router.keep_place(name, topic_filter)
 
+    def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> Reader:
+        """Log what matches valid filters for a bridge, and keep it so long at most. Call before `start`."""
+        return self._router.log_reader(Kind.BRIDGE, name, filters, keep_s)
+
+    def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
+        """Keep messages that match valid filters for those who subscribe with `$past/`. Call before `start`."""
+        self._router.log_reader(Kind.PAST, "", filters, keep_s)
+
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
         """Call back with each filter to which a client subscribes."""
         self._router.on_subscribed = callback
@@ -195,7 +210,9 @@ class EmbeddedBroker:
     def take_changes(self) -> SessionChanges | None:
         """Return what changed in persistent sessions, to be stored before the next `flush`."""
         self._router.writes.prepare()
-        return self._router.journal.take(self._router.describe_all)
+        log = self.log.take() if self.log.entries.is_changed else None
+        self._taken_log = log
+        return self._router.journal.take(self._router.describe_all, log)
 
     def report_shared_messages(self) -> None:
         """Report which messages of shared subscriptions are done, before the links close."""
@@ -204,6 +221,8 @@ class EmbeddedBroker:
     def changes_lost(self) -> None:
         """Note that the changes taken last were not stored. The next ones describe all sessions."""
         self._router.journal.on_store_failed()
+        if self._taken_log is not None:
+            self.log.entries.put_back(self._taken_log)
 
     def on_clock_set(self) -> None:
         """Note that the wall clock was set, as on a Raspberry Pi after each boot."""
@@ -260,7 +279,8 @@ class EmbeddedBroker:
         return BrokerStatistics(
             connections=len(self._connections.open),
             sessions=len(sessions),
-            subscriptions=self.filters.count,
+            subscriptions=self.filters.count - self._router.reader_filters,
+            log=self._router.backlogs.statistics(sessions.values()),
             counters=replace(self._router.counters),
             users=None if self._users is None else len(self._users),
             users_problem="" if self._users is None else self._users.problem,
@@ -318,6 +338,8 @@ class EmbeddedBroker:
             if self._plugins is not None:
                 await self._plugins.close()
             raise
+        if (past := self.log.readers.get((Kind.PAST, ""))) is not None and not past.is_used:
+            self.log.close(past)
         self._router.wills.start(self._router.sessions)
         self._router.shares.start()
         self._router.expiry.start(self._router.sessions.values())
@@ -337,6 +359,8 @@ class EmbeddedBroker:
         self._router.shares.close()
         await self._connections.close_all("the broker is shutting down")
         self._router.expiry.close()
+        self._router.backlogs.close()
+        self.log.store_counts()
         self._router.sys_topics.close()
         if self._logins is not None:
             self._logins.close()

@@ -49,7 +49,7 @@ def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
             session.output is not None,
             _shown(session.writable_topics),
             _shown(session.subscriptions),
-            len(session.queue.messages),
+            session.waiting,
         )
         for session in _clients(sessions)
     ]

@@ -31,6 +31,7 @@ from flockmq.broker.embedded.admission.topic_access import (
     PluginFailed,
     TopicAccess,
 )
+from flockmq.broker.embedded.sessions.past import live_filter
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
 from flockmq.broker.embedded.streams.byte_stream import ByteStream, ConnectionTable
 from flockmq.broker.embedded.streams.deadlines import Deadline
@@ -578,7 +579,7 @@ class Connection(ByteStream):
             denied = {
                 topic_filter
                 for topic_filter, _ in bodies.read_subscribe(body, mqtt5=session.mqtt5)
-                if not await access.decide(SUBSCRIBE, matched_filter(topic_filter))
+                if not await access.decide(SUBSCRIBE, matched_filter(live_filter(topic_filter)))
             }
         except MalformedPacket as error:
             self._close_malformed(error)

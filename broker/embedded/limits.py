@@ -132,14 +132,19 @@ class Limits:
     # small messages (about 500). In MQTT 3.1.1 a client cannot ask for fewer.
     inflight_messages_max: int = 1024
     inflight_bytes_max: int = MIB
-    # QoS 1 and 2 messages that wait for that window: 100 a second for an hour. A connected client's queue may grow by
-    # as much, because after a network cut all that was missed comes within seconds. Mosquitto keeps 1,000.
-    queue_messages_max: int = 350_000
-    queue_bytes_max: int = 64 * MIB
-    # All these queues together, in memory and on disk: a few full ones, or a thousand clients with 128 KiB each. On a
-    # Pi Zero 2 W, the systemd unit allows 300 MB, of which a device needs 100. Beyond it, the client with the longest
-    # queue is disconnected, and the older half of that queue is dropped. Checked after each 1/64 of it.
+    # QoS 1 and 2 messages that wait for that window in the session's own queue; later ones wait in the delivery log.
+    # Twice what lets a client lag, so that a burst of a local publisher stays off the disk.
+    queue_messages_max: int = 10_000
+    queue_bytes_max: int = 8 * MIB
+    # All these queues and windows together. From half of it on, waiting messages go to the log. Beyond it, the client
+    # with most is disconnected, and the older half of its queue is dropped. On a Pi Zero 2 W, the systemd unit allows
+    # 300 MB, of which a device needs 100. Checked after each 1/64 of it.
     queued_bytes_max: int = 128 * MIB
+    # Subscribers of one message, up to which the absent ones get a copy in their queues. With more, it is logged once.
+    copies_max: int = 8
+    # Messages that wait in all shared subscriptions together: 100 a second for an hour.
+    shared_messages_max: int = 350_000
+    shared_bytes_max: int = 64 * MIB
     # By how much a connected client's queue grows before the client lags, until three quarters of that are left. Local
     # publishers get no PUBACK and PUBREC meanwhile, which stops them at their own window (20 for most clients), but for
     # `lag_max_s` at most. So a client that does not catch up holds them up only once.

@@ -1,6 +1,8 @@
 """Counters of the embedded broker. They start at zero with the process and only increase."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+
+from flockmq.broker.log.losses import LogStatistics
 
 
 @dataclass(slots=True)
@@ -14,7 +16,7 @@ class Counters:
     bytes_in: int = 0  # links included
     bytes_out: int = 0
     shed: int = 0  # QoS 0 messages dropped for subscribers that read too slowly
-    dropped_offline: int = 0  # QoS 1 and 2 messages dropped from full queues of absent clients
+    dropped_offline: int = 0  # QoS 1 and 2 messages that waited for a client, and were dropped
     last_dropped_offline: str = ""  # client id
     slow_consumers: int = 0  # clients disconnected because they read too slowly
     too_long_for_client: int = 0  # messages over an MQTT 5 client's maximum packet size
@@ -51,3 +53,4 @@ class BrokerStatistics:
     users: int | None = None  # who may log in by password; None: names are ignored
     users_problem: str = ""  # why none of them can log in now
     crowd: str = ""  # who has taken all places for sessions; empty: some are free
+    log: LogStatistics = field(default_factory=LogStatistics)  # who waits, and what was lost

@@ -35,6 +35,7 @@ class MonitoredSessions(Protocol):
     counters: Counters
     sessions: dict[str, Session]
     trie: Trie[Any]
+    reader_filters: int
     connected: int
     connected_max: int
 
@@ -93,7 +94,7 @@ class SysTopics:
     def _current_values(self, since_s: float) -> dict[str, str]:
         router, uptime_s = self._router, asyncio.get_running_loop().time() - since_s
         counters, sessions = router.counters, router.sessions.values()
-        waiting = sum(len(session.queue.messages) for session in sessions)
+        waiting = sum(session.waiting for session in sessions)
         counted = {
             "messages/received": counters.packets_in,
             "messages/sent": counters.packets_out,
@@ -113,7 +114,7 @@ class SysTopics:
             "clients/connected": router.connected,
             "clients/disconnected": len(sessions) - router.connected,
             "clients/maximum": router.connected_max,
-            "subscriptions/count": router.trie.count,
+            "subscriptions/count": router.trie.count - router.reader_filters,
             "retained messages/count": router.ingress.retained_count(),
             "store/messages/count": waiting,
             "store/messages/bytes": sum(session.queued_bytes for session in sessions),

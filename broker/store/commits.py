@@ -208,6 +208,15 @@ class Commits:
         self._flush()
         await asyncio.shield(waiter)
 
+    async def saved(self) -> None:
+        """Return when all changes so far survive a power cut, whatever the durability.
+
+        Raises:
+            StoreFailed: They may not survive one.
+        """
+        await self.committed()
+        await in_thread(self._store.sync)
+
     async def keep(self) -> None:
         """Sync everything every SYNC_S, with a checkpoint if one is due, which may be earlier; cancel to stop."""
         while True:

@@ -9,6 +9,7 @@ import os
 import sqlite3
 from typing import TYPE_CHECKING, Final
 
+from flockmq.broker.store.log_table import LOG_SCHEMA, load_values, write_values
 from flockmq.broker.store.mesh_table import MeshTable
 from flockmq.broker.store.relay_table import RelayTable
 from flockmq.broker.store.session_table import SessionTable
@@ -64,6 +65,7 @@ class Database:
             + MeshTable.SCHEMA
             + RelayTable.SCHEMA
             + SessionTable.SCHEMA
+            + LOG_SCHEMA
             + f"PRAGMA user_version = {VERSION}; COMMIT;"
         )
         if self._mesh_table.older_release_ran(connection):
@@ -84,6 +86,11 @@ class Database:
         ).fetchone()
         return row[0] if row else 0
 
+    @property
+    def log_values(self) -> dict[str, bytes]:
+        """What the delivery log has stored besides its entries."""
+        return load_values(self.connection)
+
     def mark_salvaged(self) -> None:
         """Note that positions are missing, so the next boot must join the mesh like the first one."""
         with self.connection:
@@ -102,6 +109,7 @@ class Database:
                 if changes.relayed:
                     self._relay_table.add(connection, changes.relayed)
                 self._session_table.write(connection, sessions.changes())
+                write_values(connection, sessions.log.values)
                 self._mesh_table.set_number(connection, "folded", upto)
         except Exception:
             self._relay_table.on_rollback()

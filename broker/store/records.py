@@ -3,7 +3,7 @@
 Release 0.1.0 knows no MQTT 5. It would take the journal for damaged, and start without any state, if a retained value
 had properties, or a session an expiry. So both are in fields of their own, which earlier releases ignore. The database
 has tables for them, and the store moves such records there sooner, so they are missing there only for the last seconds
-before a device was killed.
+before a device was killed. The delivery log has such a field, too.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq.broker.embedded.sessions.session_journal import SessionChanges
+from flockmq.broker.log.stored import LogChanges  # noqa: TC001 - msgspec reads the annotation
 from flockmq.broker.mesh.events import Changes
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ class _Changes(Changes, omit_defaults=True):
     """By topic: those of retained values."""
     expiries: dict[str, tuple[int, int]] = msgspec.field(default_factory=dict)
     """By session: the values of its last `expires` change."""
+    log: LogChanges | None = None
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -39,25 +41,27 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[_Changes, SessionChanges | None])
 
 def encode_record(changes: Changes, sessions: SessionChanges | None) -> tuple[bytes, bool]:
     """Return the record for the changes of a turn, and whether earlier releases ignore some of it."""
-    expiries = None if sessions is None else _expiries(sessions.changes)
-    if expiries is not None and sessions is not None:
-        others = [change for change in sessions.changes if change[0] != "expires"]
-        sessions = sessions._replace(changes=others)
+    known = expiries = log = None
+    if sessions is not None:
+        whole, binding, steps, log = sessions
+        if (expiries := _expiries(steps)) is not None:
+            steps = [change for change in steps if change[0] != "expires"]
+        known = whole, binding, steps
     retained = changes.retained
-    if not retained and not expiries:
-        return _encode((changes, sessions)), False
+    if not retained and not expiries and log is None:
+        return _encode((changes, known)), False
     values: dict[str, Any] = {}
     properties: dict[str, bytes] = {}
     for topic, entry in retained.items():
         values[topic] = entry and entry[:_OLD_FIELDS]
         if entry and entry[-1]:
             properties[topic] = entry[-1]
-    if properties or expiries:
+    if properties or expiries or log is not None:
         fields = {name: getattr(changes, name) for name in Changes.__struct_fields__}
-        changes = _Changes(**fields, properties=properties, expiries=expiries or {})
+        changes = _Changes(**fields, properties=properties, expiries=expiries or {}, log=log)
     changes.retained = values  # for a moment, which is faster than a copy
     try:
-        return _encode((changes, sessions)), bool(properties or expiries)
+        return _encode((changes, known)), bool(properties or expiries)
     finally:
         changes.retained = retained
 
@@ -88,4 +92,5 @@ def decode_record(record: bytes) -> tuple[Changes, SessionChanges | None]:
         sessions.changes.extend(
             ("expires", (session, *values)) for session, values in changes.expiries.items()
         )
+        sessions = sessions._replace(log=changes.log)
     return changes, sessions

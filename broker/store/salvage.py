@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
+    from flockmq.broker.log.segments import Segments
     from flockmq.broker.mesh.events import Changes
 
 __all__ = ["salvage"]
@@ -37,12 +38,13 @@ _TABLES: Final = (
     "session_filter",
     "session_message",
     "session_incoming",
+    "delivery_log",
 )
 _TYPES: Final = {"TEXT": str, "INTEGER": int, "BLOB": bytes}
 _NUMBERS: Final = ("incarnation", "clock_bound")
 
 
-def salvage(damaged: Path, journals: dict[int, Path], to: Path) -> int:
+def salvage(damaged: Path, journals: dict[int, Path], to: Path, segments: Segments) -> int:
     """Write what can be read of a database and its journals to a new database. Returns the number of rows.
 
     Raises:
@@ -61,6 +63,7 @@ def salvage(damaged: Path, journals: dict[int, Path], to: Path) -> int:
             *(p[0] for p in changes.passed.values()),
         ]
         changes.incarnation = max(newest) or None
+        segments.restore(found.sessions.log.batches)
         new.write(changes, found.sessions, max(journals, default=0))
         new.mark_salvaged()
     return rows

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from flockmq.broker.embedded.sessions.session_journal import SessionChanges
+from flockmq.broker.log.stored import LogChanges
 
 if TYPE_CHECKING:
     from flockmq.broker.embedded.sessions.session_journal import Change
@@ -42,11 +43,15 @@ class PendingSessions:
     """The combined changes of many turns."""
 
     def __init__(self) -> None:
+        self.log = LogChanges()
+        """Those of the delivery log."""
         self._whole = False
         self._sessions: dict[str, _PendingSession] = {}
 
     def merge(self, newer: SessionChanges) -> None:
         """Add the changes of a later turn."""
+        if newer.log is not None:
+            self.log.merge(newer.log)
         if newer.whole:
             self._whole = True
             self._sessions.clear()

@@ -1,7 +1,8 @@
 """Stores what survives a restart: turns append to a journal, and checkpoints move the changes to an SQLite database.
 
 Stored are the incarnation, the bound of the hybrid clock, stream positions, the retained map, this device's own bundles
-that no neighbour is known to have, persistent MQTT sessions, and, if configured, the bundles that this device relays.
+that no neighbour is known to have, persistent MQTT sessions, the delivery log, and, if configured, the bundles that
+this device relays.
 
 Three operations, each more durable than the one before:
 
@@ -10,7 +11,7 @@ Three operations, each more durable than the one before:
 - `sync` makes all earlier commits survive a power cut. `commits.py` decides when.
 - `checkpoint` starts a new journal, writes the changes in the old one to the database, in one durable transaction
   together with the old one's number, and deletes the old one. Most changes are obsolete by then and never reach the
-  database, which reduces wear of an SD card.
+  database, which reduces wear of an SD card. Entries of the delivery log go to its segments first.
 
 `sync` and `checkpoint` block, so they are called in threads. A failed checkpoint is completed before the next one
 starts, so there are at most two journals, with a descriptor each.
@@ -39,6 +40,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from flockmq.broker.errors import StoreFailed
+from flockmq.broker.log.segments import LOG_BYTES_MAX, Segments
+from flockmq.broker.log.stored import StoredLog
 from flockmq.broker.mesh.events import Changes
 from flockmq.broker.runtime.damaged_files import damaged_files, set_aside
 from flockmq.broker.store.database import Database
@@ -83,6 +86,7 @@ class Store:
     Args:
         directory: The state directory; created if it is missing.
         relay_log_on_disk: Whether to store relayed bundles, too.
+        log_bytes_max: How large the delivery log may become.
         copy_of: The state directory whose files these are, if they are a copy.
 
     Raises:
@@ -94,10 +98,17 @@ class Store:
     """Whether the journal is large enough for a checkpoint before its time."""
 
     def __init__(
-        self, directory: Path, *, relay_log_on_disk: bool = False, copy_of: Path | None = None
+        self,
+        directory: Path,
+        *,
+        relay_log_on_disk: bool = False,
+        log_bytes_max: int = LOG_BYTES_MAX,
+        copy_of: Path | None = None,
     ) -> None:
         self.sessions: Iterator[StoredSession] = iter(())
         """The MQTT sessions that `boot` loaded. An iterator, so that the store does not keep their messages."""
+        self.log = StoredLog(Segments(directory, log_bytes_max), {}, [])
+        """The delivery log that `boot` found."""
         self.unusable = ""
         """Why nothing can be stored since the start; empty: it can."""
         self._relay_log_on_disk = relay_log_on_disk
@@ -181,6 +192,7 @@ class Store:
             paths = self._journal_paths()
             last, damaged = self._apply_journals(self._database, paths)
             loaded = self._database.boot()
+            self.log = StoredLog(self.log.segments, self._database.log_values, [])
             self._remove_journals(
                 paths.values(), damaged
             )  # not before all of the database was read
@@ -202,6 +214,7 @@ class Store:
         applied = database.last_journal
         last = max([applied, *paths])
         found = replay(path for number, path in sorted(paths.items()) if number > applied)
+        self.log.segments.restore(found.sessions.log.batches)
         database.write(found.changes, found.sessions, last)
         return last, found.damaged
 
@@ -240,6 +253,9 @@ class Store:
                 relays, original = self._relay_log_on_disk, self._path.parent
                 with closing(Store(folder, relay_log_on_disk=relays, copy_of=original)) as copy:
                     restored, sessions = copy.boot(), list(copy.sessions)
+                    batches = copy.log.segments.as_batches()
+                self.log = StoredLog(self.log.segments, copy.log.values, batches)
+                self.log.segments.load(batches)
         except OSError as error:
             raise StoreFailed(
                 f"{self.unusable}, nor read: {reason_of(error, self._path.parent)}"
@@ -270,7 +286,7 @@ class Store:
         for leftover in (new, Path(f"{new}-wal"), Path(f"{new}-shm")):
             leftover.unlink(missing_ok=True)
         try:
-            rows = salvage(self._path, self._journal_paths(), new)
+            rows = salvage(self._path, self._journal_paths(), new, self.log.segments)
         except _UNREADABLE as error:
             if is_disk_fault(error):  # a copy in memory is read instead
                 raise
@@ -435,6 +451,8 @@ class Store:
         """
         oldest = self._journals[0]
         assert self._database is not None, "there are journals only beside a database"
+        if sessions.log.batches:
+            self._write_segments(oldest, sessions.log.batches)
         try:
             self._database.write(changes, sessions, oldest.number)
         except (sqlite3.Error, OverflowError) as error:
@@ -447,6 +465,28 @@ class Store:
             with self._sync_lock:
                 oldest.close()
             oldest.path.unlink()
+
+    def _write_segments(self, journal: Journal, batches: list[bytes]) -> None:
+        """Append a journal's entries to the delivery log.
+
+        The journal is synced first. Otherwise a power cut could leave entries whose turns are lost, and these messages
+        would be logged again.
+
+        Raises:
+            StoreFailed: Some are not written.
+        """
+        with self._sync_lock:
+            try:
+                journal.sync()
+            except OSError as error:
+                self._not_synced(error)  # this checkpoint replaces the journal
+        try:
+            self.log.segments.append(batches)
+        except OSError as error:
+            reason = reason_of(error, self._path.parent)
+            raise StoreFailed(
+                f"the delivery log in {self._path.parent} cannot be written: {reason}"
+            ) from None
 
     def _start_journal(self, number: int) -> tuple[Changes, PendingSessions]:
         """Write commits to a new journal from now on. Returns the changes in the one before it.

@@ -11,6 +11,7 @@ from flockmq.broker.embedded.queues.queued_message import has_expired
 from flockmq.broker.embedded.shares.program_member import ProgramMember
 from flockmq.broker.embedded.shares.shared_subscription import SharedSubscription
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
+from flockmq.broker.log.reader import Reader
 from flockmq.broker.mqtt.bodies import NO_LOCAL
 from flockmq.broker.topic_names import is_of_other_site
 from flockmq.broker.topics import classify
@@ -53,6 +54,8 @@ async def trace_clients(
     named = SITE_LEVELS if crosses else 0
     targets, field = broker.filters.match(topic, named)
     for target, qos, options in targets:
+        if isinstance(target, Reader):
+            continue
         if isinstance(target, SharedSubscription):
             reached.update(target.sessions)
             members = [_name(each) for each in target.sessions if each.output is not None]
@@ -70,7 +73,7 @@ async def trace_clients(
             reasons.append(obstacle)
             continue
         gets.append(_name(target))
-        if waiting := len(target.queue.messages):
+        if waiting := target.waiting:
             text = f"reads slowly: {waiting} messages wait for it"
             reasons.append(Reason(Why.SLOW, text, _name(target)))
         if options and all(each & NO_LOCAL for each in options):
@@ -95,6 +98,10 @@ def _obstacle(session: Session, field: bytes, qos: int, payload: bytes) -> Reaso
         return Reason(Why.TOO_LONG, text, name)
     if not qos:
         return Reason(Why.AWAY, "is away, and nothing waits for it, since it asks for QoS 0", name)
+    if session.reader is not None:
+        return Reason(
+            Why.AWAY, f"is away; messages of all topics that wait for it: {session.waiting}", name
+        )
     flags = [message[0] for message in session.queue.messages if message[1] == field]
     expired = sum(map(has_expired, flags))
     if expired:
@@ -125,7 +132,7 @@ def _losses(
         yield Reason(Why.SLOW, f"was disconnected, since it reads too slowly: {why}", client)
     client = counters.last_dropped_offline
     if sessions.get(client) in reached:
-        text = "has lost the oldest messages that waited for it, since its queue was full"
+        text = "has lost the oldest messages that waited for it, since there was no more room"
         yield Reason(Why.FULL, text, client)
     client = counters.last_shared_id
     session = sessions.get(client)

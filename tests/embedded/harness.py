@@ -221,6 +221,16 @@ class RawClient:
         assert kind == packets.PUBLISH, (kind, flags, body)
         return flags, *packets.parse_publish(flags, body)
 
+    async def take(self, count: int) -> list[bytes]:
+        """Return the payloads of the next messages, and acknowledge those at QoS 1."""
+        payloads = []
+        for _ in range(count):
+            _, _, payload, packet_id, *_ = await self.publish()
+            payloads.append(payload)
+            if packet_id:
+                self.send(packets.encode_ack(packets.PUBACK, packet_id))
+        return payloads
+
     async def closed(self) -> list[tuple[int, int, bytes]]:
         """Wait for the broker to close; returns what came before."""
         found = []

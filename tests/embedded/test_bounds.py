@@ -250,24 +250,14 @@ async def test_invalid_filter_after_valid_ones_closes_the_connection() -> None:
 
 async def test_queued_bytes_of_a_slow_client_are_limited() -> None:
     limits = Limits(inflight_messages_max=1, queue_bytes_max=50_000)
-    async with running(limits=limits) as node, client(node, "pub") as pub:
-        async with client(node, "slow", clean=False) as slow:
-            await slow.subscribe("t", 1)
-            pub.send(*(publish("t", bytes(10_000), 1, packet_id=1) for _ in range(8)))
-            assert len(await slow.closed()) <= 1
-        counters = node.broker.statistics().counters
-        assert counters.slow_consumers == 1
-        assert counters.last_slow_consumer.startswith("slow: ")
-        async with client(node, "slow", clean=False) as slow:
-            got = 0
-            while (packet := await slow.rest()) != []:
-                for kind, flags, body in packet:
-                    if kind == packets.PUBLISH:
-                        got += 1
-                        number = packets.parse_publish(flags, body)[2]
-                        slow.send(packets.encode_ack(packets.PUBACK, number))
-            assert got + counters.dropped_offline <= 8
-            assert 1 <= got <= 6
+    async with running(limits=limits) as node, client(node, "slow") as slow:
+        await slow.subscribe("t", 1)
+        sent = [bytes([number]) * 10_000 for number in range(20)]
+        for payload in sent:
+            node.broker.route("t", payload, 1)
+        node.request_flush()
+        assert node.broker.sessions["slow"].queue.size_bytes < 61_000
+        assert await slow.take(20) == sent
 
 
 async def test_queued_bytes_of_all_sessions_are_limited() -> None:
@@ -284,12 +274,10 @@ async def test_queued_bytes_of_all_sessions_are_limited() -> None:
             await pub.expect(packets.PUBACK)
         sessions = node.broker._router.sessions.values()
         assert sum(session.queued_bytes for session in sessions) < 220_000
-        assert node.broker.statistics().counters.dropped_offline > 50
         async with client(node, "modest", clean=False) as modest:
             assert [payload for _, _, payload in await modest.messages()] == [b"first"]
         async with client(node, "greedy", clean=False) as greedy:
-            kept = [payload[0] for _, _, payload in await greedy.messages()]
-            assert kept == list(range(100 - len(kept), 100))  # the newest
+            assert [payload[0] for payload in await greedy.take(101)] == [ord("f"), *range(100)]
 
 
 async def test_queued_empty_messages_of_all_sessions_are_limited() -> None:
@@ -303,7 +291,7 @@ async def test_queued_empty_messages_of_all_sessions_are_limited() -> None:
             await pub.expect(packets.PUBACK)
         sessions = node.broker._router.sessions.values()
         assert sum(session.queued_bytes for session in sessions) < 55_000
-        assert node.broker.statistics().counters.dropped_offline > 0
+        assert [session.waiting for session in sessions] == [0, 400, 400]
 
 
 async def test_bytes_in_flight_of_all_sessions_are_limited() -> None:

@@ -306,7 +306,7 @@ async def test_client_that_does_not_read_is_dropped_at_once():
 
 
 async def test_will_of_a_slow_client_follows_the_message_that_was_too_much():
-    limits = Limits(queue_messages_max=1, inflight_messages_max=1)
+    limits = Limits(queued_bytes_max=100)
     async with (
         running(limits=limits) as node,
         client5(node, "slow", will=("w", b"will", 0, False)) as slow,
@@ -314,12 +314,13 @@ async def test_will_of_a_slow_client_follows_the_message_that_was_too_much():
     ):
         await slow.subscribe(("t", 1))
         await watcher.subscribe(("t", 0), ("w", 0))
-        for payload in (b"1", b"2", b"3"):
+        sent = [b"1", b"2", bytes(100)]
+        for payload in sent:
             node.broker.route("t", payload, 1)
         node.request_flush()
         assert await slow.disconnected() == QUOTA_EXCEEDED
         got = [(await watcher.publish())[2] for _ in range(4)]
-        assert got == [b"1", b"2", b"3", b"will"]
+        assert got == [*sent, b"will"]
 
 
 @pytest.mark.interpreted

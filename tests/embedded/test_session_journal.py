@@ -21,7 +21,6 @@ from tests.embedded.harness import Nowhere
 
 LIMITS = Limits(
     inflight_messages_max=5,
-    queue_messages_max=12,
     sessions_max=3,
     unsent_bytes_high=300,
 )
@@ -48,9 +47,7 @@ def described(router):
                 session.replies.incoming,
                 session.replaying,
                 frames(session._window),
-                [(flags & 31, *rest[:2]) for flags, *rest in session.queue.messages][
-                    -LIMITS.queue_messages_max :
-                ],
+                [(flags & 31, *rest[:2]) for flags, *rest in session.queue.messages],
             )
     return found
 

@@ -169,7 +169,7 @@ async def test_messages_wait_for_an_absent_persistent_member():
 
 
 async def test_waiting_messages_are_limited_over_all_groups():
-    async with running(limits=Limits(queue_messages_max=4)) as node:
+    async with running(limits=Limits(shared_messages_max=4, shared_bytes_max=1_000_000)) as node:
         async with client(node, "a", clean=False) as a:
             await a.subscribe(JOBS, 1)
             await a.subscribe("$share/h/jobs/+", 1)

@@ -104,36 +104,27 @@ async def test_many_subscribers_get_each_message_once_and_in_order_over_several_
             await reader.quiet()
 
 
-async def test_slow_qos1_subscriber_is_logged_and_disconnected(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+@pytest.mark.parametrize("kind", ["clean", "persistent"])
+async def test_slow_qos1_subscriber_gets_everything_at_its_own_pace(kind: str) -> None:
     limits = Limits(inflight_messages_max=3, queue_messages_max=5)
-    async with running(limits=limits) as node, client(node) as pub:
-        async with client(node, "slow", clean=False, will=("gone", b"w", 0, False)) as slow:
-            await slow.subscribe("t", 1)
-            for numbers in (range(3), range(3, 9)):  # the window, then too much at once
-                pub.send(*(publish("t", b"%d" % number, 1, packet_id=1) for number in numbers))
-                for _ in numbers:
-                    await pub.expect(packets.PUBACK)
-            assert [body[-1:] for _, _, body in await slow.closed()] == [b"0", b"1", b"2"]
-        await node.until(lambda: node.published[-1][0] == "gone")
-        assert node.broker.statistics().counters.slow_consumers == 1
-        assert "slow" in caplog.text
-        pub.send(publish("t", b"9", 1, packet_id=1))
-        await pub.expect(packets.PUBACK)
-        # The session went on without the connection: oldest dropped first from the full queue.
-        async with client(node, "slow", clean=False) as slow:
-            seen = []
-            for _ in range(8):
-                flags, _, payload, packet_id = await slow.publish()
-                seen.append((flags, payload))
-                slow.send(packets.encode_ack(packets.PUBACK, packet_id))
-            assert seen == [(10, b"0"), (10, b"1"), (10, b"2")] + [
-                (2, b"%d" % number) for number in range(5, 10)
-            ]
+    async with (
+        running(limits=limits) as node,
+        client(node) as pub,
+        client(node, "slow", clean=kind == "clean") as slow,
+    ):
+        await slow.subscribe("t", 1)
+        sent = [b"%d" % number for number in range(1500)]
+        pub.send(*(publish("t", payload, 1, packet_id=1) for payload in sent[:1400]))
+        await node.until(lambda: len(node.published) == 1400)
+        session = node.broker.sessions["slow"]
+        assert (len(session.queue.messages), session.waiting) == (5, 1397)
+        seen = await slow.take(700)
+        pub.send(*(publish("t", payload, 1, packet_id=1) for payload in sent[1400:]))
+        assert seen + await slow.take(800) == sent
+        await slow.quiet()
+        assert not node.broker.log.readers
         counters = node.broker.statistics().counters
-        assert (counters.dropped_offline, counters.last_dropped_offline) == (2, "slow")
-        assert "client slow is back; 2 messages that waited for it were dropped" in caplog.text
+        assert (counters.slow_consumers, counters.dropped_offline) == (0, 0)
 
 
 async def test_messages_queued_while_a_client_was_away_do_not_make_it_slow() -> None:
@@ -267,11 +258,13 @@ async def test_address_of_another_machine_is_reported() -> None:
 
 
 async def test_client_disconnected_as_slow_gets_no_old_replies_when_it_returns() -> None:
-    limits = Limits(inflight_messages_max=1, queue_messages_max=1)
+    limits = Limits(inflight_messages_max=1, replay_messages_max=1)
     async with running(limits=limits) as node:
         async with client(node, "both", clean=False) as both:
             await both.subscribe("t", 1)
-            both.send(*(publish("t", b"%d" % number, 1, packet_id=7) for number in range(3)))
+            node.retained.update({"r/1": (b"r", 0), "r/2": (b"r", 0)})
+            too_much = packets.encode_subscribe(2, [("r/+", 0)])
+            both.send(*(publish("t", b"%d" % n, 1, packet_id=7) for n in range(3)), too_much)
             await both.closed()
         async with client(node, "both", clean=False) as both:
             assert (await both.publish())[2] == b"0"

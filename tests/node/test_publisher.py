@@ -20,7 +20,7 @@ class Sessions:
         self.shares = SimpleNamespace(has_to_tell=False)
         self.routed = []
 
-    def route(self, topic, payload, qos, *, retained=False, properties=b"", source=None):
+    def route(self, topic, payload, qos, *, retained=False, properties=b"", source=None, via=0):
         self.routed.append((topic, payload))
 
 

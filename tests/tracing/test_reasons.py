@@ -12,6 +12,7 @@ from flockmq.agent.cli.messages.trace_text import Found, State, lines_of
 from flockmq.broker.bridge.bridge import BridgeAt, Filter
 from flockmq.broker.embedded.queues.queued_message import has_expired
 from flockmq.broker.links.link import Neighbour
+from flockmq.broker.log.losses import Cause, Kind
 from flockmq.broker.mqtt.bodies import NO_LOCAL
 from flockmq.broker.mqtt.client.client import BrokerAddress
 from flockmq.broker.mqtt.properties import (
@@ -116,7 +117,8 @@ async def expired_while_away(stage):
 async def queue_was_full(stage):
     session = await stage.absent("panel", (LAMP, 1))
     await stage.nodes[0].publish(LAMP, b"on", qos=1)
-    session.queue.drop_older_half()
+    dropped = session.queue.drop_older_half()
+    stage.nodes[0].clients.log.lose(Kind.CLIENT, "panel", dropped, (0, 0), Cause.MEMORY_FULL)
 
 
 async def read_too_slowly(stage):
@@ -231,7 +233,7 @@ REASONS = [
     (client_is_away, LAMP, "panel is away; messages that wait for it: 1"),
     (away_at_qos_0, LAMP, "panel is away, and nothing waits for it, since it asks for QoS 0"),
     (expired_while_away, LAMP, "panel is away, and 1 of 1 messages have expired since"),
-    (queue_was_full, LAMP, "panel has lost the oldest messages .* its queue was full"),
+    (queue_was_full, LAMP, "panel has lost the oldest messages .* there was no more room"),
     (read_too_slowly, LAMP, "panel was disconnected, since it reads too slowly: 9 messages wait"),
     (reads_slowly, LAMP, "panel reads slowly: 2 messages wait for it"),
     (same_client_id, LAMP, "panel has the same client id as another one"),

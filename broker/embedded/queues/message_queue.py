@@ -1,11 +1,10 @@
 """The QoS 1 and 2 messages of one session that wait for its window.
 
-The queue of a connected client may be as long as that of an absent one, since after a network cut messages come faster
-than anybody reads. What counts is its growth beyond its shortest length since the client connected. The queue of an
-absent client drops its oldest messages when it is full, which the log and `flockmq status` report.
+The queue is only the head of what waits: when it is full, later messages go to the delivery log
+(`sessions/backlogs.py`). A client lags by the growth of its queue beyond its shortest length since it connected.
 """
 
-import logging
+import time
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -24,15 +23,15 @@ from flockmq.broker.embedded.sessions.session_journal import (
     SessionJournal,
     StoredMessage,
 )
-from flockmq.broker.embedded.statistics import Counters
-
-logger = logging.getLogger(__name__)
 
 # Memory of Python objects for each queued message (measured), so that a limit in bytes also limits empty messages.
 OVERHEAD_BYTES = 180
 
 # Messages that are described between two checks of the time. They take 0.8 ms (measured).
 DESCRIBED_AT_ONCE = 100
+
+# A queue is filled again when one of so many parts is left: 500 messages, which last while the log is read.
+SHORT_PARTS = 20
 
 _SERIAL = itemgetter(3)
 
@@ -43,21 +42,20 @@ QueuedMessage = tuple[int, bytes, bytes, int]  # the same, and its serial in the
 class MessageQueue:
     """The waiting messages. Take them from `messages`, and then call `remove`."""
 
-    def __init__(
-        self, client_id: str, limits: Limits, counters: Counters, journal: SessionJournal | None
-    ) -> None:
+    def __init__(self, client_id: str, limits: Limits, journal: SessionJournal | None) -> None:
         self.messages: deque[QueuedMessage] = deque()
         self.size_bytes = 0
+        self._since_s = 0.0  # monotonic time since which it is not empty; 0: since before the start
         self._client_id = client_id
         self._limits = limits
-        self._counters = counters
         self._journal = journal
         self._messages_min = 0  # the shortest length since the client connected
         self._bytes_min = 0
-        self._dropped_while_away = 0
 
     def add(self, flags: int, topic_field: bytes, content: bytes, *, front: bool = False) -> None:
         """Add a message, and store it if the session is persistent."""
+        if not self.messages:
+            self._since_s = time.monotonic()
         serial = 0
         if (journal := self._journal) is not None:
             serial = journal.next_front_serial() if front else journal.next_serial()
@@ -89,16 +87,14 @@ class MessageQueue:
 
     # Limits.
 
+    @property
+    def since_ms(self) -> int:
+        """Wall time since which messages wait; 0: since before the start."""
+        return int((time.time() - time.monotonic() + self._since_s) * 1000) if self._since_s else 0
+
     def client_connected(self) -> None:
-        """Measure growth from now on, and log what was dropped while the client was away."""
+        """Measure growth from now on."""
         self._messages_min, self._bytes_min = len(self.messages), self.size_bytes
-        if self._dropped_while_away:
-            logger.warning(
-                "client %s is back; %d messages that waited for it were dropped, the oldest first",
-                self._client_id,
-                self._dropped_while_away,
-            )
-            self._dropped_while_away = 0
 
     def note_length(self) -> None:
         """Note that messages were sent."""
@@ -114,40 +110,27 @@ class MessageQueue:
 
     @property
     def is_full(self) -> bool:
-        """Whether a connected client's queue has grown to its limit."""
+        """Whether later messages must wait in the log."""
         return (
-            len(self.messages) - self._messages_min > self._limits.queue_messages_max
-            or self.size_bytes - self._bytes_min > self._limits.queue_bytes_max
+            len(self.messages) >= self._limits.queue_messages_max
+            or self.size_bytes >= self._limits.queue_bytes_max
         )
 
-    def trim(self) -> None:
-        """Drop the oldest messages while an absent client's queue is over its limits."""
-        limits = self._limits
-        while (
-            len(self.messages) > limits.queue_messages_max
-            or self.size_bytes > limits.queue_bytes_max
-        ):
-            self._drop_oldest("its queue is full")
+    @property
+    def is_short(self) -> bool:
+        """Whether it is time to read more from the log."""
+        return (
+            len(self.messages) <= self._limits.queue_messages_max // SHORT_PARTS
+            and self.size_bytes <= self._limits.queue_bytes_max // SHORT_PARTS
+        )
 
-    def drop_older_half(self) -> bool:
-        """Drop the older half. Returns False if there was nothing."""
-        wanted = len(self.messages) // 2
-        if not self.messages:
-            return False
-        while len(self.messages) > wanted:
-            self._drop_oldest("all queues together are full, and this one is the longest")
-        return True
-
-    def _drop_oldest(self, reason: str) -> None:
-        _, _, content, serial = self.messages.popleft()
-        self.remove(content, serial)
-        if not self._dropped_while_away:
-            logger.warning(
-                "client %s is away; dropping its oldest messages: %s", self._client_id, reason
-            )
-        self._dropped_while_away += 1
-        self._counters.dropped_offline += 1
-        self._counters.last_dropped_offline = self._client_id
+    def drop_older_half(self) -> int:
+        """Drop the older half. Returns how many messages that are."""
+        dropped = (len(self.messages) + 1) // 2
+        for _ in range(dropped):
+            _, _, content, serial = self.messages.popleft()
+            self.remove(content, serial)
+        return dropped
 
     # Storage.
 

@@ -21,6 +21,7 @@ from flockmq.broker.embedded.limits import TURN_SLICE_S, Limits
 from flockmq.broker.embedded.queues.message_queue import OVERHEAD_BYTES, SessionMessage
 from flockmq.broker.embedded.queues.queued_message import HAS_PROPERTIES, expires_flags
 from flockmq.broker.embedded.queues.routed_message import RoutedMessage, with_properties
+from flockmq.broker.embedded.sessions.backlogs import Backlogs
 from flockmq.broker.embedded.sessions.client_notice import (
     CLIENTS_TOPIC,
     ClientNotice,
@@ -29,6 +30,7 @@ from flockmq.broker.embedded.sessions.client_notice import (
 )
 from flockmq.broker.embedded.sessions.client_publisher import ClientPublisher
 from flockmq.broker.embedded.sessions.output import Output
+from flockmq.broker.embedded.sessions.past import PAST_PREFIX, Past, live_filter
 from flockmq.broker.embedded.sessions.session import Session
 from flockmq.broker.embedded.sessions.session_expiry import SessionExpiry, least_used
 from flockmq.broker.embedded.sessions.session_journal import Change, SessionJournal, StoredSession
@@ -50,6 +52,11 @@ from flockmq.broker.embedded.sys_topics import SysTopics
 from flockmq.broker.errors import Refused
 from flockmq.broker.identity.trust import Holder
 from flockmq.broker.identity.users import ANYBODY, Users
+from flockmq.broker.log.delivery_log import DeliveryLog
+from flockmq.broker.log.entry import Entry
+from flockmq.broker.log.losses import Cause, Kind
+from flockmq.broker.log.reader import Reader
+from flockmq.broker.log.stored import StoredLog
 from flockmq.broker.mqtt.bodies import (
     NEVER_S,
     NO_LOCAL,
@@ -68,6 +75,7 @@ from flockmq.broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
 from flockmq.broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
 from flockmq.broker.mqtt.topic_filters import first_level, is_valid_filter
 from flockmq.broker.topic_names import unfit_character
+from flockmq.broker.topics import Route, classify
 
 logger = logging.getLogger(__name__)
 
@@ -92,10 +100,17 @@ class Router:
         device: This device's name.
         limits: Bounds.
         secured: Whether the fleet has identities.
+        log: The delivery log as it was stored.
     """
 
     def __init__(
-        self, ingress: Ingress, device: str, limits: Limits, *, secured: bool = False
+        self,
+        ingress: Ingress,
+        device: str,
+        limits: Limits,
+        *,
+        secured: bool = False,
+        log: StoredLog | None = None,
     ) -> None:
         self.ingress = ingress
         self.device = device
@@ -106,7 +121,7 @@ class Router:
         self.expiry = SessionExpiry(self.journal, self._on_expired)
         self.sessions: dict[str, Session] = {}  # by name
         self.wills = Wills(ingress, device, self.journal, limits, self.counters, self.sessions)
-        self.trie: Trie[Session | SharedSubscription] = Trie()
+        self.trie: Trie[Session | SharedSubscription | Reader] = Trie()
         self.sys_topics, self.shared_ids = SysTopics(self), SharedIds(self.counters)
         self.connected = self.connected_max = 0  # sessions with a connection, now and at most
         self.slices = TimeSlices(TURN_SLICE_S, ingress.has_neighbours)  # shared by all clients
@@ -122,6 +137,13 @@ class Router:
             clock=ingress.clock,
             has_neighbours=ingress.has_neighbours,
         )
+        self.log = DeliveryLog(log)
+        self.log.on_lost = self._count_lost
+        self.backlogs = Backlogs(self.log, self.trie.match, self._flush_session)
+        self.writes.fill = self.backlogs.fill
+        self.reader_filters = 0  # those in the trie that are no subscriptions
+        self._last_refusal = ""
+        self._copies_max = limits.copies_max  # or 0 while memory is short
         self._unchecked_bytes = 0  # routed at QoS 1 and 2 since all queues were measured
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
 
@@ -137,20 +159,18 @@ class Router:
         properties: bytes = b"",
         source: MessageSource | None = None,
         named: int = 0,
+        via: int = 0,
     ) -> None:
         """Deliver a live message to the sessions that subscribed.
 
         RETAIN is 0 (3.3.1.3), except for bridges: they receive it as it was published, and nothing that they published
-        themselves. Subscriptions of MQTT 5 can ask for the same. For `named`, see `Trie.match`.
+        themselves. Subscriptions of MQTT 5 can ask for the same. For `named`, see `Trie.match`. `via` is the mark
+        of the bridge that it came in through.
         """
         targets, field = self.trie.match(topic, named)
         if not targets:
             if topic == CLIENTS_TOPIC:
-                notice = read_notice(payload)
-                sender = source[0] if source is not None else ""
-                self.wills.on_notice(notice, sender)
-                if notice.shares is not None and sender:
-                    self.shares.on_notice(notice.shares, sender)
+                self._on_notice(read_notice(payload), source[0] if source is not None else "")
             return
         frame: bytes | None = None  # at QoS 0, for all sessions of one version
         frame5: bytes | None = None
@@ -160,15 +180,31 @@ class Router:
             flags5, block = HAS_PROPERTIES, encode_variable(len(properties)) + properties
             if properties[0] == MESSAGE_EXPIRY:
                 expires = expires_flags(properties)
+        readers: list[Reader] = []
+        is_for_many = len(targets) > self._copies_max
         for session, granted, options in targets:
+            if not isinstance(session, Session):
+                if isinstance(session, SharedSubscription):
+                    flags = qos << 1 | retained | expires
+                    self.shares.offer(session, flags, field, payload, properties, source)
+                elif classify(topic).route is not Route.UNICAST:  # calls are of no use later
+                    readers.append(session)
+                continue
             if session.is_removed:  # its last filters are being removed
                 continue
-            if not session.early_write_queued:  # always set on a SharedSubscription
-                self.writes.queue_early_write(session)  # type: ignore[arg-type]  # so it is a Session
-            if isinstance(session, SharedSubscription):
-                flags = qos << 1 | retained | expires
-                self.shares.offer(session, flags, field, payload, properties, source)
-            elif options or session.is_special:
+            if (
+                qos
+                and granted
+                and (session.uses_log or (is_for_many and session.output is None))
+                and not (session.skips_own and self._is_skipped(session, options, source))
+            ):
+                readers.append(session.reader or self.backlogs.reader_of(session))
+                if session.output is not None:
+                    self.writes.touch(session)
+                continue
+            if not session.early_write_queued:
+                self.writes.queue_early_write(session)
+            if options or session.is_special:
                 if message is None:
                     message = RoutedMessage(
                         field, payload, qos, retained=retained, passed_on=properties
@@ -190,15 +226,60 @@ class Router:
                 if frame is None:
                     frame = publish_frame(0, field, payload)
                 session.deliver_qos0(frame, expires)
+        if readers:
+            origin, clock, _ = source or (self.device, self.ingress.clock(), False)
+            entry = Entry(0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties)
+            self.log.append(readers, entry)
+            if source is None:
+                self.ingress.request_flush()
         if qos:
-            self._unchecked_bytes += len(targets) * (len(payload) + OVERHEAD_BYTES)
+            copies = len(targets) - len(readers)
+            self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
                 self._limit_queued_bytes()
+
+    def _on_notice(self, notice: ClientNotice, sender: str) -> None:
+        self.wills.on_notice(notice, sender)
+        if notice.shares is not None and sender:
+            self.shares.on_notice(notice.shares, sender)
+
+    def _is_skipped(
+        self, session: Session, options: tuple[int, ...], source: MessageSource | None
+    ) -> bool:
+        """Return whether a session gets a message at QoS 0 at most, since its own client has published it."""
+        if not self.publisher.is_own(session, source):
+            return False
+        if not options:
+            return session.is_bridge
+        return not any(each & QOS_MASK and not each & NO_LOCAL for each in options)
+
+    def log_reader(self, kind: Kind, name: str, filters: Iterable[str], keep_s: float) -> Reader:
+        """Log all messages that match these valid filters for a reader, and keep them so long at most."""
+        reader, before = self.log.open(kind, name, keep_s), self.trie.count
+        for topic_filter in filters:
+            self.trie.add(topic_filter, reader, 0)
+        self.reader_filters += self.trie.count - before
+        return reader
+
+    def _count_lost(self, kind: Kind, name: str, messages: int) -> None:
+        if kind is Kind.CLIENT:
+            self.counters.dropped_offline += messages
+            self.counters.last_dropped_offline = name
+
+    def _lose(self, session: Session, messages: int, cause: Cause) -> None:
+        """Name the loss of the oldest messages of a session."""
+        if messages:
+            times_ms = session.waiting_since_ms, self.log.entries.clock.now_ms()
+            self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, cause)
 
     def _wrote(self, session: Session | ProgramMember) -> None:
         """Write to a session that got a message of a shared subscription."""
         if not isinstance(session, ProgramMember) and not session.early_write_queued:
             self.writes.queue_early_write(session)
+        self.ingress.request_flush()
+
+    def _flush_session(self, session: Session) -> None:
+        self.writes.touch(session)
         self.ingress.request_flush()
 
     def _notify_shares(self, notice: ShareNotice, qos: int) -> bool:
@@ -211,20 +292,33 @@ class Router:
         return True
 
     def _limit_queued_bytes(self) -> None:
-        """Drop messages of the longest queues while all queues together are over the limit."""
+        """Send waiting messages to the log while memory is short, and drop some if that is not enough."""
         self._unchecked_bytes = 0
-        while (
-            sum(session.queued_bytes for session in self.sessions.values())
-            > self.limits.queued_bytes_max
-        ):
+        bytes_max = self.limits.queued_bytes_max
+        is_short = self._queued_bytes() > bytes_max // 2
+        self._copies_max = 0 if is_short else self.limits.copies_max
+        if not is_short:
+            return
+        for session in self.sessions.values():
+            if session.queue.messages:
+                session.uses_log = True
+        while self._queued_bytes() > bytes_max:
             longest = max(self.sessions.values(), key=lambda session: session.queued_bytes)
             if longest.output is not None:
                 longest.cut_off("all queues together are full, and its queue is the longest")
-            if longest.client_id in self.sessions and not longest.queue.drop_older_half():
+            if longest.client_id not in self.sessions:
+                continue
+            if longest.queue.messages:
+                self._lose(longest, longest.queue.drop_older_half(), Cause.MEMORY_FULL)
+            else:
+                self._lose(longest, longest.waiting, Cause.MEMORY_FULL)
                 logger.warning(
                     "removing the session of %s: too much is in flight", longest.client_id
                 )
                 self._remove_session(longest)
+
+    def _queued_bytes(self) -> int:
+        return sum(session.queued_bytes for session in self.sessions.values())
 
     # Sessions.
 
@@ -298,6 +392,7 @@ class Router:
                     self._add_filter(session, topic_filter, options)
         for one in shared:  # once their members are there
             self.shares.restore(one)
+        self.backlogs.restore(self.sessions)
 
     def describe_all(self) -> list[Change]:
         """Describe all persistent sessions, and all wills."""
@@ -314,6 +409,7 @@ class Router:
 
     def on_clock_set(self) -> None:
         """Store all times anew that are stored by the wall clock, since it was set."""
+        self.log.follow_clock()
         self.expiry.on_clock_set(self.sessions)
         sessions = [session.expiring() for session in self.sessions.values() if not session.clean]
         self._store_anew(chain(self.shares.expiring(), *sessions))
@@ -346,10 +442,9 @@ class Router:
                 "removing the session of %s, the least used of %d, with %d queued messages",
                 absent.client_id,
                 len(self.sessions),
-                len(absent.queue.messages),
+                absent.waiting,
             )
-            self.counters.dropped_offline += len(absent.queue.messages)
-            self.counters.last_dropped_offline = absent.client_id
+            self._lose(absent, absent.waiting, Cause.TOO_MANY_SESSIONS)
             self._remove_session(absent)
 
     def drop_changed_users(self, users: Users) -> None:
@@ -368,6 +463,7 @@ class Router:
         if not session.clean:
             self.journal.record("forget", session.client_id)
         session.is_removed = True
+        self.backlogs.forget(session)
         filters = []
         for topic_filter in session.subscriptions:
             if topic_filter.startswith(PREFIX):
@@ -415,7 +511,17 @@ class Router:
 
         Subscribing to the same filter again replaces the options, and sends the retained messages again (3.8.4),
         unless the client has asked for fewer. The options are those of MQTT 5; in MQTT 3.1.1 there is only the QoS.
+        For filters that begin in the past, see `past.py`.
         """
+        past: Past | None = None
+        if topic_filter.startswith(PAST_PREFIX):
+            try:
+                past = self.backlogs.past_of(topic_filter, options)
+            except ValueError as error:
+                self.counters.subscriptions_refused += 1
+                self._log_refusal(f"refusing the filter {topic_filter[:80]!r}: {error}")
+                return SUBACK_REFUSED
+            topic_filter = past.topic_filter
         matched = matched_filter(topic_filter)
         if (
             not is_valid_filter(matched)
@@ -441,9 +547,17 @@ class Router:
         self.on_subscribed(topic_filter)
         if topic_filter.startswith(PREFIX):
             return options & QOS_MASK
-        if handling == 0 or (handling == SEND_RETAINED_IF_NEW and is_new):
+        if past is not None:
+            if is_new or handling != SEND_RETAINED_IF_NEW:
+                session.begin_past(past)
+        elif handling == 0 or (handling == SEND_RETAINED_IF_NEW and is_new):
             self._replay(session, topic_filter, options)
         return options & QOS_MASK
+
+    def _log_refusal(self, refusal: str) -> None:
+        if refusal != self._last_refusal:
+            logger.warning("%s", refusal)
+        self._last_refusal = refusal
 
     def keep_place(self, name: str, topic_filter: str) -> Callable[[], None]:
         """Let a shared subscription collect messages for a program, also while that does not run.
@@ -499,8 +613,11 @@ class Router:
 
     def unsubscribe(self, session: Session, topic_filter: str) -> bool:
         """Remove a subscription. Returns False if there is none."""
+        if topic_filter not in session.subscriptions:
+            topic_filter = live_filter(topic_filter)
         if session.subscriptions.pop(topic_filter, None) is None:
             return False
+        session.end_past(topic_filter)
         session.filter_levels -= topic_filter.count("/") + 1
         if not session.clean:
             self.journal.record("unsubscribe", session.client_id, topic_filter)

@@ -3,12 +3,11 @@
 Decides: what is written next, what waits and what is dropped.
 
 - QoS 0 waits only while the socket is congested, in a queue that drops its oldest messages.
-- QoS 1 and 2 are sent through a window of messages in flight, with a queue behind it. A client whose queue grows lags:
-  local publishers then wait for their acknowledgements for a while (`WriteScheduler.lagging`). If the queue reaches its
-  limit all the same, the client is a slow consumer: it is counted, logged and disconnected, since MQTT 3.1.1 has no
-  other way to signal this. Messages that were queued while it was away do not count.
-- Retained messages for a new subscription go first, as fast as window and socket allow. Live messages wait behind them,
-  so that no client receives an old value after a new one.
+- QoS 1 and 2 are sent through a window of messages in flight, with a queue behind it, and the delivery log behind that
+  (`backlogs.py`). A client whose queue grows lags: local publishers then wait for their acknowledgements for a while
+  (`WriteScheduler.lagging`).
+- Retained or past messages for a new subscription go first, as fast as window and socket allow. Live messages wait
+  behind them, so that no client receives an old value after a new one.
 - Replies to the client's packets go before messages, once `replies.py` releases them.
 - A persistent session records each change in the journal.
 
@@ -21,6 +20,7 @@ queued offline arrive with RETAIN set.
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING
 
 from flockmq.broker.embedded.admission.admitted_client import AdmittedClient
 from flockmq.broker.embedded.admission.topic_access import TopicAccess
@@ -41,10 +41,12 @@ from flockmq.broker.embedded.queues.queued_message import (
 )
 from flockmq.broker.embedded.queues.replies import ReplyQueue
 from flockmq.broker.embedded.sessions.output import Output
+from flockmq.broker.embedded.sessions.past import Past
 from flockmq.broker.embedded.sessions.session_journal import Change, SessionJournal, StoredSession
 from flockmq.broker.embedded.statistics import Counters
 from flockmq.broker.mqtt.bodies import MQTT_PACKET_BYTES_MAX, NEVER_S, NO_LOCAL, ConnectOptions
 from flockmq.broker.mqtt.packets import (
+    FLAG_RETAIN,
     PUBCOMP,
     PUBREC,
     PUBREL,
@@ -55,6 +57,9 @@ from flockmq.broker.mqtt.properties import encode_variable
 from flockmq.broker.mqtt.reason_codes import IMPLEMENTATION_ERROR, QUOTA_EXCEEDED
 from flockmq.broker.mqtt.topic_aliases import OutgoingAliases
 from flockmq.broker.topic_names import unfit_character
+
+if TYPE_CHECKING:
+    from flockmq.broker.log.reader import Reader
 
 logger = logging.getLogger(__name__)
 
@@ -83,6 +88,9 @@ class Session:
         self.dirty = self.early_write_queued = False
         self.is_removed = False  # nothing is delivered any more
         self.output: Output | None = None
+        self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
+        self.reader: Reader | None = None  # of those that do
+        self.pasts: list[Past] = []  # of subscriptions that still get past messages
         self.subscriptions: dict[str, int] = {}
         self.filter_levels = 0  # in all subscriptions
         self.replies = ReplyQueue(client_id, journal)
@@ -96,7 +104,7 @@ class Session:
         self._aliases: OutgoingAliases | None = None
         self._qos0_queue = Qos0Queue(limits, counters)
         self._replay: deque[SessionMessage] = deque()
-        self.queue = MessageQueue(client_id, limits, counters, journal)
+        self.queue = MessageQueue(client_id, limits, journal)
         self._waiting = self.queue.messages  # the same deque, for the hot path
         self._window = InFlightWindow(limits, client_id, journal)
         self._congested = False
@@ -150,10 +158,12 @@ class Session:
         self._ready.clear()
         self._ready_bytes = 0
         self._qos0_queue.clear()
-        self.queue.put_back([message for message in self._replay if message[0] & 0x06])
+        self.queue.put_back(
+            [each for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
+        )
         self._replay.clear()
+        self.pasts.clear()
         self._set_replaying(replaying=False)
-        self.queue.trim()
 
     def set_congested(self, *, congested: bool) -> None:
         """Note whether the socket's buffer is full."""
@@ -193,17 +203,16 @@ class Session:
             self.output is not None
             and not self._waiting
             and not self._replay
+            and not self.pasts
             and self._window.has_room
             and self.access is None
         ):
             self._ready.append(self._window.send(flags, topic_field, payload))
             return
         self.queue.add(flags, topic_field, payload)
-        if self.output is None:
-            self.queue.trim()
-        elif self.queue.is_full:
-            self.cut_off(f"{len(self._waiting)} messages wait")
-        elif not self._is_lagging and self.queue.backlog() > 1:
+        if self.queue.is_full:
+            self.uses_log = True
+        if not self._is_lagging and self.reader is None and self.queue.backlog() > 1:
             self._set_lagging(lagging=True)
 
     @property
@@ -235,6 +244,39 @@ class Session:
         self._blocked = self._blocked or bool(self._replay)
         if len(self._replay) > self._limits.replay_messages_max:
             self.cut_off(f"{len(self._replay)} retained messages wait")
+
+    def begin_past(self, past: Past) -> None:
+        """Deliver past messages before all that follow. They replace those that its filter still had to get."""
+        self.end_past(past.topic_filter)
+        self.pasts.append(past)
+        self._blocked = True
+
+    def end_past(self, topic_filter: str) -> None:
+        """Read no more past messages for a filter."""
+        self.pasts = [each for each in self.pasts if each.topic_filter != topic_filter]
+
+    def add_past(self, messages: list[SessionMessage]) -> None:
+        """Deliver past messages."""
+        self._replay.extend(messages)
+
+    @property
+    def wants_more(self) -> bool:
+        """Whether its client is ready for more messages from the log."""
+        if self.pasts:
+            return not self._replay
+        return self.uses_log and self.output is not None and self.queue.is_short
+
+    @property
+    def waiting(self) -> int:
+        """How many messages wait in its queue and in the log."""
+        return len(self._waiting) + (0 if self.reader is None else self.reader.waiting)
+
+    @property
+    def waiting_since_ms(self) -> int:
+        """Wall time since which they wait; 0: since before the start."""
+        if self._waiting or self.reader is None:
+            return self.queue.since_ms
+        return self.reader.since_ms
 
     # Acknowledgements.
 
@@ -341,6 +383,8 @@ class Session:
         if self._replay:
             needs_window = self._replay[0][0] & 0x06
             return not self._congested and (not needs_window or self._window.has_room)
+        if self.pasts:
+            return False
         if self._waiting:
             return self._window.has_room
         return bool(self._qos0_queue) and not self._congested
@@ -366,7 +410,7 @@ class Session:
                 frame = encode_queued(flags, topic_field, payload, 0, mqtt5=self.mqtt5)
                 self._ready.append(frame)
                 self._ready_bytes += len(frame)
-        if self._replay:
+        if self._replay or self.pasts:
             return
         self._set_replaying(replaying=False)
         queue, waiting = self.queue, self._waiting
@@ -453,7 +497,7 @@ class Session:
                 self._window.restore(message)
             else:
                 self.queue.restore(message)
-        self.queue.trim()
+        self.uses_log = self.queue.is_full
 
     def changes(self) -> list[Change]:
         """Describe the whole session, for a journal that could not be stored."""

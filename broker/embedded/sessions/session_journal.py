@@ -14,6 +14,7 @@ messages is not recorded, only that one is running; it starts anew after a resta
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
+from flockmq.broker.log.stored import LogChanges
 from flockmq.broker.mqtt.bodies import NEVER_S
 
 Change = tuple[str, tuple[object, ...]]
@@ -52,6 +53,7 @@ class SessionChanges(NamedTuple):
     whole: bool  # they describe all sessions, so everything that was stored before is deleted
     binding: bool  # a reply to a client depends on them, so they must be as durable as an acknowledged publish
     changes: list[Change]
+    log: LogChanges | None = None  # those of the delivery log
 
 
 class SessionJournal:
@@ -90,13 +92,15 @@ class SessionJournal:
             self._serial = max(self._serial, message.serial, message.sent)
             self._front = min(self._front, message.serial)
 
-    def take(self, everything: Callable[[], list[Change]]) -> SessionChanges | None:
+    def take(
+        self, everything: Callable[[], list[Change]], log: LogChanges | None = None
+    ) -> SessionChanges | None:
         """Return the changes, or None if there are none. `everything` describes all sessions, if that is necessary."""
-        if not self._changes and not self._whole:
+        if not self._changes and not self._whole and log is None:
             self.binding = False
             return None
         changes = everything() if self._whole else self._changes
-        taken = SessionChanges(self._whole, self.binding, changes)
+        taken = SessionChanges(self._whole, self.binding, changes, log)
         self._changes, self._whole, self.binding = [], False, False
         return taken
 

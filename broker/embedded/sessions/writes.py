@@ -27,6 +27,7 @@ class WriteScheduler:
 
     def __init__(self, request_flush: Callable[[], None], slices: TimeSlices) -> None:
         self.lagging: set[Output] = set()  # connections that publishers wait for; see `Session`
+        self.fill: Callable[[Session], None] = lambda _: None  # reads the log for a session
         self._request_flush = request_flush
         self._slices = slices
         self._dirty: list[Session] = []
@@ -101,6 +102,8 @@ class WriteScheduler:
                 self._held_back.append(session)
             if session.replies.awaits_sync:
                 self._awaiting_sync[session] = None
+            if (session.uses_log or session.pasts) and session.wants_more:
+                self.fill(session)
             if session.can_write_more:
                 if messages:
                     self.touch(session)

@@ -79,13 +79,6 @@ class SharedSubscription:
         on_done: Called when there is a message to report as done.
     """
 
-    # What `Router.route` reads of a session.
-    is_removed = False
-    early_write_queued = True
-    is_special = True
-    skips_own = False
-    mqtt5 = False
-
     def __init__(
         self,
         device: str,

@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from flockmq.broker.embedded.shares.members import MessageId
     from flockmq.broker.embedded.shares.program_member import ProgramMember
     from flockmq.broker.embedded.statistics import Counters
+    from flockmq.broker.log.reader import Reader
 
 __all__ = ["PREFIX", "SharedSubscriptions", "matched_filter", "split_shared"]
 
@@ -130,7 +131,7 @@ class SharedSubscriptions:
         limits: Limits,
         counters: Counters,
         journal: SessionJournal,
-        trie: Trie[Session | SharedSubscription],
+        trie: Trie[Session | SharedSubscription | Reader],
         *,
         wrote: Callable[[Session | ProgramMember], None],
         notify: Callable[[ShareNotice, int], bool],
@@ -335,7 +336,8 @@ class SharedSubscriptions:
     def _limit_held(self) -> None:
         limits, total = self._limits, self._total
         while (
-            total.messages > limits.queue_messages_max or total.size_bytes > limits.queue_bytes_max
+            total.messages > limits.shared_messages_max
+            or total.size_bytes > limits.shared_bytes_max
         ):
             largest = max(self._groups.values(), key=lambda each: each.size_bytes)
             largest.drop_oldest()

@@ -1,0 +1,43 @@
+"""Subscriptions that begin in the past: `$past/1h/home/#`.
+
+Such a filter is a subscription to its inner filter, with the same rights. Instead of the retained values, the client
+first gets the matching messages of that time, as far as `[store] keep` has kept them.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+from flockmq.broker.durations import parse_duration
+
+PAST_PREFIX: Final = "$past/"
+
+
+def live_filter(topic_filter: str) -> str:
+    """Return the inner filter of one that begins in the past, and any other one as it is."""
+    if not topic_filter.startswith(PAST_PREFIX):
+        return topic_filter
+    return topic_filter.removeprefix(PAST_PREFIX).partition("/")[2]
+
+
+def past_seconds(topic_filter: str) -> float:
+    """Return how far back a filter with PAST_PREFIX begins.
+
+    Raises:
+        ValueError: It is not of the form `$past/1h/FILTER`.
+    """
+    if live_filter(topic_filter)[:1] in {"", "$"}:
+        raise ValueError("it must be like $past/1h/home/#, with no other `$` filter inside")
+    return parse_duration(topic_filter.split("/")[1])
+
+
+@dataclass(slots=True)
+class Past:
+    """The past messages that one subscription still gets."""
+
+    topic_filter: str
+    options: int
+    since_ms: int
+    end: int
+    """The position in the log from which it gets messages live."""
+    position: int | None = None
+    """Where it reads on; None: that has to be found."""

@@ -1,0 +1,65 @@
+"""Who waits for messages and who has lost some, as `flockmq status` and the page show it."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+__all__ = ["Cause", "Kind", "LogStatistics", "Loss", "Waiting"]
+
+
+class Kind(StrEnum):
+    """What a reader is. The values are stored."""
+
+    CLIENT = "client"
+    BRIDGE = "bridge"
+    PAST = "past"
+    """What `[store] keep` keeps for those who subscribe late."""
+
+
+class Cause(StrEnum):
+    """Why messages were lost."""
+
+    LOG_FULL = "the log was full, and it had the most waiting"
+    TOO_OLD = "they were older than its `keep`"
+    NOT_STORED = "the disk took nothing more"
+    DAMAGED = "a file of the log is damaged or missing"
+    MEMORY_FULL = "all queues together were full, and its own was the longest"
+    TOO_MANY_SESSIONS = "there were too many sessions, and its own was the least used"
+
+
+class Waiting(msgspec.Struct, frozen=True):
+    """The messages that wait for one reader."""
+
+    kind: str
+    name: str
+    messages: int
+    size_bytes: int
+    since_ms: int
+    """Wall time since which the oldest one waits; 0: since before the device started."""
+
+
+class Loss(msgspec.Struct, frozen=True):
+    """The messages that one reader has lost for one cause. The names of the fields are stored."""
+
+    kind: str
+    name: str
+    messages: int
+    from_ms: int
+    """Wall time from which they are; 0: from before the device started."""
+    to_ms: int
+    cause: str
+    at_ms: int
+    """When the last of them was lost."""
+
+
+class LogStatistics(msgspec.Struct, frozen=True):
+    """The state of a log."""
+
+    size_bytes: int = 0
+    bytes_max: int = 0
+    waiting: tuple[Waiting, ...] = ()
+    """Those with the most messages first."""
+    lost: tuple[Loss, ...] = ()
+    """The latest first."""

@@ -1,0 +1,38 @@
+"""What the delivery log and the store give each other.
+
+Besides entries, the log stores a few named values, such as the positions of its readers. The store does not read them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+if TYPE_CHECKING:
+    from flockmq.broker.log.segments import Segments
+
+__all__ = ["LogChanges", "StoredLog"]
+
+
+class LogChanges(msgspec.Struct, array_like=True):
+    """What has changed in the log, as a record of the journal has it."""
+
+    batches: list[bytes] = []
+    """New entries in order: MessagePack arrays of them."""
+    values: dict[str, bytes | None] = {}
+    """By name; None deletes a value."""
+
+    def merge(self, newer: LogChanges) -> None:
+        """Add later changes."""
+        self.batches += newer.batches
+        self.values.update(newer.values)
+
+
+class StoredLog(NamedTuple):
+    """The log at a start."""
+
+    segments: Segments
+    values: dict[str, bytes]
+    batches: list[bytes]
+    """Entries behind the segments, if the disk did not take them."""

@@ -1,0 +1,181 @@
+"""Messages that wait in the delivery log reach a client as those do that wait in its queue."""
+
+import pytest
+
+from flockmq.broker.embedded.limits import Limits
+from flockmq.broker.log import clock
+from flockmq.broker.mqtt import packets
+from flockmq.broker.mqtt import properties as p
+from flockmq.broker.mqtt.bodies import NO_LOCAL, RETAIN_AS_PUBLISHED
+from tests.embedded.client5 import client5, publish5
+from tests.embedded.harness import client, running
+
+STAYS = [(p.SESSION_EXPIRY, 3600)]
+ALWAYS = Limits(copies_max=0)
+"""All that waits for an absent client is in the log."""
+
+
+async def leave(node, *filters, values=()):
+    async with client5(node, clean=False, values=STAYS) as five:
+        await five.subscribe(*filters, values=values)
+    await node.until(lambda: node.broker.statistics().connections == 0)
+
+
+def block(*values):
+    return p.encode_properties(values)[1:]
+
+
+async def test_options_and_properties_count_when_a_message_is_read():
+    async with running(limits=ALWAYS) as node:
+        await leave(node, ("t/#", 1 | RETAIN_AS_PUBLISHED), values=[(p.SUBSCRIPTION_ID, 7)])
+        node.broker.route("t/a", b"1", 2, retained=True, properties=block((p.CONTENT_TYPE, "x")))
+        node.broker.route("t/a", bytes(500), 1)
+        node.broker.route("t/a", b"not kept", 0)
+        node.broker.route("t/b", b"2", 1)
+        assert not node.broker.sessions["c"].queue.messages
+        values = [*STAYS, (p.MAXIMUM_PACKET_SIZE, 200)]
+        async with client5(node, clean=False, values=values) as five:
+            identifier = (p.SUBSCRIPTION_ID, 7)
+            assert await five.publish() == (3, "t/a", b"1", 1, [(p.CONTENT_TYPE, "x"), identifier])
+            assert await five.publish() == (2, "t/b", b"2", 2, [identifier])
+            await five.quiet()
+        assert node.broker.statistics().counters.too_long_for_client == 1
+
+
+async def test_messages_expire_in_the_log(monkeypatch):
+    async with running(limits=ALWAYS) as node:
+        await leave(node, ("t", 1))
+        for lifetime_s in (50, 1000):
+            lasts = block((p.MESSAGE_EXPIRY, lifetime_s))
+            node.broker.route("t", b"%d" % lifetime_s, 1, properties=lasts)
+        later_ms = clock._running_ms() + 100_000
+        monkeypatch.setattr(clock, "_running_ms", lambda: later_ms)
+        async with client5(node, clean=False, values=STAYS) as five:
+            _, _, payload, _, ((_, left_s),) = await five.publish()
+            assert payload == b"1000"
+            assert 800 <= left_s <= 900
+
+
+async def test_new_filter_gets_nothing_that_was_logged_before_it():
+    limits = Limits(inflight_messages_max=1, queue_messages_max=1)
+    async with running(limits=limits) as node, client(node) as one, client(node) as other:
+        await one.subscribe("a", 1)
+        await other.subscribe("#", 1)
+        for payload in (b"1", b"2", b"3"):
+            node.broker.route("a", payload, 1)
+            node.broker.route("b", b"old", 1)
+        node.request_flush()
+        _, _, _, packet_id = await one.publish()
+        await one.subscribe("b", 1)
+        node.broker.route("b", b"new", 1)
+        one.send(packets.encode_ack(packets.PUBACK, packet_id))
+        assert await one.take(3) == [b"2", b"3", b"new"]
+
+
+async def test_client_with_no_local_gets_none_of_its_own_from_the_log():
+    limits = Limits(inflight_messages_max=1, queue_messages_max=1)
+    async with running(limits=limits) as node, client5(node) as five:
+        await five.subscribe(("t", 1 | NO_LOCAL))
+        for payload in (b"1", b"2", b"3"):
+            node.broker.route("t", payload, 1)
+        node.request_flush()
+        _, _, _, packet_id, _ = await five.publish()
+        five.send(publish5("t", b"own", 1, packet_id=1))
+        await five.expect(packets.PUBACK)
+        node.broker.route("t", b"4", 1)
+        five.send(packets.encode_ack(packets.PUBACK, packet_id))
+        assert await five.take(3) == [b"2", b"3", b"4"]
+
+
+async def test_new_session_gets_nothing_of_the_one_before_it():
+    async with running(limits=ALWAYS) as node:
+        node.broker.keep_past(["#"], 60)  # so that the entries stay
+        await leave(node, ("t", 1))
+        node.broker.route("t", b"old", 1)
+        async with client5(node, clean=True):
+            pass
+        await leave(node, ("t", 1))
+        node.broker.route("t", b"new", 1)
+        async with client5(node, clean=False, values=STAYS) as five:
+            assert await five.take(1) == [b"new"]
+
+
+async def test_session_that_has_to_go_is_named_with_what_it_loses():
+    async with running(limits=Limits(copies_max=0, sessions_max=1)) as node:
+        await leave(node, ("t", 1))
+        for _ in range(3):
+            node.broker.route("t", b"x", 1)
+        (waiting,) = node.broker.statistics().log.waiting
+        assert (waiting.kind, waiting.name, waiting.messages) == ("client", "c", 3)
+        async with client(node, "another", clean=False):
+            pass
+        await node.until(lambda: "c" not in node.broker.sessions)
+        found = node.broker.statistics()
+        (loss,) = found.log.lost
+        assert (loss.name, loss.messages, loss.from_ms) == ("c", 3, waiting.since_ms)
+        assert "too many sessions" in loss.cause
+        assert (found.counters.dropped_offline, found.log.waiting) == (3, ())
+
+
+# Past messages.
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+async def test_past_goes_over_into_the_present_without_a_skip_or_a_repeat(qos):
+    async with running() as node, client(node) as late, client(node) as pub:
+        node.broker.keep_past(["home/#", "other"], 3600)
+        node.retained["home/lamp"] = (b"retained", 1)
+        sent = [b"%d" % number for number in range(2500)]
+        for payload in sent[:2000]:
+            node.broker.route("home/lamp", payload, qos)
+            node.broker.route("other", b"x", qos)
+        assert await late.subscribe("$past/1h/home/+", 1) == 1
+        pub.send(*(packets.encode_publish("home/lamp", n, qos, packet_id=1) for n in sent[2000:]))
+        assert await late.take(2500) == sent
+        late.send(b"\xa2\x13\0\2\0\x0f$past/1h/home/+")
+        await late.expect(packets.UNSUBACK)
+        assert node.broker.statistics().subscriptions == 0
+
+
+async def test_past_begins_at_its_time_and_not_before_what_is_kept(monkeypatch):
+    async with running() as node:
+        node.broker.keep_past(["#"], 7200)
+        running_ms, wall_ns = clock._running_ms(), clock.time.time_ns()
+        passed_ms = [0]
+        monkeypatch.setattr(clock, "_running_ms", lambda: running_ms + passed_ms[0])
+        monkeypatch.setattr(clock.time, "time_ns", lambda: wall_ns + passed_ms[0] * 1_000_000)
+        for payload in (b"150", b"100", b"50"):  # minutes ago
+            node.broker.route("t", payload, 0)
+            passed_ms[0] += 50 * 60_000
+        for since, expected in (("1h", [b"50"]), ("7d", [b"100", b"50"]), ("1m", [])):
+            async with client5(node) as late:
+                assert await late.subscribe((f"$past/{since}/t", 0)) == [0]
+                if not expected:
+                    node.broker.route("t", b"now", 0)
+                node.request_flush()
+                assert await late.take(len(expected) or 1) == (expected or [b"now"])
+                await late.quiet()
+
+
+@pytest.mark.parametrize(
+    ("topic_filter", "reason"),
+    [
+        ("$past/1h", "must be like $past/1h/home/#"),
+        ("$past/1h/$share/g/t", "no other `$` filter"),
+        ("$past/home/#", "'home' is no duration"),
+        ("$past/60/t", "'60' is no duration"),
+        ("$past/0s/t", "longer than 0"),
+        ("$past/1h/mesh/#", ""),
+    ],
+)
+async def test_invalid_past_is_refused_with_the_reason(topic_filter, reason, caplog):
+    async with running() as node, client(node) as late:
+        node.broker.keep_past(["#"], 60)
+        assert await late.subscribe(topic_filter) == packets.SUBACK_REFUSED
+        assert reason in caplog.text
+
+
+async def test_past_is_refused_where_nothing_is_kept(caplog):
+    async with running() as node, client(node) as late:
+        assert await late.subscribe("$past/1h/t") == packets.SUBACK_REFUSED
+        assert "set `keep` in [store]" in caplog.text
