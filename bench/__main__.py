@@ -34,6 +34,7 @@ NAMES: Final = (
     "durability",
     "broker",
     "path",
+    "reading",
     "mqtt5",
     "tags",
     "attacks",

@@ -34,7 +34,7 @@ from flockmq.broker.signing.model_envelope import write_envelope
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["seconds_until_all_know"]
+__all__ = ["INPUTS", "MODEL", "SITE", "packed", "seconds_until_all_know"]
 
 SITE: Final = "bench"
 MODEL: Final = "motion"
@@ -45,7 +45,7 @@ FEATURES: Final = 16
 async def seconds_until_all_know(devices: int, lessons: int) -> list[float]:
     """Return how long each lesson takes until all devices use it, from the end of `Device.teach` on."""
     with tempfile.TemporaryDirectory() as folder:
-        manifest = _packed(Path(folder))
+        manifest = packed(Path(folder))
         async with AsyncExitStack() as stack:
             fleet: list[Device] = []
             for number in range(devices):
@@ -59,7 +59,7 @@ async def seconds_until_all_know(devices: int, lessons: int) -> list[float]:
             return [await _teach(fleet, number) for number in range(lessons)]
 
 
-def _packed(folder: Path) -> bytes:
+def packed(folder: Path) -> bytes:
     """Pack a model that gives features, and return its manifest."""
     described = VersionDescription(MODEL, "1", "a benchmark", Rollout(), 0.0, 1.0, 1, None)
     draft, contents = pack(described, [("motion.onnx", random_dense(INPUTS, FEATURES, 1))])
