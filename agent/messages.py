@@ -1,4 +1,4 @@
-"""Payloads of the topic contract: a type for each topic class, a JSON decoder and an encoder.
+"""Payloads of the topic contract: their types, the table of topic classes, a JSON decoder and an encoder.
 
 Decides whether a payload is valid for its topic class. Field names include their unit and types their range. Unknown
 fields are ignored, so that newer versions can add some.
@@ -9,7 +9,7 @@ On failure: `PayloadInvalid`, one line that names the field. Writers get it too,
 from codecs import BOM_UTF8
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import Annotated, Any, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 import orjson
@@ -40,7 +40,7 @@ from flockmq.agent.payloads.base import (
     is_deeper,
 )
 from flockmq.agent.payloads.counted import Count, Hourly
-from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.junction import JunctionReading
 from flockmq.agent.payloads.lesson import Lesson
 from flockmq.agent.payloads.resources import Offer, Resources
 from flockmq.agent.text.written_values import may_have_long_number, read_json
@@ -49,15 +49,19 @@ from flockmq.broker.signing.model_envelope import ENVELOPE_BYTES_MAX
 from flockmq.broker.topics import COUNTER_MAX, REFUTATION_BITS, TTL_MS_MAX
 
 __all__ = [
+    "CLASSES",
+    "OF_A_DEVICE",
     "Alert",
     "Count",
     "Heartbeat",
     "Hourly",
     "Inference",
+    "JunctionReading",
     "Lesson",
     "Link",
     "Measurement",
     "Message",
+    "MessageClass",
     "Model",
     "ModelState",
     "ModelStatus",
@@ -67,6 +71,7 @@ __all__ = [
     "PayloadInvalid",
     "Reading",
     "Resources",
+    "SensorReading",
     "SignedModel",
     "Status",
     "TaskSet",
@@ -273,33 +278,71 @@ class Link(Payload, frozen=True):
     """Wall time of the writer, milliseconds since 1970."""
 
 
-class Measurement(Payload, frozen=True):
-    """A sensor's reading with fields of its own."""
+class SensorReading(Payload, frozen=True):
+    """A sensor's reading: any JSON object. One with all fields of a `JunctionReading` is decoded as that."""
 
     values: Mapping[str, Any]
 
 
-_TYPES: Final[dict[str, type[Payload]]] = {
-    "heartbeat": Heartbeat,
-    "status": Status,
-    "obstacle": Obstacle,
-    "count": Count,
-    "hourly": Hourly,
-    "task": TaskSet,
-    "model": SignedModel,
-    "model-status": ModelStatus,
-    "resources": Resources,
-    "sensor": Reading,
-    "inference": Inference,
-    "link": Link,
-    "alert": Alert,
-    "lesson": Lesson,
+Measurement = SensorReading
+Reading = JunctionReading
+"""Their names up to release 0.3.0."""
+
+
+class MessageClass(NamedTuple):
+    """What the agent does with a class of topics. `broker/topics.py` says how it travels."""
+
+    payload: type[Payload]
+    field: str
+    """That of `Snapshot` with its values; empty if there is none."""
+    held: Literal["kept", "fresh", "expiring"]
+    """In the digest until it is replaced; only the newest, and not in the digest; or until it expires."""
+    room_kib: int
+    """What the messages of one device may take in a world (`world/writers.py`). All classes together have 16 MiB."""
+    is_free: bool = False
+    """Whether its fields are free, so that a decoded value can be much larger than its payload."""
+    by_programs: bool = False
+    """Whether users' programs write it. Only flockmq writes the others."""
+    path: str = ""
+    """What follows the class in the paths of its values (`world/value_paths.py`); empty if there are none."""
+    is_regular: bool = False
+    """Whether its values are published again and again, so that silence means something."""
+    goes_with_device: bool = False
+    """Whether it is deleted if its device is removed, or no longer uses its name."""
+
+
+_NAMED: Final = "DEVICE/NAME/FIELD"
+# fmt: off
+CLASSES: Final[Mapping[str, MessageClass]] = {
+    # 256 readings, a dozen of them windows of 64 KB
+    "sensor": MessageClass(JunctionReading, "all_readings", "fresh", 6144,
+                           is_free=True, by_programs=True, path=_NAMED, is_regular=True),
+    # 16 results of 4,096 values
+    "inference": MessageClass(Inference, "inferences", "fresh", 3072,
+                              is_free=True, by_programs=True, path=_NAMED, is_regular=True),
+    "link": MessageClass(Link, "links", "fresh", 192, path=_NAMED),
+    "model-status": MessageClass(ModelStatus, "model_status", "kept", 192, path=_NAMED, goes_with_device=True),
+    "hourly": MessageClass(Hourly, "hourly", "kept", 256, path=_NAMED, goes_with_device=True),
+    # A device may report 300 others as lost.
+    "status": MessageClass(Status, "status", "kept", 768, path="DEVICE/FIELD"),
+    "resources": MessageClass(Resources, "resources", "fresh", 192, path="DEVICE/FIELD", is_regular=True),
+    "count": MessageClass(Count, "counts", "kept", 512, by_programs=True, path="NAME"),
+    "heartbeat": MessageClass(Heartbeat, "", "fresh", 192),
+    # The 512 that a device reports
+    "obstacle": MessageClass(Obstacle, "obstacles", "expiring", 1280, by_programs=True),
+    "task": MessageClass(TaskSet, "tasks", "kept", 768, is_free=True, by_programs=True),
+    # Ten of the largest manifests
+    "model": MessageClass(SignedModel, "models", "kept", 768),
+    # 700 values, since one device acts for the rules of all
+    "alert": MessageClass(Alert, "alerts", "kept", 1536),
+    "lesson": MessageClass(Lesson, "lessons", "kept", 512, goes_with_device=True),
 }
-_BY_PROGRAMS: Final = frozenset({"obstacle", "count", "task", "sensor", "inference"})
-"""Topic classes that users' programs write. Only flockmq writes the others."""
-_NAMES: Final = {kind: name for name, kind in _TYPES.items()}
-_READING_FIELDS: Final = frozenset(Reading.__struct_fields__)
-_READERS: Final = {name: msgspec.json.Decoder(kind).decode for name, kind in _TYPES.items()}
+"""The classes with typed payloads, by name. The comments say what their room is for."""
+# fmt: on
+OF_A_DEVICE: Final = tuple(name for name, row in CLASSES.items() if row.goes_with_device)
+_NAMES: Final = {row.payload: name for name, row in CLASSES.items()}
+_JUNCTION_FIELDS: Final = frozenset(JunctionReading.__struct_fields__)
+_READERS: Final = {name: msgspec.json.Decoder(row.payload).decode for name, row in CLASSES.items()}
 
 
 def decode(class_name: str, payload: bytes) -> Payload:
@@ -317,6 +360,10 @@ def decode(class_name: str, payload: bytes) -> Payload:
     bytes_max = ENVELOPE_BYTES_MAX if class_name == "model" else PAYLOAD_BYTES_MAX
     if len(payload) > bytes_max:
         raise PayloadInvalid(f"{class_name}: {len(payload)} bytes; send at most {bytes_max}")
+    if class_name == "sensor":
+        values = read_fields(payload, unless=_JUNCTION_FIELDS)
+        if values is not None:
+            return SensorReading(MappingProxyType(values))
     try:
         if not payload.isascii():
             payload.decode()  # msgspec does not check the text of fields that it skips
@@ -324,15 +371,12 @@ def decode(class_name: str, payload: bytes) -> Payload:
             message = read(payload)
         except msgspec.ValidationError as error:
             # Raised here, since an exception that a function got as an argument would keep all values in memory.
-            if class_name not in _BY_PROGRAMS or "`int`, got `float`" not in str(error):
+            if not CLASSES[class_name].by_programs or "`int`, got `float`" not in str(error):
                 raise
             message = _read_whole_numbers(class_name, payload)
     except UnicodeDecodeError:
         raise PayloadInvalid(f"{class_name}: not UTF-8; send JSON in UTF-8") from None
     except msgspec.MsgspecError as error:
-        measurement = _read_measurement(payload) if class_name == "sensor" else None
-        if measurement is not None:
-            return measurement
         if payload.startswith(BOM_UTF8):
             raise PayloadInvalid(
                 f"{class_name}: it begins with a byte-order mark; save the file as UTF-8 without one"
@@ -343,7 +387,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
         raise PayloadInvalid(f"{class_name}: {reason}") from None
     except RecursionError:
         raise PayloadInvalid(f"{class_name}: nested too deep; send a flat object") from None
-    at_ms = getattr(message, "at_ms", None) if class_name in _BY_PROGRAMS else None
+    at_ms = getattr(message, "at_ms", None) if CLASSES[class_name].by_programs else None
     if at_ms is not None and is_in_seconds(at_ms):
         raise PayloadInvalid(f"{class_name}: at_ms is in seconds; send milliseconds since 1970")
     return message
@@ -353,23 +397,15 @@ def _read_whole_numbers(class_name: str, payload: bytes) -> Payload:
     """Decode a refused payload of a user's program again, in which `60000.0` and `6e4` count as whole numbers."""
     value = whole_numbers(msgspec.json.decode(payload))
     try:
-        return msgspec.convert(value, _TYPES[class_name])
+        return msgspec.convert(value, CLASSES[class_name].payload)
     except msgspec.ValidationError as error:
         if "`int`, got `float`" not in str(error):
             raise
         raise msgspec.ValidationError(f"{error}; round it to a whole number") from None
 
 
-def _read_measurement(payload: bytes) -> Measurement | None:
-    """Return a sensor's reading with fields of its own; None if it has all fields of `Reading`, or is no object."""
-    values = read_fields(payload)
-    if values is None or values.keys() >= _READING_FIELDS:
-        return None
-    return Measurement(values=MappingProxyType(values))
-
-
-def read_fields(payload: bytes) -> dict[str, Any] | None:
-    """Return all fields of a reading; None if it is no JSON object.
+def read_fields(payload: bytes, unless: frozenset[str] = frozenset()) -> dict[str, Any] | None:
+    """Return all fields of a reading; None if it is no JSON object, or has all names of `unless`.
 
     Raises:
         PayloadInvalid: It is nested too deep.
@@ -378,7 +414,7 @@ def read_fields(payload: bytes) -> dict[str, Any] | None:
         values = orjson.loads(payload)
     except orjson.JSONDecodeError:
         return None
-    if not isinstance(values, dict):
+    if not isinstance(values, dict) or (unless and values.keys() >= unless):
         return None
     brackets = payload.count(b"{") + payload.count(b"[")
     if brackets > READING_LEVELS_MAX and is_deeper(values, READING_LEVELS_MAX):
@@ -392,7 +428,7 @@ def encode(message: Payload) -> bytes:
     Raises:
         PayloadInvalid: The message is outside its own ranges, which is a defect of its writer.
     """
-    if isinstance(message, Measurement):
+    if isinstance(message, SensorReading):
         return encode_reading(message.values)
     name = _NAMES[type(message)]
     try:

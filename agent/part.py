@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Batch",
+    "Counted",
     "Current",
     "Decided",
     "Judged",
@@ -102,8 +103,12 @@ class Observed(NamedTuple):
     """A sensor of this device has given an observation."""
 
     observation: Observation
+
+
+class Counted(NamedTuple):
+    """A sensor of this device adds to the fleet's counters, or obstacles have come into its sight."""
+
     counts: Sequence[tuple[str, int]]
-    """What it adds to the fleet's counters, the obstacles that have come into sight included."""
 
 
 class ObstaclePublished(NamedTuple):

@@ -74,7 +74,7 @@ class NewestMap(Generic[ValueT]):
             self._entries[key] = WeightedEntry(register, weight)
             heappush(self._by_weight, (weight, key))
             return True
-        newer = register.is_newer_than(known.register)
+        newer = register.stamp > known.register.stamp or register.is_newer_than(known.register)
         heavier = weight > known.weight
         if newer or heavier:
             self._entries[key] = WeightedEntry(

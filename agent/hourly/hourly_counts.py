@@ -18,7 +18,7 @@ from flockmq.agent.hourly.ledger import FILE, Ledger
 from flockmq.agent.hourly.sightings import NotCounted, at_once, numbers_of, risen
 from flockmq.agent.messages import PayloadInvalid, read_fields
 from flockmq.agent.noise import noise
-from flockmq.agent.part import Observed, Part
+from flockmq.agent.part import Counted, Part
 from flockmq.agent.payloads.counted import Hourly
 from flockmq.agent.world.value_paths import Entry, lacking, parse_path
 from flockmq.broker import topic_names
@@ -66,7 +66,7 @@ class HourlyCounts(Part):
         """How the topics of this device's readings begin."""
 
     def listens(self) -> Listeners:
-        return {"sensor": self._on_reading, Observed: self._add}
+        return {"sensor": self._on_reading, Counted: self._add}
 
     def runs(self) -> Runs:
         return {"hourly counts": self._run}
@@ -74,10 +74,10 @@ class HourlyCounts(Part):
     def names(self) -> Mapping[str, Collection[str]]:
         return {"hourly": self._hourly}
 
-    def _add(self, observed: Observed) -> None:
+    def _add(self, counted: Counted) -> None:
         """Take in what sensors add to the fleet's counters. Numbers below 0 count down, and so do not count here."""
         self._follow_clock()
-        for counter, number in observed.counts:
+        for counter, number in counted.counts:
             for name, path in self._paths.items():
                 if path.kind == "count" and path.name == counter:
                     self._take(name, max(0, number))

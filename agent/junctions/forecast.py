@@ -21,7 +21,7 @@ from flockmq.agent.junctions.features import (
     FeatureWindow,
     JunctionSecond,
 )
-from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.junction import JunctionReading
 from flockmq.broker.runtime.text_file import read_text
 from flockmq.broker.topic_names import TopicError, sensor_topic
 
@@ -61,7 +61,7 @@ class TrafficFeatures:
     def note(self, observation: Observation, world: Snapshot) -> bool:
         """Add a second to the window; an upstream junction without a recent reading counts as unknown."""
         own = observation.reading
-        if not isinstance(own, Reading):
+        if not isinstance(own, JunctionReading):
             return False
         if len(own.vehicles) != APPROACHES:
             raise ValueError(
@@ -85,7 +85,7 @@ class TrafficFeatures:
     def outcome(self, observation: Observation) -> Sequence[float]:
         """Return the standing vehicles per approach."""
         reading = observation.reading
-        assert isinstance(reading, Reading), "note() accepted it"
+        assert isinstance(reading, JunctionReading), "note() accepted it"
         return reading.standing
 
     def fill(self, into: FloatArray) -> None:
@@ -101,12 +101,12 @@ class TrafficFeatures:
         return 0 if self._oldest_ns is None else time.monotonic_ns() - self._oldest_ns
 
 
-def _is_junction(reading: Reading) -> bool:
+def _is_junction(reading: JunctionReading) -> bool:
     sizes = {len(reading.standing), len(reading.vehicles), len(reading.speed_mps)}
     return sizes == {APPROACHES} and reading.phase < PHASES
 
 
-def _junction_second(reading: Reading) -> JunctionSecond:
+def _junction_second(reading: JunctionReading) -> JunctionSecond:
     return JunctionSecond(reading.phase, reading.standing, reading.vehicles, reading.speed_mps)
 
 

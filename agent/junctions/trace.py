@@ -27,7 +27,7 @@ from flockmq.agent.config.options import read_options
 from flockmq.agent.config.typed_values import exists, is_in_seconds, whole_numbers
 from flockmq.agent.errors import SensorError
 from flockmq.agent.interfaces.sensor import Observation, Sighting
-from flockmq.agent.messages import Reading
+from flockmq.agent.messages import JunctionReading
 from flockmq.broker.errors import TextUnusable
 from flockmq.broker.runtime.text_file import decode_text
 
@@ -204,7 +204,7 @@ class TraceSensor:
         except (msgspec.MsgspecError, IndexError):
             self.unreadable += 1
             return None
-        reading = Reading(
+        reading = JunctionReading(
             tick_s=float(tick),
             phase=line.phase,
             standing=line.standing,

@@ -7,14 +7,14 @@ from msgspec import Meta
 
 from flockmq.agent.payloads.base import AtMs, Payload, SensorSecond
 
-__all__ = ["Reading", "reading_of_counts"]
+__all__ = ["JunctionReading", "reading_of_counts"]
 
 Vehicles: TypeAlias = Annotated[
     tuple[Annotated[int, Meta(ge=0, le=10_000)], ...], Meta(max_length=8)
 ]
 
 
-class Reading(Payload, frozen=True):
+class JunctionReading(Payload, frozen=True):
     """One second of a junction, as its camera and signal head measure it."""
 
     tick_s: SensorSecond
@@ -37,9 +37,9 @@ def reading_of_counts(
     in_view: Sequence[int],
     at_ms: int,
     speed_mps: Sequence[float] = (),
-) -> Reading:
+) -> JunctionReading:
     """Return the reading of a camera that counts per approach, without a signal phase."""
-    return Reading(
+    return JunctionReading(
         tick_s=tick_s,
         phase=0,
         standing=tuple(standing),

@@ -11,7 +11,7 @@ can change the template.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+import sys
 from hashlib import blake2b
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
 from flockmq.agent.text.names import shortened
 from flockmq.agent.text.written_values import names_an_id
 from flockmq.agent.world.units import unit_of
-from flockmq.agent.world.value_paths import RESULTS_MAX
+from flockmq.agent.world.value_paths import LEAVES_MAX, RESULTS_MAX, Steps, walk
 from flockmq.broker import topic_names
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from flockmq.agent.world.snapshot import Snapshot
 
@@ -31,8 +31,6 @@ __all__ = ["VALUES_MAX", "Kinds", "Value", "entity_of", "platform_of", "values_o
 
 VALUES_MAX: Final = 100
 """Entities for values of one device, about 40 KB of description. Guess."""
-FIELDS_MAX: Final = 256
-"""Fields of a reading that are looked at. One of 64 KB could have 10,000."""
 NAME_CHARACTERS_MAX: Final = 64
 TEXT_CHARACTERS_MAX: Final = 64
 """Longer texts are no states. Home Assistant takes up to 255. Guess."""
@@ -42,8 +40,6 @@ _TIMES: Final = frozenset({"at_ms", "tick_s"})
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]")
 TEXTS_MAX: Final = 2
 """Texts that a value may send beside numbers, such as `unavailable` and `unknown`. With more it is text itself."""
-Steps: TypeAlias = tuple[str | int, ...]
-"""The way to a value: names of fields, and places in arrays."""
 Kind: TypeAlias = Literal["number", "numeral", "switch", "text"]
 """A numeral is a number that comes as text, as from a serial port."""
 _NUMERAL: Final = re.compile(r"-?\d+\.\d+", re.ASCII)
@@ -107,19 +103,21 @@ def values_of(world: Snapshot, device: str) -> Iterator[tuple[Value, int]]:
     """Yield the values that a device measures now, and when each arrived."""
     for (of, name), heard in world.all_readings.items():
         if of == device:
-            for steps, shown, value in islice(_leaves(heard.message), FIELDS_MAX):
+            for steps, value in islice(walk(heard.message), LEAVES_MAX):
+                shown = ".".join(map(str, steps))
                 is_numeral = _NUMERAL.fullmatch(_text(value)) and not names_an_id(shown)
                 kind: Kind | None = "numeral" if is_numeral else _kind_of(value)
                 if kind is not None and shown not in _TIMES:
                     yield Value("reading", name, steps, shown, kind, _text(value)), heard.heard_ns
     for (of, name), result in world.inferences.items():
         if of == device:
-            outputs = _leaves(result.message.outputs, ("outputs",), in_arrays=True)
-            found = list(islice(outputs, RESULTS_MAX + 1))
-            for steps, shown, value in found if len(found) <= RESULTS_MAX else ():
+            outputs = result.message.outputs
+            found = list(islice(walk(outputs, sys.maxsize), RESULTS_MAX + 1))
+            for steps, value in found if len(found) <= RESULTS_MAX else ():
                 kind = _kind_of(value)
                 if kind is not None:
-                    yield Value("result", name, steps, shown, kind, _text(value)), result.heard_ns
+                    where = ("outputs", *steps), _shown(outputs, steps)
+                    yield Value("result", name, *where, kind, _text(value)), result.heard_ns
 
 
 def platform_of(value: Value) -> str:
@@ -157,21 +155,14 @@ def entity_of(value: Value, site: str, device: str) -> dict[str, Any]:
     return entity
 
 
-def _leaves(
-    value: Any, steps: Steps = (), shown: str = "", *, in_arrays: bool = False
-) -> Iterator[tuple[Steps, str, Any]]:
-    """Yield the way to each value, the same for people, and the value."""
-    items: list[tuple[str | int, Any]] = []
-    if isinstance(value, Mapping):
-        items = list(value.items())
-    elif in_arrays and isinstance(value, list):
-        items = list(enumerate(value[: RESULTS_MAX + 1]))
-    else:
-        yield steps, shown, value
-    for step, each in items:
-        is_only = isinstance(step, int) and len(items) == 1
-        name = shown if is_only else f"{shown}.{step}" if shown else str(step)
-        yield from _leaves(each, (*steps, step), name, in_arrays=in_arrays)
+def _shown(value: Any, steps: Steps) -> str:
+    """Return the way to a value for people: without places in arrays of one item."""
+    names = []
+    for step in steps:
+        if isinstance(step, str) or len(value) > 1:
+            names.append(str(step))
+        value = value[step]
+    return ".".join(names)
 
 
 def _kind_of(value: object) -> Kind | None:

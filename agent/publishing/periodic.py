@@ -11,18 +11,21 @@ from typing import TYPE_CHECKING, Final, Literal
 from flockmq.agent.limits import RELEASE_CHARACTERS_MAX
 from flockmq.agent.local_topics import COUNT_TOPIC, REMOVE_TOPIC, REMOVED_TOPIC
 from flockmq.agent.messages import Heartbeat, Resources
-from flockmq.agent.part import LinkChanged, Observed, OffersChanged, Part
+from flockmq.agent.part import Counted, LinkChanged, OffersChanged, Part
 from flockmq.agent.publishing.counts import Counts
 from flockmq.agent.publishing.link_topics import LinkTopics
 from flockmq.agent.publishing.presence import Presence
+from flockmq.agent.publishing.removal import (
+    delete_former_alerts,
+    delete_former_names,
+    remove_device,
+)
 from flockmq.agent.publishing.resources import CpuMeter, rss_mb, temperature_c
 from flockmq.agent.world.liveness import heartbeat_seconds
 from flockmq.broker import topic_names
 from flockmq.version import version
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from flockmq.agent.part import Listeners, Runs
     from flockmq.agent.parts import Home
     from flockmq.broker.delivered import Delivered
@@ -85,7 +88,7 @@ class PeriodicPublisher(Part):
         return {
             "local": self._on_local,
             LinkChanged: self._on_link,
-            Observed: lambda observed: self._counts.add(observed.counts),
+            Counted: lambda counted: self._counts.add(counted.counts),
             OffersChanged: lambda _: self._publish_resources(),
         }
 
@@ -105,7 +108,9 @@ class PeriodicPublisher(Part):
 
     def _on_local(self, message: Delivered, _: object) -> None:
         if message.topic == REMOVE_TOPIC:
-            removed = self._links.remove(message.payload, secured=self._is_secured)
+            removed = remove_device(
+                self._publisher, self._world.snapshot(), message.payload, secured=self._is_secured
+            )
             self._publisher.publish_local(REMOVED_TOPIC, removed)
         elif message.topic.startswith(COUNT_TOPIC):
             self._counts.correct(message.topic, message.payload)
@@ -207,35 +212,10 @@ class PeriodicPublisher(Part):
         self._links.publish_changes()
         in_use = self._parts.names()
         if in_use is not None:
-            self._delete_former(in_use)
+            world = self._world.snapshot()
+            delete_former_names(self._publisher, world, in_use)
             if self.uptime_s >= FORMER_RULES_S:
-                self._delete_former_alerts(in_use["alert"])
-
-    def _delete_former(self, in_use: Mapping[str, set[str]]) -> None:
-        """Delete what this device has published under names that device.toml no longer has."""
-        world = self._world.snapshot()
-        for published, names, topic in (
-            (world.model_status, in_use["model-status"], topic_names.model_status_topic),
-            (world.hourly, in_use["hourly"], topic_names.hourly_topic),
-            (world.lessons, in_use["lesson"], topic_names.lesson_topic),
-        ):
-            for device, name in published:
-                if device == self._device and name not in names:
-                    self._publisher.delete(topic(site=self._site, device=device, name=name))
-
-    def _delete_former_alerts(self, own: set[str]) -> None:
-        """Delete this device's alerts of rules that neither it nor any living device has."""
-        world = self._world.snapshot()
-        if not any(heard.message.by == self._device for heard in world.alerts.values()):
-            return
-        heard_of = map(world.resources.get, world.alive(time.monotonic_ns()))
-        rules = {rule for each in heard_of if each is not None for rule in each.message.rules}
-        rules.update(own)
-        for (rule, device, name), heard in world.alerts.items():
-            if heard.message.by == self._device and rule not in rules:
-                self._publisher.delete(
-                    topic_names.alert_topic(site=self._site, rule=rule, device=device, name=name)
-                )
+                delete_former_alerts(self._publisher, world, in_use["alert"])
 
     def _publish_resources(self) -> None:
         self._tells_rules = False

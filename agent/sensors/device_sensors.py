@@ -18,7 +18,7 @@ from flockmq.agent.errors import AgentError
 from flockmq.agent.interfaces.sensor import UNNAMED, KnowsName, Sensor
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_CHARACTERS_MAX
 from flockmq.agent.messages import Obstacle, PayloadInvalid, decode
-from flockmq.agent.part import Observed, ObstaclePublished, Part
+from flockmq.agent.part import Counted, Observed, ObstaclePublished, Part
 from flockmq.agent.publishing.counts import OBSTACLES_COUNT
 from flockmq.agent.sensors.asks_others import AsksOthers
 from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
@@ -182,8 +182,10 @@ class _OneSensor:
         if observation.reading is not None and self.runner.readings_rejected == rejected:
             self.silence.hear(str(observation.name), time.monotonic())
         appeared, parts = obstacles.appeared - appeared, device.home.parts
-        seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
-        parts.tell(Observed(observation, (*seen, *observation.counts)))
+        if appeared or observation.counts:
+            seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
+            parts.tell(Counted((*seen, *observation.counts)))
+        parts.tell(Observed(observation))
         if published and parts.is_heard(ObstaclePublished):
             await device.home.node.committed()
             for key, published_ns in published:

@@ -31,11 +31,10 @@ from flockmq.agent.sensors.payloads import (
     FieldNotations,
     PayloadUnclear,
     parsed,
-    places_in,
     values_in,
 )
 from flockmq.agent.text.names import ID_CHARACTERS_MAX, as_id
-from flockmq.agent.world.value_paths import value_at
+from flockmq.agent.world.value_paths import fields_in, value_at
 from flockmq.broker.regulars import Regulars
 from flockmq.broker.topic_names import TopicError, check_topic_filter
 
@@ -284,7 +283,7 @@ def _text_of_name(mapped: Mapped, topic: str, found: Any) -> str:
         value = value_at(found, place)
         if value is None or isinstance(value, dict | list):
             raise PayloadUnclear(
-                f"it has no {place} for name {mapped.name}; correct name, since it has {places_in(found)}"
+                f"it has no {place} for name {mapped.name}; correct name, since it has {fields_in(found)}"
             )
         return str(value)
 

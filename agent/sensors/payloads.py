@@ -25,17 +25,16 @@ from flockmq.agent.text.written_values import (
     says_nothing,
     value_of,
 )
-from flockmq.agent.world.value_paths import value_at
+from flockmq.agent.world.value_paths import fields_in, value_at
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Mapping
 
 __all__ = [
     "VALUE",
     "FieldNotations",
     "PayloadUnclear",
     "parsed",
-    "places_in",
     "values_in",
     "values_of",
 ]
@@ -219,23 +218,8 @@ def _selected(found: dict[str, Any], fields: Mapping[str, str]) -> dict[str, Any
             values[name] = value
     if not values:
         places = " or ".join(list(fields.values())[:SHOWN_MAX])
-        raise PayloadUnclear(f"it has no {places}; correct fields, since it has {places_in(found)}")
+        raise PayloadUnclear(f"it has no {places}; correct fields, since it has {fields_in(found)}")
     return values
-
-
-def places_in(found: Any) -> str:
-    """Return the first places that have values, for a message."""
-    places = list(_places(found))[:SHOWN_MAX] if isinstance(found, dict) else []
-    return ", ".join(places) or "nothing"
-
-
-def _places(found: dict[str, Any]) -> Iterator[str]:
-    """Yield the places of the values in an object and in those directly inside it."""
-    for name, value in found.items():
-        if isinstance(value, dict) and value:
-            yield from (f"{name}.{inner}" for inner in value)
-        else:
-            yield name
 
 
 def _clean(value: Any, levels: int, place: str, read: Callable[[str, str], Any]) -> Any:

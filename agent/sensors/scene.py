@@ -22,7 +22,7 @@ from flockmq.broker.regulars import Regulars
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from flockmq.agent.payloads.junction import Reading
+    from flockmq.agent.payloads.junction import JunctionReading
     from flockmq.agent.sensors.camera_options import Options
     from flockmq.agent.sensors.detections import Box, Detection
     from flockmq.agent.sensors.lens import Lens
@@ -139,7 +139,7 @@ class Scene:
         tracks: Iterable[Track],
         captured_ns: int,
         speeds: Sequence[float],
-    ) -> Reading:
+    ) -> JunctionReading:
         """Return the reading of a road junction."""
         return reading_of_counts(
             max(0.0, (captured_ns - self._began_ns) / 1e9),

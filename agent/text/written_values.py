@@ -82,7 +82,8 @@ _ID_FIELD: Final = re.compile(
     r"(?:[\W_]?(?:number|no|nr|code))?)\Z"
 )
 """The last words of a field's name, as in `card_id`, `serialNumber` and `DS18B20.Id`."""
-_LONG: Final = re.compile(r"\d{19}")
+may_have_long_number: Final = re.compile(r"\d{19}").search
+"""Finds what may be a whole number of more than 64 bits in a JSON text, which is an id."""
 _BITS_64: Final = range(-(2**63), 2**64)
 
 
@@ -217,11 +218,6 @@ def names_an_id(field: str) -> bool:
 def says_nothing(value: object) -> bool:
     """Return whether a value is a text that only says that there is none."""
     return isinstance(value, str) and value.strip().lower() in _NOTHING
-
-
-def may_have_long_number(text: str) -> bool:
-    """Return whether a JSON text may have a whole number of more than 64 bits, which is an id."""
-    return _LONG.search(text) is not None
 
 
 def read_json(text: str) -> Any:

@@ -136,20 +136,15 @@ class _Intervals:
 class Liveness:
     """Tracks all other devices of the site."""
 
-    __slots__ = ("_ended", "_intervals", "health", "peers")
+    __slots__ = ("_ended", "_intervals", "factor", "peers")
 
     def __init__(self) -> None:
         self.peers: View[str, PeerLiveness] = View()
         """All devices with a heartbeat that have not published `down`; at most `PEERS_MAX`."""
         self._intervals: dict[str, _Intervals] = {}
         self._ended: dict[str, int] = {}
-        self.health = 0
-        """0 (good) to `HEALTH_MAX`: how late our own event loop has been lately."""
-
-    @property
-    def factor(self) -> int:
-        """What every time-out is multiplied by; 1 if our own event loop is on time."""
-        return self.health + 1
+        self.factor = 1
+        """What every time-out is multiplied by: 1, and up to `HEALTH_MAX` more if our event loop was late lately."""
 
     def heartbeat(self, device: str, incarnation: int, now_ns: int) -> None:
         """Process a heartbeat."""
@@ -194,7 +189,7 @@ class Liveness:
     def loop_lag(self, lag_ns: int) -> None:
         """Note how late our event loop ran a timer; call it about once a second."""
         step = 1 if lag_ns > LAG_TOLERATED_NS else -1
-        self.health = min(max(self.health + step, 0), HEALTH_MAX)
+        self.factor = min(max(self.factor + step, 1), 1 + HEALTH_MAX)
 
     def exclude_pause(self, lag_ns: int, now_ns: int) -> None:
         """Do not count the time for which our process was paused as silence of the others."""

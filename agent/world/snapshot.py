@@ -4,7 +4,7 @@ It consists of the frozen parts of `agent.world.view`, so creating one only cost
 """
 
 from collections.abc import Mapping
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -12,30 +12,19 @@ from flockmq.agent.messages import (
     Alert,
     Hourly,
     Inference,
+    JunctionReading,
     Lesson,
     Link,
     Model,
     ModelStatus,
     Obstacle,
-    Reading,
     Resources,
     Status,
 )
 from flockmq.agent.world.liveness import PeerLiveness
+from flockmq.agent.world.view import Heard
 
 __all__ = ["Heard", "Seen", "Snapshot"]
-
-ValueT = TypeVar("ValueT")
-
-
-class Heard(NamedTuple, Generic[ValueT]):
-    """A fresh value and the time of its arrival."""
-
-    message: ValueT
-    heard_ns: int
-    """Monotonic time of arrival on this device."""
-    clock: int
-    """The writer's hybrid logical clock."""
 
 
 class Seen(msgspec.Struct, frozen=True, gc=False):
@@ -90,7 +79,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """By (device, neighbour): round trip and traffic."""
     alerts: Mapping[tuple[str, str, str], Heard[Alert]] = {}
     """By (rule, device, name): the newest alert about each value."""
-    readings: Mapping[tuple[str, str], Heard[Reading]]
+    readings: Mapping[tuple[str, str], Heard[JunctionReading]]
     """Of `all_readings`, those of the recorded road junctions and of cameras."""
     measurements: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
     """The others."""

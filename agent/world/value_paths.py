@@ -17,10 +17,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
+from flockmq.agent.messages import CLASSES
 from flockmq.broker.topic_names import is_id
 
 if TYPE_CHECKING:
@@ -31,13 +32,16 @@ if TYPE_CHECKING:
 
 __all__ = [
     "FLEET",
+    "LEAVES_MAX",
     "RESULTS_MAX",
     "Entry",
     "Found",
     "PathInvalid",
+    "Steps",
     "ValuePath",
     "entries",
     "entry",
+    "fields_in",
     "holding",
     "lacking",
     "leaves",
@@ -45,6 +49,7 @@ __all__ = [
     "parse_path",
     "results_of",
     "value_at",
+    "walk",
 ]
 
 FLEET: Final = "fleet"
@@ -61,19 +66,11 @@ SHOWN_MAX: Final = 6
 RESULTS_MAX: Final = 8
 """Values in the results of a model that are listed one by one. More are a series or features. Guess."""
 
-_NAMED: Final = {
-    "sensor": "all_readings",
-    "inference": "inferences",
-    "link": "links",
-    "model-status": "model_status",
-    "hourly": "hourly",
-}
-"""Kinds with a device and a name, and their attribute of `Snapshot`."""
-_UNNAMED: Final = ("status", "resources")
-"""Kinds with a device only. Their attributes have the same names."""
-_REGULAR: Final = frozenset({"sensor", "inference", "resources"})
-"""Kinds that are published again and again, so that their silence means something."""
-_KINDS: Final = (*_NAMED, *_UNNAMED, "count")
+_KINDS: Final = [name for name, row in CLASSES.items() if row.path]
+_NAMED: Final = {name for name in _KINDS if "DEVICE/NAME" in CLASSES[name].path}
+"""Kinds with a device and a name."""
+Steps: TypeAlias = tuple[str | int, ...]
+"""The way to a value: names of fields, and places in arrays."""
 
 
 class PathInvalid(ValueError):
@@ -129,7 +126,7 @@ class ValuePath(NamedTuple):
     @property
     def is_regular(self) -> bool:
         """Whether such values are published again and again, not only when they change."""
-        return self.kind in _REGULAR
+        return CLASSES[self.kind].is_regular
 
     def topic_filter(self, site: str) -> str:
         """Return the filter of the topics whose messages have the values."""
@@ -173,7 +170,7 @@ def parse_path(text: str) -> ValuePath:
         raise PathInvalid(
             f'{shown} begins with "{kind[:32]}"; begin with one of {", ".join(_KINDS)}'
         )
-    form = _form(kind)
+    form = f"{kind}/{CLASSES[kind].path}"
     slashes = (
         -1 if kind == "count" else form.count("/")
     )  # further ones belong to a field such as l/min
@@ -197,12 +194,6 @@ def parse_path(text: str) -> ValuePath:
     return ValuePath(kind, levels[0], levels[1] if kind in _NAMED else kind, field)
 
 
-def _form(kind: str) -> str:
-    if kind == "count":
-        return "count/NAME"
-    return f"{kind}/DEVICE/NAME/FIELD" if kind in _NAMED else f"{kind}/DEVICE/FIELD"
-
-
 def entries(world: Snapshot, kind: str) -> Iterator[Entry]:
     """Yield all messages of a kind that have values."""
     for key, held in holding(world, kind).items():
@@ -214,8 +205,7 @@ def holding(world: Snapshot, kind: str) -> Mapping[Any, Any]:
 
     Between two snapshots, unchanged messages are the same objects, and so is a part in which nothing has changed.
     """
-    attribute = _NAMED.get(kind) or ("counts" if kind == "count" else kind)
-    found: Mapping[Any, Any] = getattr(world, attribute)
+    found: Mapping[Any, Any] = getattr(world, CLASSES[kind].field)
     return found
 
 
@@ -237,20 +227,29 @@ def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:
         message: The message.
         items: Whether the items of an array are fields, too, if it has at most `ITEMS_MAX`.
     """
-    left, is_doubtful = LEAVES_MAX, False
-    waiting: list[tuple[str, Any]] = [("", message)]
-    while waiting and left:
-        field, value = waiting.pop()
-        fields = _fields(value)
-        if items and isinstance(value, list | tuple) and len(value) <= ITEMS_MAX:
-            fields = list(enumerate(value))
-        if fields is not None:
-            prefix = f"{field}." if field else ""
-            is_doubtful = is_doubtful or any("." in str(key) for key, _ in fields)
-            waiting += [(f"{prefix}{key}", each) for key, each in reversed(fields)]
-        elif value is not None and not (is_doubtful and value_at(message, field) is not value):
-            left -= 1
+    left = LEAVES_MAX
+    for steps, value in walk(message, ITEMS_MAX if items else -1):
+        field = ".".join(map(str, steps))
+        if value is not None and (len(steps) < 2 or value_at(message, field) is value):
             yield field, value
+            if not (left := left - 1):
+                return
+
+
+def walk(value: Any, items_max: int = -1, steps: Steps = ()) -> Iterator[tuple[Steps, Any]]:
+    """Yield the way to each value that is no object, and the value. Arrays of up to `items_max` items are entered."""
+    inner: Iterable[tuple[Any, Any]]
+    if isinstance(value, Mapping):
+        inner = value.items()
+    elif isinstance(value, msgspec.Struct):
+        inner = msgspec.structs.asdict(value).items()
+    elif isinstance(value, list | tuple) and len(value) <= items_max:
+        inner = enumerate(value)
+    else:
+        yield steps, value
+        return
+    for step, each in inner:
+        yield from walk(each, items_max, (*steps, step))
 
 
 def near(path: ValuePath, world: Snapshot) -> Iterator[str]:
@@ -265,8 +264,12 @@ def near(path: ValuePath, world: Snapshot) -> Iterator[str]:
 
 def lacking(field: str, message: Any) -> str:
     """Return that a message has no such field, and which ones it has."""
-    known = ", ".join(name for name, _ in islice(leaves(message), SHOWN_MAX))
-    return f"has no {field}; it has {known or 'nothing'}"
+    return f"has no {field}; it has {fields_in(message)}"
+
+
+def fields_in(message: Any) -> str:
+    """Return the first fields of a message, for people."""
+    return ", ".join(name for name, _ in islice(leaves(message), SHOWN_MAX)) or "nothing"
 
 
 def results_of(inference: Inference) -> list[tuple[str, Any]]:
@@ -277,15 +280,6 @@ def results_of(inference: Inference) -> list[tuple[str, Any]]:
     return [
         (f"outputs.{field}", value) for field, value in found if not isinstance(value, list | tuple)
     ]
-
-
-def _fields(value: Any) -> list[tuple[Any, Any]] | None:
-    """Return the fields of an object; None if it is none."""
-    if isinstance(value, Mapping):
-        return list(value.items())
-    if isinstance(value, msgspec.Struct):
-        return [(name, getattr(value, name)) for name in value.__struct_fields__]
-    return None
 
 
 def value_at(value: Any, place: str, missing: Any = None) -> Any:

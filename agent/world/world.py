@@ -4,14 +4,7 @@ Theory of operation. Every topic has one register, ordered by (rank, clock, orig
 Obstacles are registers too, ranked by their version. They are kept until the latest expiry among their events, even
 after their removal, since an older event could still arrive and bring them back. Counts and task sets are joined over
 all devices. So the state depends on the set of received messages, not on their order or number.
-
-    topic class                     stored as                       in digest
-    status model model-status alert register                        yes
-    lesson hourly                   register                        yes
-    count task                      register, joined over devices   yes
-    obstacle                        register until expiry           present, unexpired ones
-    sensor inference resources link newest                          no
-    heartbeat                       newest, feeds liveness          no
+`CLASSES` in `messages.py` says how each class is held.
 
 Decides: which messages are applied, stale or invalid. Assumes: the broker has checked who may write where. Clocks are
 hybrid logical, one integer `wall_ms << 16 | logical`, and may be wrong. `now_ns` is monotonic; expiry is counted from
@@ -33,21 +26,21 @@ from flockmq.agent.crdt.orset import OrSet
 from flockmq.agent.crdt.registers import Register
 from flockmq.agent.limits import FRESH_TOPICS_MAX, KEPT_TOPICS_MAX, OBSTACLES_MAX
 from flockmq.agent.messages import (
+    CLASSES,
+    OF_A_DEVICE,
     Alert,
     Count,
     Heartbeat,
-    Hourly,
     Inference,
-    Lesson,
+    JunctionReading,
     Link,
-    Measurement,
     Model,
     ModelStatus,
     Obstacle,
     Payload,
     PayloadInvalid,
-    Reading,
     Resources,
+    SensorReading,
     SignedModel,
     Status,
     TaskSet,
@@ -55,11 +48,10 @@ from flockmq.agent.messages import (
 )
 from flockmq.agent.world.liveness import Liveness
 from flockmq.agent.world.outcomes import Applied, Invalid, Outcome, Statistics
-from flockmq.agent.world.readings import Readings
 from flockmq.agent.world.replicas import counter_of, task_set_of, with_room_for_a_replica
 from flockmq.agent.world.snapshot import Heard, Seen, Snapshot
-from flockmq.agent.world.view import View
-from flockmq.agent.world.writers import OTHERS, ROOMS, Writers
+from flockmq.agent.world.view import Readings, View
+from flockmq.agent.world.writers import ROOMS, Room, Writers
 from flockmq.broker.mesh.clock import LOGICAL_BITS
 from flockmq.broker.topic_names import sensor_topic
 from flockmq.broker.topics import TABLE, classify, parse
@@ -73,7 +65,6 @@ _APPLIED: Final = Outcome.APPLIED
 _MS: Final = 1_000_000
 _PLACES_MAX: Final = 16_384
 """Topics whose class and view are cached, about 6 MB. The cache is emptied when full; a lookup costs 3 us."""
-_KEPT: Final = ("status", "count", "hourly", "task", "model", "model-status", "alert", "lesson")
 _DELETABLE: Final = {row.name for row in TABLE if row.retained}
 
 
@@ -125,38 +116,17 @@ class World:
         self._outcomes: dict[str, dict[Outcome, int]] = {}
         self._places: dict[str, _Place] = {}
         self._last_invalid: dict[str, Invalid] = {}
-        self._status: View[str, Status] = View()
-        self._seen: View[tuple[str, str], Seen] = View()
-        self._models: View[str, Model] = View()
-        self._counts: View[str, int] = View()
-        self._hourly: View[tuple[str, str], Hourly] = View()
-        self._tasks: View[str, frozenset[str]] = View()
-        self._model_status: View[tuple[str, str], ModelStatus] = View()
         self._readings = Readings()
-        self._inferences: View[tuple[str, str], Heard[Inference]] = View()
-        self._resources: View[str, Heard[Resources]] = View()
-        self._links: View[tuple[str, str], Heard[Link]] = View()
-        self._alerts: View[tuple[str, str, str], Heard[Alert]] = View()
+        self._views: dict[str, View[Any, Any]] = {
+            name: View() for name, row in CLASSES.items() if row.field
+        }
+        """By topic class."""
+        self._views["sensor"] = self._readings.everything
+        self._seen = self._views["obstacle"]
         self.settings: View[str, Any] = View()
         """Set by the device, which checks who has signed them."""
-        self._lessons: View[tuple[str, str], Lesson] = View()
-        self._views: dict[str, View[Any, Any]] = {
-            "status": self._status,
-            "obstacle": self._seen,
-            "model": self._models,
-            "model-status": self._model_status,
-            "hourly": self._hourly,
-            "inference": self._inferences,
-            "resources": self._resources,
-            "link": self._links,
-            "alert": self._alerts,
-            "lesson": self._lessons,
-        }
-        self._pools: dict[str, NewestMap[Payload]] = {
-            "obstacle": self._obstacles,
-            **dict.fromkeys(_KEPT, self._kept),
-            **dict.fromkeys(("heartbeat", "sensor", "inference", "resources", "link"), self._fresh),
-        }
+        pools = {"kept": self._kept, "fresh": self._fresh, "expiring": self._obstacles}
+        self._pools = {name: pools[row.held] for name, row in CLASSES.items()}
 
     def apply(self, message: Applied, now_ns: int) -> Outcome:
         """Apply one message."""
@@ -198,7 +168,9 @@ class World:
             value = decode("sensor", payload)
         except PayloadInvalid:
             return
-        assert isinstance(value, Reading | Measurement), "decode() returns these for sensors"
+        assert isinstance(value, JunctionReading | SensorReading), (
+            "decode() returns these for sensors"
+        )
         device = f"{ids['site']}/{ids['device']}"
         self._readings.put((device, ids["name"]), value, payload, now_ns, 0)
         if self._writers.hold(topic, device, "sensor", ROOMS["sensor"].cost(payload)):
@@ -230,7 +202,7 @@ class World:
 
     def result(self, device: str, model: str) -> Heard[Inference] | None:
         """Return the newest result of a model; None if there is none."""
-        return self._inferences.get((device, model))
+        return self._views["inference"].get((device, model))
 
     def is_deleted(self, topic: str) -> bool:
         """Return whether somebody has deleted a retained value. One that was left out for lack of room is not."""
@@ -248,15 +220,15 @@ class World:
 
     def remove_device(self, device: str) -> None:
         """Show nothing of a device any more that it has published itself, until it publishes again."""
-        self._status.set(device, None)
-        _remove_keys(self._links, (device,))
+        self._views["status"].set(device, None)
+        _remove_keys(self._views["link"], (device,))
         self.remove_statements((device,))
         self._remove_device(device)
 
     def remove_statements(self, devices: Container[str]) -> None:
         """Show nothing any more by which some devices move others: lessons, reports about models, obstacles."""
-        for view in (self._model_status, self._lessons, self._hourly, self._seen):
-            _remove_keys(view, devices)
+        for name in (*OF_A_DEVICE, "obstacle"):
+            _remove_keys(self._views[name], devices)
 
     def forget_deleted(self, topic: str) -> None:
         """Forget that a retained value was deleted, so that one of a lower rank may follow."""
@@ -269,12 +241,11 @@ class World:
         """Yield topic, payload and QoS of the newest reading or result on a topic, as it arrived."""
         register = self._fresh.get(topic)
         name = "" if register is None else classify(topic).name
-        view: View[Any, Any] | None = None
-        if name == "sensor":
-            view = self._readings.everything
-        elif name == "inference":
-            view = self._inferences
-        if register is not None and view is not None and view.get(_key(parse(topic))) is not None:
+        if (
+            register
+            and name in {"sensor", "inference"}
+            and self._views[name].get(_key(parse(topic)))
+        ):
             yield topic, register.payload, 0
 
     def snapshot(self) -> Snapshot:
@@ -285,22 +256,10 @@ class World:
             newest_ns=self._newest_ns,
             patience_factor=self.liveness.factor,
             peers=self.liveness.peers.frozen(),
-            status=self._status.frozen(),
-            obstacles=self._seen.frozen(),
-            models=self._models.frozen(),
-            counts=self._counts.frozen(),
-            hourly=self._hourly.frozen(),
-            tasks=self._tasks.frozen(),
-            model_status=self._model_status.frozen(),
             readings=self._readings.junctions.frozen(),
             measurements=self._readings.others.frozen(),
-            all_readings=self._readings.everything.frozen(),
-            inferences=self._inferences.frozen(),
-            resources=self._resources.frozen(),
-            links=self._links.frozen(),
-            alerts=self._alerts.frozen(),
             settings=self.settings.frozen(),
-            lessons=self._lessons.frozen(),
+            **{CLASSES[name].field: view.frozen() for name, view in self._views.items()},
         )
 
     def digest(self, at_clock: int) -> str:
@@ -342,7 +301,7 @@ class World:
             pool = None
         counts = self._outcomes.setdefault(name, {})
         take = self._apply_obstacle if pool is self._obstacles else self._apply
-        key, room = _key(ids) if pool is not None else "", ROOMS.get(name, OTHERS)
+        key, room = _key(ids) if pool is not None else "", ROOMS.get(name, Room(0))
         place = _Place(name, ids, key, pool, counts, take, room.small_bytes, room.small_cost)
         if len(self._places) >= _PLACES_MAX:
             self._places.clear()
@@ -396,7 +355,7 @@ class World:
 
     def _note_cost(self, place: _Place, message: Applied, pool: NewestMap[Payload]) -> None:
         """Note what a message takes, and forget the oldest ones of its device if they take too much."""
-        place.cost = ROOMS.get(place.name, OTHERS).cost(message.payload)
+        place.cost = ROOMS[place.name].cost(message.payload)
         origin, writers = message.origin, self._writers
         if writers.hold(message.topic, origin, place.name, place.cost):
             excess = writers.excess(origin, place.name, lambda topic: _worth(pool.get(topic)))
@@ -418,7 +377,7 @@ class World:
                 self._join_count(ids, counter_of(ids["device"], value))
             case TaskSet():
                 self._join_tasks(ids, task_set_of(value))
-            case Reading() | Measurement():
+            case JunctionReading() | SensorReading():
                 gone = self._readings.put(place.key, value, message.payload, now_ns, message.clock)
                 if gone is not None:  # or passing phones would push out others by their memory
                     topics = [sensor_topic(site=self.site, device=ids["device"], name=gone)]
@@ -431,7 +390,7 @@ class World:
                 if isinstance(value, Link) and value.state == "down":
                     self.liveness.link_lost(ids["neighbour"])
             case SignedModel():
-                self._models.set(place.key, value.manifest)
+                self._views["model"].set(place.key, value.manifest)
             case None:
                 self._hide(name, ids)
                 if name == "status":
@@ -451,29 +410,29 @@ class World:
             self._join_count(ids, None)
         elif name == "task":
             self._join_tasks(ids, None)
-        elif name in self._views:
-            self._views[name].set(_key(ids), None)
         elif name == "sensor":
             self._readings.remove((ids["device"], ids["name"]))
+        elif name in self._views:
+            self._views[name].set(_key(ids), None)
 
     def _remove_device(self, device: str) -> None:
         """Remove what is not retained of a device whose status was deleted, since it will not return."""
         self.liveness.forget(device)
-        self._resources.set(device, None)
+        self._views["resources"].set(device, None)
         self._readings.remove_device(device)
-        _remove_keys(self._inferences, (device,))
+        _remove_keys(self._views["inference"], (device,))
 
     def _join_count(self, ids: dict[str, str], replica: PnCounter | None) -> None:
         name = ids["name"]
         self._counters.put(name, ids["device"], replica)
         joined = self._counters.get(name)
-        self._counts.set(name, None if joined is None else joined.value)
+        self._views["count"].set(name, None if joined is None else joined.value)
 
     def _join_tasks(self, ids: dict[str, str], replica: OrSet | None) -> None:
         task = ids["id"]
         self._task_sets.put(task, ids["device"], replica)
         joined = self._task_sets.get(task)
-        self._tasks.set(task, None if joined is None else joined.value)
+        self._views["task"].set(task, None if joined is None else joined.value)
 
     def _forget(self, topics: Iterable[str]) -> int:
         count = 0

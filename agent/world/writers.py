@@ -9,10 +9,11 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-__all__ = ["OTHERS", "ROOMS", "Room", "Writers"]
+from flockmq.agent.messages import CLASSES
+
+__all__ = ["ROOMS", "Room", "Writers"]
 
 KIB: Final = 1024
-MIB: Final = 1024 * KIB
 
 
 class Room(NamedTuple):
@@ -44,20 +45,7 @@ class Room(NamedTuple):
         return 2 * size + objects + 2 * KIB  # texts are copied
 
 
-ROOMS: Final = {
-    "sensor": Room(6 * MIB, is_free=True),  # 256 readings, a dozen of them windows of 64 KB
-    "inference": Room(3 * MIB, is_free=True),  # 16 results of 4,096 values
-    "obstacle": Room(5 * MIB // 4),  # the 512 that a device reports
-    "alert": Room(3 * MIB // 2),  # 700 values, since one device acts for the rules of all
-    "status": Room(3 * MIB // 4),  # a device may report 300 others as lost
-    "model": Room(3 * MIB // 4),  # ten of the largest manifests
-    "task": Room(3 * MIB // 4, is_free=True),
-    "lesson": Room(MIB // 2),
-    "count": Room(MIB // 2),
-    "hourly": Room(MIB // 4),
-}
-"""By class of topics. All together, with OTHERS for four more classes, are 16 MiB."""
-OTHERS: Final = Room(3 * MIB // 16)
+ROOMS: Final = {name: Room(row.room_kib * KIB, row.is_free) for name, row in CLASSES.items()}
 NAMED_MAX: Final = 32
 """Devices that are counted by name; a person does not read more. Guess."""
 LEFT_SHARE: Final = 8
@@ -83,7 +71,7 @@ class Writers:
         self._owners[topic] = owner
         self._held.setdefault(owner, {})[topic] = cost
         self._sizes[owner] += cost
-        return self._sizes[owner] > ROOMS.get(name, OTHERS).bytes_max
+        return self._sizes[owner] > ROOMS[name].bytes_max
 
     def release(self, topics: Iterable[str]) -> None:
         """Forget topics."""
@@ -98,7 +86,7 @@ class Writers:
     def excess(self, device: str, name: str, worth: Callable[[str], tuple[int, int]]) -> list[str]:
         """Return which topics of a device that has too much have to go, those worth least first, and count them."""
         owner = device, name
-        held, bytes_max = self._held[owner], ROOMS.get(name, OTHERS).bytes_max
+        held, bytes_max = self._held[owner], ROOMS[name].bytes_max
         excess, found = self._sizes[owner] - bytes_max + bytes_max // LEFT_SHARE, []
         for topic in sorted(held, key=worth):
             if excess <= 0:

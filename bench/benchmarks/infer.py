@@ -40,7 +40,7 @@ from flockmq.agent.infer.runtimes.tflite import PROBE_MODEL
 from flockmq.agent.interfaces.sensor import SENSOR_NAME, Observation
 from flockmq.agent.junctions.features import INPUT_SHAPE
 from flockmq.agent.junctions.forecast import make
-from flockmq.agent.messages import Heartbeat, Reading, encode
+from flockmq.agent.messages import Heartbeat, JunctionReading, encode
 from flockmq.agent.world.world import World
 from flockmq.broker.mesh.clock import LOGICAL_BITS
 from flockmq.broker.node import Delivered
@@ -187,7 +187,7 @@ def _world(result: BenchResult, plan: InferPlan) -> None:
     """Measure a snapshot of a large world after one more message, and the features from it."""
     world, clock = World(SITE, "near"), time.time_ns() // 1_000_000 << LOGICAL_BITS
     devices = [JUNCTION, *(f"dev-{number}" for number in range(DEVICES - 1))]
-    reading = Reading(1.0, 1, (1, 2, 3, 4), (2, 3, 4, 5), (5.0, 6.0, 7.0, 8.0), 1)
+    reading = JunctionReading(1.0, 1, (1, 2, 3, 4), (2, 3, 4, 5), (5.0, 6.0, 7.0, 8.0), 1)
     for device in devices:
         beat = heartbeat_topic(site=SITE, device=device)
         seen = sensor_topic(site=SITE, device=device, name=SENSOR_NAME)

@@ -71,7 +71,8 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     """Send readings one by one, and count."""
     with tempfile.TemporaryDirectory() as folder:
         counted = await _count(Path(folder), 5 if quick else READINGS)
-    calls = Counter(min(counted, key=len))
+    fewest = min(counted, key=len)
+    calls = Counter(fewest)
     result = BenchResult("reading")
     result.add(
         "a reading",

@@ -31,7 +31,7 @@ from flockmq.agent.junctions.trace import shipped_traces
 from flockmq.agent.models.adopt.error_comparison import ErrorComparison
 from flockmq.agent.models.package.manifest import Rollout
 from flockmq.agent.models.package.package_folder import PackageFolder
-from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.junction import JunctionReading
 from flockmq.agent.world.snapshot import Heard
 
 __all__ = ["run"]
@@ -84,10 +84,10 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
     return result
 
 
-def _readings(path: Any) -> list[Reading]:
+def _readings(path: Any) -> list[JunctionReading]:
     seconds = map(json.loads, gzip.decompress(path.read_bytes()).splitlines())
     return [
-        Reading(
+        JunctionReading(
             tick_s=float(second["t_s"]),
             phase=second["phase"],
             standing=second["standing"],
@@ -99,7 +99,7 @@ def _readings(path: Any) -> list[Reading]:
     ]
 
 
-def _errors(junction: str, traces: dict[str, list[Reading]]) -> Errors:
+def _errors(junction: str, traces: dict[str, list[JunctionReading]]) -> Errors:
     """Return the errors of all models at a junction that knows the readings of the others."""
     features = forecast.make(junction, {})
     runtime, packages = find_runtime(), PackageFolder()

@@ -22,7 +22,7 @@ from flockmq.agent.junctions import forecast
 from flockmq.agent.junctions.features import INPUT_SHAPE
 from flockmq.agent.junctions.trace import shipped_traces
 from flockmq.agent.models.package.package_folder import PackageFolder
-from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.junction import JunctionReading
 from flockmq.agent.world.snapshot import Heard
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def forecast_error(late_ms: Sequence[float], seconds: int, seed: int) -> float:
     names = sorted(path.name.partition(".")[0] for path in shipped_traces().glob("*.jsonl.gz"))
     readings = {
         name: [
-            Reading(float(at), line.phase, line.standing, line.vehicles, line.speed_mps, 0)
+            JunctionReading(float(at), line.phase, line.standing, line.vehicles, line.speed_mps, 0)
             for at, line in enumerate(trace[:seconds])
         ]
         for name, trace in zip(names, traces(), strict=True)

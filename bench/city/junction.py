@@ -15,7 +15,7 @@ import msgspec
 from flockmq.agent.interfaces.sensor import SENSOR_NAME, Sighting
 from flockmq.agent.junctions.trace import APPROACHES, Line, shipped_traces
 from flockmq.agent.messages import Count, Heartbeat, Inference, Link, encode
-from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.junction import JunctionReading
 from flockmq.agent.payloads.resources import Resources
 from flockmq.agent.sensors.obstacles import ObstacleTracker
 from flockmq.agent.world.liveness import heartbeat_seconds
@@ -69,7 +69,7 @@ def reading_at(number: int, second: int, now_ns: int) -> tuple[Line, bytes]:
     """Return a second of a junction's trace, and its reading. All junctions have different traffic."""
     trace = traces()[number % len(traces())]
     line = trace[(second + 37 * number) % len(trace)]
-    reading = Reading(
+    reading = JunctionReading(
         tick_s=float(second),
         phase=line.phase,
         standing=line.standing,

@@ -20,7 +20,7 @@ from flockmq.agent.infer.kinds import Kind
 from flockmq.agent.infer.loop import Decision, Filled, InferenceLoop
 from flockmq.agent.interfaces.sensor import Observation
 from flockmq.agent.junctions.forecast import make
-from flockmq.agent.messages import Reading
+from flockmq.agent.messages import JunctionReading
 from flockmq.agent.models.package.package_folder import PackageFolder
 from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.world.world import World
@@ -99,7 +99,7 @@ class DecidingDevice(NodeRole):
     def _capture(self) -> None:
         captured_ns = time.monotonic_ns()
         self._tick_s += 1
-        reading = Reading(
+        reading = JunctionReading(
             tick_s=self._tick_s,
             phase=self._tick_s // 20 % 4,
             standing=(1, 2, 3, 4),

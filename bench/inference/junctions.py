@@ -24,7 +24,7 @@ from flockmq.agent.interfaces.sensor import SENSOR_NAME, Observation
 from flockmq.agent.junctions import trace
 from flockmq.agent.junctions.features import INPUT_SHAPE
 from flockmq.agent.junctions.forecast import Judge, make
-from flockmq.agent.messages import Inference, Reading, decode, encode
+from flockmq.agent.messages import Inference, JunctionReading, decode, encode
 from flockmq.agent.models.package.manifest import encode_manifest, manifest_from_draft
 from flockmq.agent.models.package.package_folder import PackageFolder
 from flockmq.agent.observer import Observer
@@ -227,7 +227,7 @@ class Centre(BenchRole):
         features = self._features.get(junction)
         if features is None:
             return None
-        assert isinstance(reading, Reading)
+        assert isinstance(reading, JunctionReading)
         features.note(Observation(now_ns, reading, ()), self._world.snapshot())
         features.fill(self._input)
         forecast = self._backend.invoke(self._input).reshape(-1)

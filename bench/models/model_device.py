@@ -21,7 +21,7 @@ from flockmq.agent.config.config import BrokerConfig, Config, ModelConfig, Senso
 from flockmq.agent.demo.fleet.procfs import cpu_s, family
 from flockmq.agent.device import Device
 from flockmq.agent.interfaces.sensor import Observation, Sighting
-from flockmq.agent.messages import Reading
+from flockmq.agent.messages import JunctionReading
 from flockmq.agent.observer import Observer
 from flockmq.broker.links.link import Neighbour
 
@@ -186,7 +186,7 @@ class _Sensor:
         tick_s = 0
         while True:
             await asyncio.sleep(max(0, due_ns - time.monotonic_ns()) / 1e9)
-            reading = Reading(float(tick_s), 1, (1, 2, 3, 4), (2, 3, 4, 5), (5.0,) * 4, 1)
+            reading = JunctionReading(float(tick_s), 1, (1, 2, 3, 4), (2, 3, 4, 5), (5.0,) * 4, 1)
             sighting = Sighting(f"{_SEEN}{due_ns}", "vehicle", "north", 10.0)
             yield Observation(due_ns, reading, (sighting,))
             due_ns, tick_s = due_ns + self._every_ns, tick_s + 1

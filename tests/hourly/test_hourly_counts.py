@@ -11,7 +11,7 @@ import pytest
 from flockmq.agent.config.hourly import HourlyConfig
 from flockmq.agent.hourly import hourly_counts, ledger
 from flockmq.agent.noise import noise
-from flockmq.agent.part import Observed
+from flockmq.agent.part import Counted
 from flockmq.broker.errors import SecretUnusable
 from tests.hourly.here import START, VISITORS, Here
 
@@ -266,7 +266,7 @@ def test_all_that_sensors_count_can_be_used(tmp_path, quiet):
     for vehicles in ([0, 3], [1, 1], [1, 4]):
         here.see(vehicles, name="north", field="vehicles")
         here.see(vehicles, name="south", field="vehicles")
-    here.counts._add(Observed(None, [("obstacles", 2), ("obstacles", -1), ("entry", 5)]))
+    here.counts._add(Counted([("obstacles", 2), ("obstacles", -1), ("entry", 5)]))
     here.hour += 1
     here.look()
     assert here.sent == [("people", START, 2), ("cars", START, 8), ("stopped", START, 2)]

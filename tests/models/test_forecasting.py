@@ -14,7 +14,7 @@ from flockmq.agent.infer.loop import InferenceLoop
 from flockmq.agent.infer.outputs import published_outputs
 from flockmq.agent.interfaces.sensor import Observation
 from flockmq.agent.models.adopt.follower import ModelFollower
-from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.junction import JunctionReading
 from flockmq.agent.reports.report_fields import DeviceReport
 from tests.models.devices import one, running, state
 from tests.models.follow import good, payload
@@ -91,7 +91,7 @@ def test_first_version_that_the_features_do_not_fit_is_rejected(tmp_path):
     async def story():
         async with one(tmp_path, models=tmp_path / "models") as (each, _):
             counts = (0,) * 4
-            reading = Reading(
+            reading = JunctionReading(
                 tick_s=1.0, phase=0, standing=counts, vehicles=counts, speed_mps=(0.0,) * 4, at_ms=1
             )
             each._inference.observe(Observation(time.monotonic_ns(), reading))

@@ -27,7 +27,7 @@ def heartbeats(others, *, releases=()):
         world.liveness.heartbeat(f"d{number}", 1, time.monotonic_ns())
     for number, release in enumerate(releases):
         resources = Resources(0, 0, 0, None, 0, release=release)
-        world._resources.set(f"d{number}", Heard(resources, 0, 0))
+        world._views["resources"].set(f"d{number}", Heard(resources, 0, 0))
     config = SimpleNamespace(rule=(), neighbour=())
     home = Home(config, publisher.node, world, publisher, None, None, {}, None, Parts("a"))
     periodic = PeriodicPublisher(home)

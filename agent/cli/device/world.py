@@ -18,7 +18,7 @@ from flockmq.agent.cli.text import print_line
 from flockmq.agent.errors import NoDevice
 from flockmq.agent.interfaces.sensor import silent_sensors
 from flockmq.agent.local_topics import WORLD_TOPIC
-from flockmq.agent.payloads.junction import Reading
+from flockmq.agent.payloads.junction import JunctionReading
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -29,7 +29,7 @@ __all__ = ["WorldView", "read_world", "render", "world"]
 
 WAIT_S: Final = 10.0
 """The device answers a subscription at once, unless it is very busy."""
-JUNCTION_FIELDS: Final = frozenset({*Reading.__struct_fields__, "age_ms"})
+JUNCTION_FIELDS: Final = frozenset({*JunctionReading.__struct_fields__, "age_ms"})
 VALUES_CHARACTERS_MAX: Final = 200
 """Characters of a reading or result that are shown; `--json` shows all of it."""
 

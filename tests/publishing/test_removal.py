@@ -4,16 +4,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from flockmq.agent.publishing.link_topics import LinkTopics
+from flockmq.agent.publishing.removal import remove_device
 from flockmq.agent.world.world import World
 
 
 def test_device_that_is_asked_to_remove_itself_is_still_running():
     node = SimpleNamespace(retained_entries=lambda _: ())
     publisher = SimpleNamespace(device="a", site="s", node=node, delete=lambda _: True)
-    links = LinkTopics(publisher, World("s", "a"))
+    world = World("s", "a").snapshot()
     for name, alive in (("a", True), ("b", False)):
-        assert links.remove(name.encode(), secured=True) == {
+        assert remove_device(publisher, world, name.encode(), secured=True) == {
             "device": name,
             "topics": 0,
             "alive": alive,
@@ -22,9 +22,9 @@ def test_device_that_is_asked_to_remove_itself_is_still_running():
 
 def test_name_that_no_device_can_have_removes_nothing():
     node = SimpleNamespace(retained_entries=lambda _: (), retained_value=lambda _: b"{}")
-    links = LinkTopics(SimpleNamespace(device="a", site="s", node=node), World("s", "a"))
+    publisher, world = SimpleNamespace(device="a", site="s", node=node), World("s", "a").snapshot()
     for name in (b"", b"Pump 1", b"+", b"a/b", b"\xff"):
-        assert links.remove(name, secured=False)["topics"] == 0
+        assert remove_device(publisher, world, name, secured=False)["topics"] == 0
 
 
 @pytest.mark.parametrize("alive", [True, False])
@@ -51,8 +51,7 @@ def test_only_the_links_of_a_running_device_are_deleted(alive):
         },
         alive=lambda _: ["b"] if alive else [],
     )
-    links = LinkTopics(publisher, SimpleNamespace(snapshot=lambda: world))
-    links.remove(b"b", secured=False)
+    remove_device(publisher, world, b"b", secured=False)
     others = [
         description[0],
         "flock/v1/s/alert/gas/b/air",
