@@ -59,7 +59,7 @@ def test_failed_sensor_of_a_running_device_is_shown(tmp_path, monkeypatch):
 
     findings = asyncio.run(story())
     assert any(what.startswith("lot-1 is running, up ") for what in findings)
-    failed = findings["lot-1: sensor delivers nothing"]
+    failed = findings["lot-1: sensor is silent"]
     assert (failed.state, failed.advice.partition(";")[0]) == ("warn", "OSError: no such port")
     assert not any(what.startswith("port ") for what in findings)
     assert any(what.endswith(" is free") for what in found())
@@ -209,3 +209,13 @@ def test_doctor_checks_discovery(tmp_path):
     nowhere = "host = '::1'\n[discovery]\nmdns = true"
     shown = run_cli("doctor", "--config", device_toml(tmp_path, nowhere)).out
     assert re.search("mDNS cannot be used on ::1: .*\n.*set seeds", shown)
+
+
+def test_answer_comes_first_and_the_device_toml_here_is_checked(tmp_path):
+    device_toml(tmp_path)
+    assert output_of("doctor", cwd=tmp_path).startswith("A device can work here")
+    device_toml(tmp_path, "prot = 1")
+    code, shown, _ = run_cli("doctor", cwd=tmp_path)
+    answer, worst, *_ = shown.splitlines()
+    assert (code, worst.split()[0]) == (1, "missing")
+    assert answer.startswith("A device cannot work here: 1 problem")

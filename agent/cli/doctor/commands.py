@@ -16,11 +16,12 @@ doctor_app = typer.Typer(rich_markup_mode=None)
 @doctor_app.command()
 def doctor(
     config: Annotated[
-        Path | None, path_option(help="Also check this device.toml and what it refers to.")
+        Path | None,
+        path_option(help="Configuration to check; by default device.toml, if there is one."),
     ] = None,
     json: Json = False,
 ) -> None:
-    """Check this machine, and suggest how to correct problems."""
+    """Check this machine and device.toml, and suggest how to correct problems."""
     from flockmq.agent.cli.doctor.doctor import doctor as do_doctor
 
     raise typer.Exit(do_doctor(config, as_json=json))

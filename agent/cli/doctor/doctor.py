@@ -9,14 +9,17 @@ import platform
 import shutil
 import struct
 import sys
-from typing import TYPE_CHECKING
+from collections import Counter
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
 from rich.markup import escape
 
 from flockmq.agent.cli.doctor.device_toml import check_device_toml
 from flockmq.agent.cli.doctor.finding import Finding, check_port
 from flockmq.agent.cli.tables import console_for_tables
-from flockmq.agent.cli.text import print_json
+from flockmq.agent.cli.text import count_of, print_json
+from flockmq.agent.config.typed_values import exists
 from flockmq.agent.infer.backend import RuntimeUnavailable
 from flockmq.agent.infer.runtimes import edgetpu, onnx, tflite
 from flockmq.broker.runtime.machine_code import is_compiled
@@ -24,27 +27,40 @@ from flockmq.broker.runtime.wall_clock import is_synchronised
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
 __all__ = ["doctor", "findings"]
 
+USUAL_CONFIG: Final = Path("device.toml")
+_WORST_FIRST: Final = ("missing", "warn", "ok")
+
 
 def doctor(config_path: Path | None, *, as_json: bool = False) -> int:
-    """Print all findings; return the exit status."""
+    """Print a summary and all findings, the worst first; return the exit status."""
+    if config_path is None and exists(USUAL_CONFIG):
+        config_path = USUAL_CONFIG
+    found = list(findings(config_path))
+    status = int(any(finding.state == "missing" for finding in found))
     if as_json:
-        found = list(findings(config_path))
         print_json({"findings": [finding._asdict() for finding in found]})
-        return int(any(finding.state == "missing" for finding in found))
+        return status
     console = console_for_tables()
     colours = {"ok": "green", "warn": "yellow", "missing": "red"}
-    worst = 0
-    for finding in findings(config_path):
+    console.print(_summary(found))
+    for finding in sorted(found, key=lambda each: _WORST_FIRST.index(each.state)):
         colour = colours[finding.state]
         console.print(f"[{colour}]{finding.state:>7}[/{colour}]  {escape(finding.what)}")
         if finding.advice:
             console.print(f"         {escape(finding.advice)}")
-        worst = max(worst, finding.state == "missing")
-    return worst
+    return status
+
+
+def _summary(found: list[Finding]) -> str:
+    """Return in one line whether a device can run here."""
+    states = Counter(finding.state for finding in found)
+    warnings = f", with {count_of(states['warn'], 'warning')}" if states["warn"] else ""
+    if states["missing"]:
+        return f"[bold red]A device cannot work here: {count_of(states['missing'], 'problem')}[/]{warnings}"
+    return f"[bold green]A device can work here[/]{warnings}"
 
 
 def findings(config_path: Path | None) -> Iterator[Finding]:
