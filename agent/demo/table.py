@@ -80,11 +80,11 @@ def render(board: TableData, now_ns: int, columns: int) -> RenderableType:
     table = Table(box=box.SIMPLE_HEAD, pad_edge=False, padding=(0, 1, 0, 0))
     table.add_column("device\nprocess", no_wrap=True)
     table.add_column("links\nms", no_wrap=True)
-    for head in ("alive", "obst.", "model"):
+    for head in ("up", "obj.", "model"):
         table.add_column(f"{head}\n", justify="right", no_wrap=True)
     table.add_column("forecast\nn e s w", justify="right", no_wrap=True)
-    table.add_column("obstacle\nto state", justify="right", no_wrap=True)
-    table.add_column("capture to\ndecision", justify="right", no_wrap=True)
+    table.add_column("object\nto state", justify="right", no_wrap=True)
+    table.add_column("capture to\nresult", justify="right", no_wrap=True)
     for name in DEVICES:
         report = board.reports.get(name)
         device = Text.assemble((name, "bold"), f"\n{board.pids.get(name, '')}")

@@ -179,7 +179,7 @@ class Journal:
             silent = silent_sensors(states)
             for name in silent:
                 if name not in was:
-                    text = f"{name} of {device} delivers nothing ({states[name]})"
+                    text = f"{name} of {device} is silent"
                     self.add("device", "bad", text)
             for name in was:
                 if name not in silent and name in states:
@@ -217,7 +217,7 @@ class Journal:
 _DEVICE_EVENTS: Final[dict[str, tuple[Level, str, str]]] = {
     "lost": ("bad", "is lost", "are lost"),
     "stopped": ("note", "was stopped", "were stopped"),
-    "up": ("good", "has joined", "have joined"),
+    "up": ("good", "is up", "are up"),
     "back": ("good", "is back", "are back"),
 }
 

@@ -239,9 +239,9 @@ class InferenceLoop(Generic[R]):
         self._failed += not isinstance(problem, TooLate | StateTooOld | InputIncomplete)
         failure = f"{type(problem).__name__}: {problem.reason}"
         if isinstance(problem, InputIncomplete):
-            logger.debug("no decision yet: %s", failure)
+            logger.debug("no result yet: %s", failure)
         elif not self._failing or failure != self._last_failure:
-            logger.warning("no decision: %s", failure)
+            logger.warning("no result: %s", failure)
         self._failing, self._last_failure = True, failure
 
     def _fill_newest(self, into: Any) -> tuple[R, Filled]:

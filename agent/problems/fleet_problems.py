@@ -49,7 +49,7 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
             )  # fmt: skip
         for sensor in silent_sensors(resources.sensors):  # earlier releases say no more
             yield Found(
-                "sensor", f"{sensor} delivers nothing", f"it is {resources.sensors[sensor]}",
+                "sensor", f"{sensor} is silent", f"its state is {resources.sensors[sensor]}",
                 f"`flockmq status` on {device} says more", device=device, about=sensor,
             )  # fmt: skip
     for device, about in world.resources.items():
@@ -72,14 +72,14 @@ def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[F
     for name in sorted(name for name, state in states.items() if state == "lost"):
         peer = world.peers.get(name)
         yield Found(
-            "device", "does not answer",
+            "device", "is lost",
             do="check its power and network; if it will not return, use `flockmq fleet remove`",
             device=name, for_s=(now_ns - peer.heard_ns) / 1e9 if peer is not None else 0.0,
         )  # fmt: skip
     for name, state in states.items():
         if state == "unheard":
             yield Found(
-                "device", "does not answer", "it was up before this device started",
+                "device", "is lost", "it was up before this device started",
                 "start it, or use `flockmq fleet remove` if it will not return", device=name, after_s=UNHEARD_S,
             )  # fmt: skip
 

@@ -146,7 +146,7 @@ def _missing(name: str, reason: str, state: str | None) -> Iterator[Found]:
             "check its address and port, and firewalls between the two", NOTE, about=name, after_s=DETOUR_S,
         )  # fmt: skip
     elif state != "stopped":
-        what = "has not answered yet" if state is None else "does not answer"
+        what = "has not been heard yet" if state is None else "is lost"
         yield Found(
             "device", what, reason, "start it, or correct its address in device.toml",
             device=name, after_s=ALONE_S,
@@ -190,12 +190,12 @@ def _sensors(report: DeviceReport) -> Iterator[tuple[str, SensorState]]:
 def _sensor(name: str, sensor: SensorState) -> Iterator[Found]:
     if sensor.state not in {"", *WORKING_STATES}:
         yield Found(
-            "sensor", f"{name} delivers nothing", sensor.last_problem or f"it is {sensor.state}",
+            "sensor", f"{name} is silent", sensor.last_problem or f"it is {sensor.state}",
             f"check its power, cable and address; {_LOG}", about=name, for_s=sensor.quiet_s,
         )  # fmt: skip
     elif sensor.state != "delivering" and sensor.quiet_s:
         yield Found(
-            "sensor", f"{name} has given nothing since the start", sensor.last_problem or f"it is {sensor.state}",
+            "sensor", f"{name} is silent since the start", sensor.last_problem or f"it is {sensor.state}",
             "check that it runs, and its settings in device.toml", about=name, for_s=sensor.quiet_s,
         )  # fmt: skip
 
@@ -243,7 +243,7 @@ _EVENTS: Final = (
     ("clients_logins_refused", "last_login_refused", "logins refused",
      "correct the name or password there; `flockmq user add` sets a new one"),
     ("steady_exceeded", "", "too long for steady links, so messages can be seen from outside", _STEADY),
-    ("streams_refused", "", "bundles of new devices refused: the mesh has had too many device names",
+    ("streams_refused", "", "messages of new devices refused: the mesh has had too many device names",
      "it takes new ones after all devices were started with empty state folders"),
 )  # fmt: skip
 """Counters in a report, the field that describes the last event, and what to say."""
@@ -258,7 +258,7 @@ def _events(report: DeviceReport) -> Iterator[Found]:
             why = f"{count}, the last: {last}" if last and count else last or f"{count} times"
             yield Found(counter, what, why, do, NOTE, times=max(count, 1))
     refusals = (
-        ("refused_tags", "bundles refused, as their authentication failed", report.refused_tags, ""),
+        ("refused_tags", "messages refused, as their authentication failed", report.refused_tags, ""),
         ("refused_messages", "messages refused, as their origin may not write to the topic",
          report.refused_messages, report.last_refused_message),
         ("invalid", "invalid messages received", report.invalid, report.last_invalid),

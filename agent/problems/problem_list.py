@@ -98,7 +98,7 @@ def _with_lost_together(problems: list[Problem]) -> list[Problem]:
     names = sorted(each.device for each in lost)
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
     found = Found(
-        "devices", f"{len(names)} devices do not answer", f"{', '.join(names[:NAMED_MAX])}{more}",
+        "devices", f"{len(names)} devices are lost", f"{', '.join(names[:NAMED_MAX])}{more}",
         "check the network first: it may be split",
     )  # fmt: skip
     since_s = sorted((each.for_s for each in lost), reverse=True)[LOST_TOGETHER - 1]

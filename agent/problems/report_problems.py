@@ -21,9 +21,7 @@ def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
         return report.problems
     states = {name: "up" if is_up else "lost" for name, is_up in report.peers.items()}
     lost = [
-        Found("device", "does not answer", device=name)
-        for name, state in states.items()
-        if state == "lost"
+        Found("device", "is lost", device=name) for name, state in states.items() if state == "lost"
     ]
     own = (
         each._replace(device=each.device or report.device) for each in own_problems(report, states)

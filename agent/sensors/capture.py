@@ -260,7 +260,7 @@ class Capture:
         if reader is not self._reader:
             return
         if self._state != "away" or problem != self._last_problem:
-            logger.warning("camera %s is away: %s; trying again", self._name, problem)
+            logger.warning("camera %s is silent: %s; trying again", self._name, problem)
         self._state, self._last_problem = "away", problem
         self._lost += 1
 

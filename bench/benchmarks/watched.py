@@ -233,7 +233,7 @@ async def _frames_per_s(http: int, plan: WatchedPlan) -> Figure:
         browser = await driver.chromium.launch(executable_path=chromium, args=arguments)
         page = await browser.new_page(viewport={"width": 1440, "height": 900})
         await page.goto(f"http://127.0.0.1:{http}")
-        await page.get_by_text(f"All {plan.devices + 1} devices answer.").wait_for()
+        await page.get_by_text(f"All {plan.devices + 1} devices are up.").wait_for()
         frames: float = await page.evaluate(_COUNT_FRAMES, 1000 * plan.seconds)
         await browser.close()
     return frames

@@ -331,8 +331,8 @@ class Authority:
         longer = next((each for each in members if each.outlives(now_ms, days)), None)
         if longer is not None:
             raise AuthorityUnusable(
-                f"{longer.full_name} keeps a certificate that is valid for longer; for a shorter one, run `flockmq ca "
-                f"revoke {longer.full_name}`, and let it join again"
+                f"{longer.full_name} keeps a certificate that is valid for longer; for a shorter one, run "
+                f"`flockmq fleet revoke {longer.full_name}`, and let it join again"
             )
         renewed = []
         for member in members:

@@ -84,7 +84,7 @@ groups:
       - alert: FlockmqSensorAway
         expr: flockmq_sensor_delivering == 0
         for: 1m
-        annotations: {summary: "the sensor {{ $labels.sensor }} of {{ $labels.instance }} delivers nothing"}
+        annotations: {summary: "the sensor {{ $labels.sensor }} of {{ $labels.instance }} is silent"}
       - alert: FlockmqSensorFails
         expr: increase(flockmq_sensor_events_total{event="failures"}[10m]) > 0
         annotations: {summary: "the sensor {{ $labels.sensor }} of {{ $labels.instance }} fails now and then"}

@@ -128,8 +128,8 @@ def test_stream_that_ends_is_reopened(caplog):
 
     run(source, story)
     said = [record.getMessage() for record in caplog.records]
-    assert said.count("camera yard is away: it is unplugged; trying again") == 1
-    assert said.count("camera yard is away: it delivers no more frames; trying again") == 3
+    assert said.count("camera yard is silent: it is unplugged; trying again") == 1
+    assert said.count("camera yard is silent: it delivers no more frames; trying again") == 3
 
 
 def test_recording_restarts_without_a_warning(caplog):

@@ -229,7 +229,7 @@ def test_status_of_another_broker_is_a_one_line_error(tmp_path, monkeypatch):
 
 def test_status_of_a_broker_without_an_agent(kitchen):
     shown = output_of("status", "-p", kitchen)
-    assert "kitchen, a broker without an agent" in shown
+    assert "kitchen, only a broker" in shown
     assert "counters: " in shown
     assert " 0," not in shown.partition("counters: ")[2], "zero counters are not shown"
     assert report(kitchen)["device"] == "kitchen"
@@ -274,7 +274,7 @@ def test_device_with_sensor_and_model_runs_and_stops(tmp_path):
         assert shown["device"] == "lot-1"
         assert shown["site"] == "town"
         shown = output_of("status", "-p", port)
-        assert "lot-1 of site town, incarnation " in shown
+        assert "lot-1 of site town, up " in shown
         assert "no identity: messages are not authenticated" in shown
         process.send_signal(signal.SIGTERM)
         _, err = process.communicate(timeout=DEADLINE_S)

@@ -52,7 +52,7 @@ def test_broker_reports_although_its_output_is_on_a_full_disk():
     ):
         try:
             shown = poll_until(lambda: run_cli("status", "-p", port), lambda told: told.code == 0)
-            assert "a broker without an agent" in shown.out
+            assert "only a broker" in shown.out
         finally:
             process.terminate()
 

@@ -48,9 +48,7 @@ def world(**devices):
 
 def report(*neighbours):
     links = tuple(LinkStatus(name, 0.4, established=True) for name in neighbours)
-    lost = Problem(
-        "device", "does not answer", device="j-7", why="no route", do="start it", for_s=300
-    )
+    lost = Problem("device", "is lost", device="j-7", why="no route", do="start it", for_s=300)
     return DeviceReport("a", 1, 60.0, "town", links=links, problems=(lost,))
 
 
@@ -86,8 +84,8 @@ def test_everything_important_is_on_the_screen(picture, columns, lines):
     text = "\n".join(drawn(picture, columns, lines))
     for expected in (
         "30 of 31 devices up", "1 problem",
-        "j-7: does not answer (for 5 min): no route; start it",
-        "1,234 messages/s", "decisions 5.0 ms", "round trips 0.4 ms",
+        "j-7: is lost (for 5 min): no route; start it",
+        "1,234 messages/s", "inferences 5.0 ms", "round trips 0.4 ms",
         "a - j-0 ", "home/0/x", " of 50 ", "q quit",
     ):  # fmt: skip
         assert expected in text

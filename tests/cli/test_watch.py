@@ -108,7 +108,7 @@ def test_report_shows_links_peers_models_and_problems():
             last_problem="bad frame from b",
         )
     )  # fmt: skip
-    assert "a of site town, incarnation 3, up 61 s" in text
+    assert "a of site town, up 61 s" in text
     rows = {row.split()[0]: row.split()[1:] for row in text.splitlines() if row}
     assert rows["b"] == ["up", "0.25", "ms", "0", "7", "0"]
     assert rows["c"] == ["connecting", "-", "0", "0", "0"]
@@ -118,8 +118,8 @@ def test_report_shows_links_peers_models_and_problems():
         "hub i:1883: disconnected, no answer", "a: the hub i:1883 is not connected\n",
         "bridge plant to p:1883: active, 3 waiting (in 5)",
         "bridge yard to y:1883: away, no answer",
-        "peers alive: b\n", "d: does not answer\n   [Errno 111] Connection refused\n",
-        "obstacles known: 4", "version 2, active",
+        "other devices up: b\n", "d: is lost\n   [Errno 111] Connection refused\n",
+        "objects known: 4", "version 2, active",
         "a: invalid messages received\n   obstacle 5, the last: flock/x\\x1b[2J from b",
         "last event of links or disk: bad frame",
     ):  # fmt: skip
@@ -149,6 +149,6 @@ def test_report_says_why_a_device_is_alone():
 
 def test_report_of_a_broker_without_an_agent():
     text = rendered(DeviceReport("a", 1, 1.0))
-    assert "a broker without an agent" in text
+    assert "only a broker" in text
     assert "no links" in text
     assert "peers" not in text

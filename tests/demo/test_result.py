@@ -101,14 +101,14 @@ def test_good_run_passes(recorder, outcome):
     result = build(DEVICES, recorder, outcome)
     assert has_passed(result)
     lines = format_result(result).splitlines()
-    assert lines[0] == "obstacle events: 2 published, 2 delivered, 0 missing, 0 duplicated"
+    assert lines[0] == "object events: 2 published, 2 delivered, 0 missing, 0 duplicated"
     assert lines[-1] == "all devices agree"
 
 
 def test_interrupted_run_reports_no_missing_events(recorder, outcome):
     recorder.ledger.killed("b", 11 * S)
     lines = format_interrupted(build(DEVICES, recorder, outcome)).splitlines()
-    assert lines[:2] == ["10 s", "obstacle events: 2 published, 2 delivered, 0 duplicated"]
+    assert lines[:2] == ["10 s", "object events: 2 published, 2 delivered, 0 duplicated"]
     assert lines[-2:] == ["cut at 2.0 s: healed in 500.0 ms", "kill b at 9.0 s: not healed yet"]
 
 

@@ -91,10 +91,10 @@ def test_dead_sensor_is_reported_and_the_others_go_on(tmp_path, monkeypatch):
     report, known = asyncio.run(story())
     out = io.StringIO()
     show_world(msgspec.convert(known, WorldView), Console(file=out, width=300))
-    assert "door of shop delivers nothing: failed\n" in out.getvalue()
+    assert "door of shop is silent\n" in out.getvalue()
     text = shown(report)
     assert text.startswith(
-        "shop reports: 1 problem\nshop: door delivers nothing\n   the lens is dirty; clean it\n"
+        "shop reports: 1 problem\nshop: door is silent\n   the lens is dirty; clean it\n"
     )
     assert f"sensor door ({EYE[:-4]}): failed\n" in text
     assert "its last problem: the lens is dirty; clean it" in text

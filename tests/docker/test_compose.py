@@ -105,7 +105,7 @@ def test_devices_run_machine_code(fleet):
 
 
 def test_documented_commands_show_the_fleet_s_topics(fleet):
-    assert "peers alive" in fleet.run("docker compose exec j-1-1 flockmq status")
+    assert "other devices up" in fleet.run("docker compose exec j-1-1 flockmq status")
     for line in (
         "docker compose exec j-1-1 mosquitto_sub -v -C 5 -t 'flock/v1/+/status/+'",
         "docker compose exec j-1-1 mosquitto_sub -v -C 20 -t 'flock/v1/+/heartbeat/+'",

@@ -59,7 +59,7 @@ def test_sensor_that_stops_and_returns_is_named(fleet):
     fleet.send(resources("b", 0, sensors={"door": "starting", "till": "delivering"}))
     assert fleet.look() == []
     fleet.send(resources("b", 1, sensors={"door": "away", "till": "delivering"}))
-    assert fleet.look() == [("bad", "door of b delivers nothing (away)")]
+    assert fleet.look() == [("bad", "door of b is silent")]
     fleet.send(resources("b", 2, sensors={"door": "delivering", "till": "delivering"}))
     assert fleet.look() == [("good", "door of b delivers again")]
 

@@ -21,7 +21,7 @@ from tests.identity.nodes import client_context
 from tests.ports import free_ports
 
 MONITORING = Path(__file__).parents[2] / "deploy" / "monitoring"
-WITHOUT_A_MODEL = {"Capture to decision, p99", "Readings without a decision", "Models"}
+WITHOUT_A_MODEL = {"Capture to result, p99", "Readings without a result", "Models"}
 WITHOUT_PROBLEMS = {"Dropped messages and refused clients", "Alerts"}
 
 pytestmark = pytest.mark.skipif(

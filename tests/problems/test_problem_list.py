@@ -45,10 +45,10 @@ def test_event_is_a_problem_until_it_has_not_happened_for_a_while():
 
 
 def test_device_that_others_report_too_is_one_problem_with_its_reason():
-    lost = Found("device", "does not answer", device="b")
-    refused = Found("device", "has not answered yet", "connection refused", device="b")
+    lost = Found("device", "is lost", device="b")
+    refused = Found("device", "has not been heard yet", "connection refused", device="b")
     (found,) = ProblemList().look([lost, refused], 0)
-    assert (found.what, found.why) == ("does not answer", "connection refused")
+    assert (found.what, found.why) == ("is lost", "connection refused")
     ends = [
         Found("link", "slow", device="a", about="b"),
         Found("link", "slow", device="b", about="a"),
@@ -57,11 +57,11 @@ def test_device_that_others_report_too_is_one_problem_with_its_reason():
 
 
 def test_many_lost_devices_are_one_problem_whoever_reports_them():
-    lost = [Found("device", "does not answer", device=f"d-{at}", for_s=at) for at in range(10)]
-    refused = [each._replace(what="has not answered yet", why="refused") for each in lost]
+    lost = [Found("device", "is lost", device=f"d-{at}", for_s=at) for at in range(10)]
+    refused = [each._replace(what="has not been heard yet", why="refused") for each in lost]
     alert, odd = Found("alert", "gas"), Found("rule", "odd")
     found = ProblemList().look([alert, *lost, odd, *refused], 100)
-    assert names(found) == ["gas", "10 devices do not answer", "odd"]
+    assert names(found) == ["gas", "10 devices are lost", "odd"]
     assert found[1].why.endswith("d-7 and 2 more")
     assert found[1].for_s == 6
     assert len(ProblemList().look(lost[:3], 100)) == 3

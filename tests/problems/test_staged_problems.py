@@ -75,11 +75,13 @@ class Staged(NamedTuple):
 
 
 DEAD_CAMERA = Problem(
-    "sensor", "door delivers nothing", about="door", why="no route to host", do="check its power"
+    "sensor", "door is silent", about="door", why="no route to host", do="check its power"
 )
 STAGED = [
-    Staged("b: has not answered yet", "Connection refused", "start it", {"dial_failures": {"b": "Connection refused"}}),
-    Staged("b: does not answer", "no route", "check its power", {"dial_failures": {"b": "no route"}}, (status("b"),)),
+    Staged(
+        "b: has not been heard yet", "Connection refused", "start it", {"dial_failures": {"b": "Connection refused"}},
+    ),
+    Staged("b: is lost", "no route", "check its power", {"dial_failures": {"b": "no route"}}, (status("b"),)),
     Staged(
         "a: no link to any other device", "timed out", "check this device's network",
         {"dial_failures": {"b": "timed out"}},
@@ -93,19 +95,19 @@ STAGED = [
         heard=(alert(),),
     ),
     Staged(
-        "b: door delivers nothing", "no route to host", "check its power",
+        "b: door is silent", "no route to host", "check its power",
         heard=(resources("b", problems=(DEAD_CAMERA,)),),
     ),
     Staged(
-        "b: lens delivers nothing", "it is failed", "says more",
+        "b: lens is silent", "its state is failed", "says more",
         heard=(resources("b", sensors={"lens": "failed"}),),
     ),
     Staged(
-        "a: door delivers nothing", "lens is dirty", "check its power",
+        "a: door is silent", "lens is dirty", "check its power",
         {"sensors": {"door": {"state": "failed", "last_problem": "lens is dirty"}}},
     ),
     Staged(
-        "a: till has given nothing since the start", "it is starting", "check that it runs",
+        "a: till is silent since the start", "it is starting", "check that it runs",
         {"sensors": {"till": {"state": "starting", "quiet_s": 90}}},
     ),
     Staged(

@@ -17,4 +17,4 @@ def test_dead_sensor_of_any_device_is_named(device):
     )  # fmt: skip
     topic = topic_names.resources_topic(site=SITE, device=device)
     world.apply_batch([delivered(device, clock(), topic, used), heartbeat("b")], S)
-    assert summarise(world.snapshot(), S, WALL_MS).problems == (f"{device}: door delivers nothing",)
+    assert summarise(world.snapshot(), S, WALL_MS).problems == (f"{device}: door is silent",)

@@ -79,8 +79,8 @@ def test_every_device_is_asked_or_explained(tmp_path):
     assert text.startswith(f"{LAMP}: 1 subscriber gets it\nthe last message was published on a, ")
     for line in (
         r"b +[\d.]+ ms  panel gets it",
-        "c +is switched off",
-        "off +cannot be reached: .*refused",
+        "c +was stopped",
+        "off +is lost: .*refused",
         "old +passes messages on, but does not know trace",
     ):
         assert re.search(line, text, re.IGNORECASE), text

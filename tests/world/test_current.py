@@ -85,7 +85,7 @@ def test_world_report_is_shown_as_tables(world):
     render(msgspec.convert(picture, WorldView), console)
     text = console.file.getvalue()
     lines = [line.split() for line in text.splitlines()]
-    assert ["j-2", "alive"] in lines
+    assert ["j-2", "up"] in lines
     assert ["j-3", "lost"] in lines
     assert ["stopped", "o-2", "j-2", "n", "3", "m"] in lines
     assert ["pose", "j-2", "1", "s", '{"x_m":1.5,"age_ms":3}'] in lines
@@ -112,7 +112,7 @@ def test_model_that_does_not_run_is_shown_with_its_state():
     view = {"device": "a", "site": "b", "devices": {"a": {"alive": True, "models": models}}}
     console = Console(file=io.StringIO(), width=100)
     render(msgspec.convert(view, WorldView), console)
-    assert ["a", "alive", "m", "missing"] in [
+    assert ["a", "up", "m", "missing"] in [
         line.split() for line in console.file.getvalue().splitlines()
     ]
 

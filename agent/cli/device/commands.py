@@ -157,7 +157,7 @@ def status(
         bool, typer.Option("--watch", help="Show devices, links, topics and latencies live.")
     ] = False,
     world: Annotated[
-        bool, typer.Option("--world", help="Show all readings, results and obstacles it knows.")
+        bool, typer.Option("--world", help="Show all readings, results and objects it knows.")
     ] = False,
     sites: Annotated[bool, typer.Option("--sites", help="Show all sites that are joined.")] = False,
 ) -> None:

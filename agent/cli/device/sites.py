@@ -76,12 +76,12 @@ async def _read(target: Target) -> dict[str, Summary]:
 
 def render(found: dict[str, Summary], console: Console, now_ms: int) -> None:
     """Print the sites as a table, and their problems below."""
-    table = Table("site", "", "devices", "missing", "models", "obstacles", box=None, pad_edge=False)
+    table = Table("site", "", "devices", "lost", "models", "objects", box=None, pad_edge=False)
     for name, summary in sorted(found.items()):
-        state = "[green]there[/green]"
+        state = "[green]up[/green]"
         if summary.is_away(now_ms):
             since = time.strftime("%Y-%m-%d %H:%M", time.localtime(summary.at_ms / 1000))
-            state = f"[red]away since {since}[/red]"
+            state = f"[red]lost since {since}[/red]"
         models = (
             f"{model} {version} on {count}"
             for model, versions in summary.models.items()

@@ -107,13 +107,8 @@ def render_problems(report: DeviceReport, console: Console) -> None:
 def render(report: DeviceReport, console: Console) -> None:
     """Print a report as text and tables."""
     render_problems(report, console)
-    kind = (
-        ", a broker without an agent" if report.site is None else f" of site {escaped(report.site)}"
-    )
-    console.print(
-        f"[bold]{escaped(report.device)}[/bold]{kind}, "
-        f"incarnation {report.incarnation}, up {report.uptime_s:.0f} s"
-    )
+    kind = ", only a broker" if report.site is None else f" of site {escaped(report.site)}"
+    console.print(f"[bold]{escaped(report.device)}[/bold]{kind}, up {duration(report.uptime_s)}")
     if report.identity is not None:
         _render_identity(report.identity, console)
     else:
@@ -169,7 +164,7 @@ def _render_identity(identity: IdentityState, console: Console) -> None:
         key = (
             f"fleet key {tags.fleet_key}"
             if tags.fleet_key
-            else "no fleet key yet, so every bundle is signed"
+            else "no fleet key yet, so every message is signed"
         )
         console.print(
             f"tags: {escaped(tags.strength)}, {key}, {count_of(tags.signers, 'other signer')} known"
@@ -282,7 +277,7 @@ def _render_neighbourhood(report: DeviceReport, console: Console) -> None:
 def _render_agent(report: DeviceReport, console: Console) -> None:
     _render_neighbourhood(report, console)
     alive = [escaped(name) for name, lives in report.peers.items() if lives]
-    console.print(f"peers alive: {', '.join(alive) or 'none'}")
+    console.print(f"other devices up: {', '.join(alive) or 'none'}")
     strangers = [
         link.name for link in report.links if link.established and link.name not in report.peers
     ]
@@ -290,7 +285,7 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
         console.print(
             f"linked, but of another site or only a broker: {escaped(', '.join(strangers))}"
         )
-    console.print(f"obstacles known: {report.obstacles}")
+    console.print(f"objects known: {report.obstacles}")
     for title, sensor in report.titled_sensors():
         _render_sensor(title, sensor, console)
     for name, rule in report.rules.items():
@@ -336,7 +331,7 @@ def _render_models(report: DeviceReport, console: Console) -> None:
 def _render_content(content: ContentState, console: Console) -> None:
     """Print the downloads of model files, and the results of deltas."""
     for sha256, download in content.fetching.items():
-        peers = ", ".join(map(escaped, download.peers)) or "no peer yet"
+        peers = ", ".join(map(escaped, download.peers)) or "no neighbour yet"
         console.print(
             f"downloading {escaped(sha256[:12])}: {download.chunks_there} of {download.chunks} chunks, from {peers}"
         )
@@ -352,8 +347,9 @@ def _render_content(content: ContentState, console: Console) -> None:
 
 def _render_sensor(title: str, sensor: SensorState, console: Console) -> None:
     colour = "green" if sensor.state == "delivering" else "yellow"
+    state = "silent" if sensor.state == "away" else sensor.state
     console.print(
-        f"{escaped(title)}: [{colour}]{escaped(sensor.state)}[/{colour}]"
+        f"{escaped(title)}: [{colour}]{escaped(state)}[/{colour}]"
         + (
             f", last observation {duration(sensor.quiet_s)} ago"
             if sensor.quiet_s and sensor.state != "starting"
@@ -401,5 +397,5 @@ def _worker_line(runtime: str, worker: WorkerStatus) -> str:
         f"{worker.workers_lost} worker processes lost"
     )
     if worker.last_failure:
-        text += f"\n[yellow]the last without a decision:[/yellow] {escaped(worker.last_failure)}"
+        text += f"\n[yellow]the last without a result:[/yellow] {escaped(worker.last_failure)}"
     return text

@@ -72,7 +72,7 @@ def render(view: WorldView, console: Console) -> None:
     devices = Table("device", "", "cpu", "memory", "models", box=None, pad_edge=False)
     for name, device in view.devices.items():
         gone = escaped(device.state) or "lost"
-        state = "[green]alive[/green]" if device.alive else f"[red]{gone}[/red]"
+        state = "[green]up[/green]" if device.alive else f"[red]{gone}[/red]"
         running = (f"{model} {each.running or each.state}" for model, each in device.models.items())
         devices.add_row(
             escaped(name),
@@ -85,11 +85,10 @@ def render(view: WorldView, console: Console) -> None:
     for name, device in view.devices.items():
         sensors = device.resources.sensors if device.alive else {}
         for sensor in silent_sensors(sensors):
-            what = f"{escaped(sensor)} of {escaped(name)} delivers nothing:"
-            console.print(f"[red]{what}[/red] {escaped(sensors[sensor])}")
+            console.print(f"[red]{escaped(sensor)} of {escaped(name)} is silent[/red]")
     _render_values(view, console)
     if view.obstacles:
-        obstacles = Table("obstacle", "seen by", "where", "distance", box=None, pad_edge=False)
+        obstacles = Table("object", "seen by", "where", "distance", box=None, pad_edge=False)
         for each in view.obstacles:
             what = escaped(f"{each.kind} {each.id}")
             obstacles.add_row(
@@ -97,7 +96,7 @@ def render(view: WorldView, console: Console) -> None:
             )
         console.print(obstacles)
     else:
-        console.print("no obstacles")
+        console.print("no objects")
     for alert in view.alerts:
         if alert.state == "on":
             about = f"{alert.device}/{alert.name} is {msgspec.json.encode(alert.value).decode()}"

@@ -43,10 +43,10 @@ class Found(msgspec.Struct, omit_defaults=True):
 
 
 _STATES: Final = {
-    State.SILENT: "cannot be reached",
-    State.UNKNOWING: "passes messages on, but does not know trace: it runs an earlier release, or no agent",
-    State.DOWN: "is switched off",
-    State.LOST: "cannot be reached",
+    State.SILENT: "is lost",
+    State.UNKNOWING: "passes messages on, but does not know trace: it runs an earlier release, or is only a broker",
+    State.DOWN: "was stopped",
+    State.LOST: "is lost",
 }
 
 

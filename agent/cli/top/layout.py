@@ -85,7 +85,7 @@ def as_text(picture: Picture, sheets: Sequence[Sheet]) -> Group:
 
 def header(picture: Picture) -> Text:
     """Return two lines about the whole fleet."""
-    kind = ", a broker without an agent" if picture.site is None else f" of site {picture.site}"
+    kind = ", only a broker" if picture.site is None else f" of site {picture.site}"
     text = Text.assemble((printable(picture.device), "bold"), printable(kind))
     if picture.devices:
         up = sum(device.state == "up" for device in picture.devices)
@@ -94,7 +94,7 @@ def header(picture: Picture) -> Text:
     latency = picture.latency_ms
     text.append(f"\n{picture.messages_per_s:,} messages/s")
     for what, usual, word, worst in (
-        ("decisions", latency.decision_p50, "p99", latency.decision_p99),
+        ("inferences", latency.decision_p50, "p99", latency.decision_p99),
         ("round trips", latency.round_trip_p50, "at most", latency.round_trip_max),
     ):
         if usual is not None and worst is not None:

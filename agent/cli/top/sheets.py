@@ -131,7 +131,7 @@ def sheets() -> tuple[Sheet, Sheet, Sheet]:
                 Column("state", "state"),
                 Column("cpu %", "cpu_percent", 0),
                 Column("MB", "memory_mb", 0),
-                Column("decision ms", "decision_ms", 1),
+                Column("inference ms", "decision_ms", 1),
                 Column("models", "models", grows=True),
             ),
             sorted_by=1,

@@ -7,7 +7,7 @@ was not observed.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -106,12 +106,19 @@ def format_interrupted(result: Result) -> str:
     return "\n".join([f"{result['seconds']:.0f} s", *lines])
 
 
+_LATENCIES: Final = {
+    "obstacle_to_state": "object to state",
+    "capture_to_decision": "capture to result",
+}
+"""The keys of the JSON, in words."""
+
+
 def _figures(result: Result, counts: tuple[str, ...]) -> list[str]:
     obstacles, latency = result["obstacles"], result["latency_ms"]
     return [
-        "obstacle events: " + ", ".join(f"{obstacles[count] or 0} {count}" for count in counts),
+        "object events: " + ", ".join(f"{obstacles[count] or 0} {count}" for count in counts),
         *(
-            f"{name.replace('_', ' ')}: p50 {p['p50']} ms, p99 {p['p99']} ms"
+            f"{_LATENCIES[name]}: p50 {p['p50']} ms, p99 {p['p99']} ms"
             for name, p in latency.items()
         ),
         *(

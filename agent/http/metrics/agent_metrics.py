@@ -26,7 +26,7 @@ def world_metrics(world: World) -> Families:
     alive = len(snapshot.alive(time.monotonic_ns()))
     devices = {"alive": alive, "silent": len(snapshot.peers) - alive}
     yield gauges("devices", "Other devices, alive or silent", "state", devices)
-    yield gauge("obstacles", "Obstacles that the device knows", len(snapshot.obstacles))
+    yield gauge("obstacles", "Objects that the device knows", len(snapshot.obstacles))
     yield counts(
         "world_messages",
         "Messages that the world has read, by topic class and outcome",
@@ -72,7 +72,7 @@ def report_metrics(report: Mapping[str, Any]) -> Families:
     worker = report["worker"]
     yield count("inferences", "Inferences of the model", worker.get("inferences"))
     skipped = {name: worker[name] for name in _SKIPPED if name in worker}
-    yield counts("skipped_readings", "Readings without a decision", "reason", skipped)
+    yield counts("skipped_readings", "Readings without a result", "reason", skipped)
     lost = worker.get("workers_lost")
     yield count("lost_workers", "Model processes that crashed or hung", lost)
     pid = worker.get("pid")

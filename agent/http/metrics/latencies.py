@@ -47,7 +47,7 @@ class Latencies:
     def collect(self) -> Families:
         """Return the histograms."""
         for name, about, histogram in (
-            ("decision_seconds", "From a reading's capture to the decision", self._decisions),
+            ("decision_seconds", "From a reading's capture to the result", self._decisions),
             ("message_wait_seconds", "How long others' messages waited on devices", self._waits),
             ("store_sync_seconds", "How long the disk took to sync", self._syncs),
         ):

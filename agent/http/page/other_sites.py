@@ -79,9 +79,9 @@ class OtherPage:
         site.expire(now_ns)
         was_silent, self._is_silent = self._is_silent, site.silent_since_ms(now_ns) is not None
         if self._is_silent and not was_silent:
-            journal.add("device", "bad", f"{self.name} does not answer")
+            journal.add("device", "bad", f"{self.name} is lost")
         elif was_silent and not self._is_silent:
-            journal.add("device", "good", f"{self.name} answers")
+            journal.add("device", "good", f"{self.name} is back")
         if not site.is_complete(now_ns):
             journal.seconds.append(second_of(now_ns // 1_000_000, (), ()))
             journal.figures = {"rate": 0, "links": {}}

@@ -74,13 +74,13 @@ def page():
 def test_fleet_with_a_fault_a_rollout_and_a_script(address, page, tmp_path):
     page.goto(address)
     rows = page.locator("#devices tbody tr")
-    all_answer = page.get_by_text(f"All {len(DEVICES)} devices answer.")
+    all_answer = page.get_by_text(f"All {len(DEVICES)} devices are up.")
     all_answer.wait_for()
     assert rows.count() == len(DEVICES)
 
     page.get_by_role("button", name=KILLED, exact=True).click()
     page.get_by_role("button", name="Kill it").click()
-    page.get_by_role("heading", name=f"{KILLED}: does not answer").wait_for()
+    page.get_by_role("heading", name=f"{KILLED}: is lost").wait_for()
     assert KILLED in rows.first.inner_text()
     all_answer.wait_for()
 

@@ -32,11 +32,11 @@ def verdict(tmp_path, figures=(), **sections):
 
 def test_worst_problem_is_the_title_and_the_others_follow(tmp_path):
     problems = [
-        {"kind": "sensor", "device": "b", "what": "door delivers nothing", "why": "it is away"},
+        {"kind": "sensor", "device": "b", "what": "door is silent", "why": "it is away"},
         {"kind": "storage", "device": "a", "what": "the disk is nearly full", "level": "note"},
     ]
     found = verdict(tmp_path, {"problems": problems}, states={"a": "up", "b": "up"})
-    assert (found["level"], found["title"]) == ("bad", "b: door delivers nothing")
+    assert (found["level"], found["title"]) == ("bad", "b: door is silent")
     assert found["text"] == "It is away."
     assert [other["title"] for other in found["others"]] == ["a: the disk is nearly full"]
 
@@ -45,7 +45,7 @@ def test_fleet_without_problems_is_well(tmp_path):
     assert verdict(tmp_path, states={"a": "up", "b": "up", "c": "stopped"}) == {
         "level": "good",
         "title": "All is well",
-        "text": "All 2 devices answer.",
+        "text": "All 2 devices are up.",
     }
 
 

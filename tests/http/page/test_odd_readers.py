@@ -121,7 +121,7 @@ def test_page_of_a_single_device_shows_its_readings_at_once(tmp_path):
         await page.goto("/")
         await page.get_by_role("button", name="hall ppm", exact=True).wait_for()
         await page.locator("#mesh").wait_for(state="hidden")
-        assert "Decision" not in await page.locator("#figures").inner_text()
+        assert "Inference" not in await page.locator("#figures").inner_text()
         tops = [
             (await page.locator(each).bounding_box())["y"]
             for each in ("#verdict", "#readings", "#topics")
@@ -181,7 +181,7 @@ def test_lost_devices_and_silent_sensors_on_a_phone(tmp_path):
                 here.node.publish_nowait(topic, payload)
         here.node.publish_nowait(*resources("b", 0, sensors={"door": "away"}))
         await page.goto("/")
-        await page.get_by_role("heading", name="b: door delivers nothing").wait_for()
+        await page.get_by_role("heading", name="b: door is silent").wait_for()
         await page.locator("#devices").get_by_text("door: away").wait_for()
         await page.get_by_role("navigation").get_by_role("link", name="Topics").click()
         await page.locator("#topics").get_by_text("flock/").first.wait_for()
@@ -195,7 +195,7 @@ def test_lost_devices_and_silent_sensors_on_a_phone(tmp_path):
         table = page.locator("#devices .scroll")
         assert await table.evaluate("element => element.scrollWidth <= element.clientWidth")
         beating.cancel()
-        await page.get_by_role("heading", name="does not answer").first.wait_for()
+        await page.get_by_role("heading", name="is lost").first.wait_for()
         await page.locator("#devices").get_by_text("lost since").first.wait_for()
 
     run(story, tmp_path)

@@ -149,7 +149,7 @@ export class Fleet {
   verdict() {
     const devices = this.devices();
     const { other } = this.reader;
-    if (this.silent != null) return { level: "bad", title: `${other} does not answer`, text: this.silence(devices.length) };
+    if (this.silent != null) return { level: "bad", title: `${other} is lost`, text: this.silence(devices.length) };
     if (other && !devices.length) return { level: "note", title: `Asking ${other}`, text: "Its state arrives within a few seconds." };
     const [worst, ...others] = (this.figures.problems ?? []).map(inWords);
     if (worst) return { ...worst, others };
@@ -161,8 +161,8 @@ export class Fleet {
       const { name, version, devices: all } = waiting;
       return { level: "good", title, text: `${name} version ${version} reaches the devices: ${all.filter(({ step }) => step === "runs").length} of ${all.length}` };
     }
-    if (devices.length < 2) return { level: "good", title, text: other ? "Its only device answers." : "This device knows no other one." };
-    return { level: "good", title, text: up < expected ? `${up} of ${count(expected, "device")} have answered so far.` : `All ${count(up, "device")} answer.` };
+    if (devices.length < 2) return { level: "good", title, text: other ? "Its only device is up." : "This device knows no other one." };
+    return { level: "good", title, text: up < expected ? `${up} of ${count(expected, "device")} have been heard so far.` : `All ${count(up, "device")} are up.` };
   }
 
   /** What to say of a site that is not heard. */

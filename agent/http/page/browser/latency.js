@@ -5,7 +5,7 @@ import { duration, h, write } from "./dom.js";
 
 const SPANS = [[15, [10, 5]], [30, [20, 10]], [60, [45, 30, 15]], [120, [90, 60, 30]], [300, [240, 180, 120, 60]]]; // seconds, and those with a label
 const LINES = [
-  { at: 1, name: "Decision", colour: "accent", dash: [], style: "full" },
+  { at: 1, name: "Inference", colour: "accent", dash: [], style: "full" },
   { at: 2, name: "slowest 1 %", colour: "accent", style: "band" },
   { at: 3, name: "Round trip", colour: "note", dash: [5, 4], style: "dashed" },
 ];

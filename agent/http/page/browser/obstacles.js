@@ -57,8 +57,8 @@ export class Obstacles {
     this.about.textContent = total ? `${names(sorted, 3)}${reach}${left}` : "none in sight";
     const seen = this.around.map(([device, all]) => [device, all.length]).filter(([, number]) => number);
     this.canvas.setAttribute("aria-label", total
-      ? `${count(total, "obstacle")}: ${seen.slice(0, 20).map(([device, number]) => `${number} at ${device}`).join(", ")}`
-      : "No obstacles");
+      ? `${count(total, "object")}: ${seen.slice(0, 20).map(([device, number]) => `${number} at ${device}`).join(", ")}`
+      : "No objects");
     this.surface.draw();
   }
 
@@ -97,7 +97,7 @@ export class Obstacles {
       context.arc(x, y, reach * 0.85 * Math.sqrt(all.length / most), 0, 7);
       context.fillStyle = colours.accent;
       context.fill();
-      this.discs.push([x, y, `${name}: ${count(all.length, "obstacle")}`, reach]);
+      this.discs.push([x, y, `${name}: ${count(all.length, "object")}`, reach]);
     });
   }
 

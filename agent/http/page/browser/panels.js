@@ -15,7 +15,7 @@ export function runsOn({ runtime = "", accelerators = [] }) {
 
 /** Return what a device does, in a few words. */
 export function role({ senses, models, serves }) {
-  const found = [senses && "senses", models.length && "decides", serves && "helps"].filter(Boolean);
+  const found = [senses && "senses", models.length && "infers", serves && "helps"].filter(Boolean);
   return found.join(", ") || "relays";
 }
 
@@ -42,7 +42,7 @@ export class Devices {
       const model = device.models[0];
       const isUp = device.state === "up";
       const values = [
-        isUp ? device.silent?.map((name) => `${name}: ${device.sensors[name]}`).join(", ") ?? role(device) : stateOf(device),
+        isUp ? device.silent?.map((name) => `${name} is silent`).join(", ") ?? role(device) : stateOf(device),
         model ? `${model.name} ${model.running ?? "–"}` : "",
         runsOn(device),
         isUp && device.decision != null ? duration(device.decision) : "",
@@ -148,9 +148,9 @@ export class Verdict {
       ["Devices", `${up}/${devices.filter((state) => state !== "stopped").length}`],
       ["Links", whole(fleet.pairs().filter(([, , state]) => state === "up").length)],
       ["Round trip", duration(second[3])],
-      ["Decision", duration(decision[1])],
+      ["Inference", duration(decision[1])],
       ["Messages", `${whole(fleet.figures.rate)}/s`],
-      ["Obstacles", whole(fleet.obstacles.size + fleet.more)],
+      ["Objects", whole(fleet.obstacles.size + fleet.more)],
     ].filter(([, value]) => value !== "–" || !fleet.isAlone);
     show(this.figures, figures, ([name]) => name, ([name]) => h("div", {}, h("dt", { text: name }), h("dd")), (element, [, value]) => write(element.lastChild, value));
     this.obstacles = this.figures.lastElementChild.lastChild;

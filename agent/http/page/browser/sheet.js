@@ -47,18 +47,18 @@ export class Sheet {
     const facts = [
       ["State", `${stateOf(device)}${isSelf ? "; this page comes from it" : ""}`],
       ["Does", role(device)],
-      ["Sensors", Object.entries(device.sensors ?? {}).map(([name, state]) => `${name}: ${state}`).join(", ")],
+      ["Sensors", Object.entries(device.sensors ?? {}).map(([name, state]) => `${name}: ${state === "away" ? "silent" : state}`).join(", ")],
       ["Release", device.release],
       ["Model", models.join("; ")],
       ["Forecast error", device.models.flatMap(forecastErrors).join("; ")],
       ["Runs on", runsOn(device)],
       ["Helps with", device.serves?.join(", ")],
-      ["Decision", device.decision != null && duration(device.decision)],
+      ["Inference", device.decision != null && duration(device.decision)],
       ["Processor", device.cpu != null && `${device.cpu} % of a core${device.celsius != null ? `, ${device.celsius} °C` : ""}`],
       ["Memory", device.mb && `${whole(device.mb)} MB`],
       ["Event loop", device.lag != null && `${device.lag} ms late at most`],
       ["Battery", device.battery != null && `${device.battery} %`],
-      ["Obstacles", device.obstacles && whole(device.obstacles)],
+      ["Objects", device.obstacles && whole(device.obstacles)],
       ["Clock", off],
     ];
     const rows = facts.filter(([, value]) => value).map(([name, value]) => h("div", {}, h("dt", { text: name }), h("dd", { text: value })));
@@ -66,7 +66,7 @@ export class Sheet {
   }
 
   links(device) {
-    const words = { up: "", down: "broken", unknown: "not known", stopped: "stopped" };
+    const words = { up: "", down: "down", unknown: "not known", stopped: "stopped" };
     const own = device.name === this.fleet.reader.device ? this.fleet.figures.links : {};
     const links = this.fleet.pairs().filter((link) => link.includes(device.name));
     const rows = links.map(([a, b, state, rtt]) => {

@@ -15,13 +15,13 @@ export class Sites extends Polled {
   draw({ sites }) {
     this.section.hidden = sites.length < 2;
     const away = sites.filter((site) => site.away).length;
-    write(this.about, `${count(sites.length, "site")}${away ? `, ${away} away` : ""}`);
+    write(this.about, `${count(sites.length, "site")}${away ? `, ${away} lost` : ""}`);
     const cells = () => h("tr", {}, h("th", { scope: "row" }), ...Array.from({ length: 4 }, () => h("td")));
     show(this.rows, sites, ({ name }) => name, cells, (row, site) => {
       const { devices = {}, missing = [], models = {}, problems = [] } = site;
       const all = Object.values(devices).reduce((sum, each) => sum + each, 0);
       const running = Object.entries(models).flatMap(([model, versions]) => Object.entries(versions).map(([version, on]) => `${model} ${version} on ${on}`));
-      const words = site.away ? `away since ${moment(site.at_ms)}` : "there";
+      const words = site.away ? `lost since ${moment(site.at_ms)}` : "up";
       if (row.words !== words) {
         row.words = words;
         const address = site.name === this.own ? "./" : `?${new URLSearchParams({ site: site.name })}`;
