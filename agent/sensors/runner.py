@@ -1,8 +1,8 @@
 """Runs a device's sensor and reports its state.
 
 A sensor that raises an exception is restarted after a pause, so that it continues when a serial port or a camera is
-back. The pause doubles each time, and is short again once the sensor has worked for longer than it. After `SensorError`
-it stays off. An observation whose reading is rejected, as with NaN, is no sign of health.
+back. The pause doubles while the sensor gives no observation. After `SensorError` it stays off. An observation whose
+reading is rejected, as with NaN, is no sign of health.
 """
 
 from __future__ import annotations
@@ -89,8 +89,7 @@ class SensorRunner:
                 logger.error("%s: the sensor has failed: %s", self._device, self._last_problem)
                 return
             except Exception as error:  # noqa: BLE001 - a user's sensor may raise anything
-                has_worked = self._heard_s != heard_s
-                if loop.time() - started_s > (pause_s if has_worked else PAUSE_S_MAX):
+                if self._heard_s != heard_s or loop.time() - started_s > PAUSE_S_MAX:
                     pause_s = PAUSE_S
                 self._note_failure(error, pause_s)
             else:
