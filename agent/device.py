@@ -225,7 +225,7 @@ class Device(Startable):
     ) -> None:
         """Publish a message; see `Node.publish`."""
         if not self._is_started:
-            warn_not_started(self._name, topic)
+            warn_not_started(self._name, f"the message on {topic}")
         await self.node.publish(topic, payload, qos=qos, retained=retain)
 
     def messages(self, topic_filter: str) -> MessageStream:

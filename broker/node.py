@@ -30,7 +30,7 @@ from flockmq.broker.publisher import Publisher
 from flockmq.broker.retained_values import retained_values
 from flockmq.broker.runtime.tasks import start_task
 from flockmq.broker.runtime.wall_clock import keep_wall_clock, set_wall_clock, wall_ms
-from flockmq.broker.statistics import NodeStatistics, RetainedStatistics
+from flockmq.broker.statistics import NodeStatistics, Progress, RetainedStatistics
 from flockmq.broker.store.commits import Commits, Durability
 from flockmq.broker.topics import CALL_DEADLINE_MS
 from flockmq.broker.turn import Turn, TurnSchedule
@@ -247,6 +247,11 @@ class Node:
         """Call back with the duration of each disk sync, in seconds."""
         self._commits.on_synced = callback
 
+    def end_turn(self) -> None:
+        """Send and store what this turn has changed now, since the program may block the event loop next."""
+        if not self._turn.closed:
+            self._turn.flush()
+
     def publish_nowait(
         self,
         topic: str,
@@ -364,6 +369,19 @@ class Node:
             bridges=tuple(bridge.statistics() for bridge in self._bridges),
         )
 
+    def progress(self) -> Progress:
+        """Return how far this node has come."""
+        mesh = self._mesh
+        neighbours = frozenset(filter(mesh.is_established, self.links.reachable()))
+        return Progress(neighbours, mesh.positions(), mesh.retained.hash)
+
+    def is_passed_on(self) -> bool:
+        """Return whether a neighbour has all that this device has published. If that is not known, it is asked."""
+        self.request_flush()
+        pipes = map(self.links.pipe_to, self.links.reachable())
+        is_written = not any(pipe is not None and pipe.unsent_bytes for pipe in pipes)
+        return is_written and self._mesh.is_passed_on(time.monotonic_ns())
+
     async def trace(self, topic: str) -> Answer:
         """Return what this device does with messages on a topic, and why somebody does not get them.
 
@@ -450,6 +468,8 @@ class Node:
 
     def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called for each link
         self._publisher.links += 1 if up else -1
+        if up and self._mesh.joining:
+            self._broker.shares.on_joining()
         self._broker.on_link(peer, up=up)
         for hub in () if up else self._hubs:
             hub.link_lost(peer)

@@ -1,4 +1,4 @@
-"""What `Node.statistics` returns."""
+"""What `Node.statistics` and `Node.progress` return."""
 
 from __future__ import annotations
 
@@ -11,8 +11,20 @@ if TYPE_CHECKING:
     from flockmq.broker.embedded.statistics import BrokerStatistics
     from flockmq.broker.mesh.retained.retained_map import Share
     from flockmq.broker.mesh.state import MeshStatistics
+    from flockmq.broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["NodeStatistics", "RetainedStatistics"]
+__all__ = ["NodeStatistics", "Progress", "RetainedStatistics"]
+
+
+class Progress(NamedTuple):
+    """How far a node has come: enough to tell whether two agree."""
+
+    neighbours: frozenset[str]
+    """Those whose links are up at both ends."""
+    positions: dict[Stream, Position]
+    """In each stream of kept messages: up to which all are delivered."""
+    retained: int
+    """The fingerprint of the retained values."""
 
 
 class RetainedStatistics(NamedTuple):

@@ -5,7 +5,7 @@
 
     async def main():
         async with flockmq.Node("kitchen", port=1883) as node:
-            await node.publish("home/lamp", b"on", qos=1, retained=True)
+            await node.publish("home/lamp", b"on", qos=1, retain=True)
             async for message in node.messages("home/#"):
                 print(message.topic, message.payload)
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from flockmq.agent.world.changes import Change, ChangeKind, ChangeStream
     from flockmq.agent.world.newest_readings import NewestReadings
     from flockmq.agent.world.snapshot import Heard, Seen, Snapshot
-    from flockmq.broker.calls.calls import Calls, Handler, Request
+    from flockmq.broker.calls.calls import Handler, Request
     from flockmq.broker.errors import (
         CallError,
         CallFailed,
@@ -55,13 +55,15 @@ if TYPE_CHECKING:
     )
     from flockmq.broker.links.link import Neighbour
     from flockmq.broker.payload import Payload
-    from flockmq.fleet import Fleet, connect
+    from flockmq.calls import Calls
+    from flockmq.fleet import BlockingStream, Fleet, connect
     from flockmq.messages import Message, MessageStream, QoS, Will
     from flockmq.node import Node
 
 __all__ = [
     "AgentError",
     "Answered",
+    "BlockingStream",
     "CallError",
     "CallFailed",
     "CallTimeout",
@@ -125,7 +127,7 @@ _MODULES: Final = {
     "flockmq.agent.interfaces.sensor": ("Observation", "Sensor", "Sighting"),
     "flockmq.agent.world.changes": ("Change", "ChangeKind", "ChangeStream"),
     "flockmq.agent.world.snapshot": ("Heard", "Seen", "Snapshot"),
-    "flockmq.broker.calls.calls": ("Calls", "Handler", "Request"),
+    "flockmq.broker.calls.calls": ("Handler", "Request"),
     "flockmq.broker.errors": (
         "CallError",
         "CallFailed",
@@ -143,7 +145,8 @@ _MODULES: Final = {
     ),
     "flockmq.broker.links.link": ("Neighbour",),
     "flockmq.broker.payload": ("Payload",),
-    "flockmq.fleet": ("Fleet", "connect"),
+    "flockmq.calls": ("Calls",),
+    "flockmq.fleet": ("BlockingStream", "Fleet", "connect"),
     "flockmq.messages": ("Message", "MessageStream", "QoS", "Will"),
     "flockmq.node": ("Node",),
 }
@@ -154,6 +157,8 @@ if not TYPE_CHECKING:  # a checker would accept any name
 
     def __getattr__(name: str) -> Any:
         """Import a public name. A program that only needs `Node` does not load numpy."""
+        if name == "testing":
+            return import_module("flockmq.testing")
         if name not in __all__:
             raise AttributeError(f"module 'flockmq' has no attribute {name!r}")
         if name == "load_config":

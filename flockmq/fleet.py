@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
+from threading import Thread
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
 from weakref import finalize
 
+from flockmq.agent.errors import ConfigError
 from flockmq.agent.world.newest_readings import NewestReadings
+from flockmq.arguments import check_text
+from flockmq.broker.runtime.seconds import timeout_ms
 from flockmq.loop_thread import LoopThread
 from flockmq.member import join
+from flockmq.work_stream import WorkStream
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Iterator
+    from collections.abc import Awaitable
     from pathlib import Path
 
     from numpy.typing import ArrayLike
@@ -23,7 +28,7 @@ if TYPE_CHECKING:
     from flockmq.member import Member
     from flockmq.messages import Message, QoS
 
-__all__ = ["Fleet", "connect"]
+__all__ = ["BlockingStream", "Fleet", "connect"]
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -58,10 +63,12 @@ def connect(
         NoDevice: No device answers there, or it refuses the link.
         ConfigError: An argument cannot be used.
     """
+    check_text(address, 'the address, such as "127.0.0.1:1883",')
+    timeout_s = timeout_ms(timeout) / 1000
     thread = LoopThread("flockmq")
     try:
         member = thread.run(
-            join(address, name=name, identity=identity, plain=plain_listen, timeout_s=timeout)
+            join(address, name=name, identity=identity, plain=plain_listen, timeout_s=timeout_s)
         )
     except BaseException:
         thread.close()
@@ -92,11 +99,15 @@ class Fleet:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._member.has_failed = kind is not None
         self.close()
 
     def close(self) -> None:
-        """Close the link. Harmless if repeated."""
+        """Close the link, once the device has what was published. Harmless if repeated.
+
+        If the device is away and has not, that is logged as a warning after 5 seconds.
+        """
         self._close()
 
     @property
@@ -110,52 +121,101 @@ class Fleet:
 
     def publish(self, topic: str, payload: Payload, *, qos: QoS = 0, retain: bool = False) -> None:
         """Publish a message; see `Node.publish`."""
-        self._thread.run(self._member.node.publish(topic, payload, qos=qos, retained=retain))
+        self._thread.run(self._member.publish(topic, payload, qos, retain=retain))
 
-    def messages(self, topic_filter: str, *, timeout: float | None = None) -> Iterator[Message]:
+    def messages(
+        self, topic_filter: str, *, timeout: float | None = None
+    ) -> BlockingStream[Message]:
         """Return the messages that match an MQTT topic filter; see `Node.messages`.
 
         Args:
             topic_filter: The filter.
             timeout: End when nothing has arrived for so many seconds; None: wait for ever.
         """
-        return self._each(self._thread.run(self._member.messages(topic_filter)), timeout)
+        stream = self._thread.run(self._member.messages(topic_filter))
+        return BlockingStream(self, self._thread, stream, timeout)
 
-    def changes(self, *kinds: ChangeKind, timeout: float | None = None) -> Iterator[Change]:
+    def changes(self, *kinds: ChangeKind, timeout: float | None = None) -> BlockingStream[Change]:
         """Return what is known of the fleet now, and then each change; see `Device.changes`.
 
         Args:
             kinds: Which changes; without any, all of them.
             timeout: End when nothing has changed for so many seconds; None: wait for ever.
         """
-        return self._each(self._thread.run(self._member.changes(kinds)), timeout)
+        stream = self._thread.run(self._member.changes(kinds))
+        return BlockingStream(self, self._thread, stream, timeout)
 
-    def call(self, device: str, service: str, payload: Payload | None = None) -> Any:
+    def call(
+        self, device: str, service: str, payload: Payload | None = None, *, timeout: float = 10.0
+    ) -> Any:
         """Call a service of a device, and return its result; see `Calls.call`."""
-        return self._thread.run(self._member.calls.call(device, service, payload))
+        return self._thread.run(self._member.calls.call(device, service, payload, timeout=timeout))
 
     def infer(self, model: str, values: ArrayLike, *, timeout: float = 10.0) -> Answered:
         """Run a model of the fleet wherever it is answered soonest; see `Device.infer`."""
-        return self._thread.run(self._member.infer(model, values, timeout))
+        return self._thread.run(self._member.infer(model, values, timeout_ms(timeout)))
 
-    def _each(self, stream: _Stream[T_co], timeout: float | None) -> Iterator[T_co]:
+
+class BlockingStream(Generic[T_co]):
+    """Messages or changes for a script: read them with `for`. `Fleet.messages` and `Fleet.changes` return it.
+
+    It ends at its timeout, when it is closed, when its `with` block ends, when the fleet is closed, or when the program
+    drops it. After Ctrl-C it can be read on.
+
+    Args:
+        fleet: Keeps the link while the stream is read.
+        thread: Runs the node.
+        stream: What to read there.
+        timeout: End when nothing has arrived for so many seconds; None: wait for ever.
+    """
+
+    def __init__(
+        self, fleet: Fleet, thread: LoopThread, stream: _Stream[T_co], timeout: float | None
+    ) -> None:
+        self._fleet, self._thread, self._stream = fleet, thread, stream
+        self._timeout_s = None if timeout is None else timeout_ms(timeout) / 1000
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        stream: object = self._stream
+        if kind is not None and isinstance(stream, WorkStream):
+            self._thread.call_soon(stream.abandon)
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T_co:
         try:
-            while (message := self._thread.run(_next(stream, timeout))) is not None:
-                yield message
-        finally:
-            self._thread.call_soon(stream.close)
+            found = self._thread.run(self._next())
+        except ConfigError:  # the fleet is closed
+            found = None
+        if found is None:
+            self.close()
+            raise StopIteration
+        return found
 
+    def close(self) -> None:
+        """End the stream."""
+        self._thread.call_soon(self._stream.close)
 
-async def _next(stream: _Stream[T_co], timeout_s: float | None) -> T_co | None:
-    try:
-        async with asyncio.timeout(timeout_s):
-            return await anext(stream, None)
-    except TimeoutError:
-        return None
+    async def _next(self) -> T_co | None:
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                return await anext(self._stream, None)
+        except TimeoutError:
+            return None
 
 
 def _close(thread: LoopThread, member: Member) -> None:
+    if (
+        thread.is_current
+    ):  # Python has dropped the fleet there, and the thread cannot wait for itself
+        Thread(target=_close, args=(thread, member), name="flockmq").start()
+        return
     try:
-        thread.run(member.node.stop())
+        thread.run(member.stop())
     finally:
         thread.close()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from threading import Thread
-from typing import TYPE_CHECKING, Any, TypeVar
+from concurrent.futures import CancelledError
+from threading import RLock, Thread, current_thread
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from flockmq.agent.errors import ConfigError
 from flockmq.broker.runtime.event_loop import loop_factory
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
 __all__ = ["LoopThread"]
 
 T = TypeVar("T")
+_CLOSED: Final = "this connection is closed; call flockmq.connect again"
 
 
 class LoopThread:
@@ -27,31 +29,53 @@ class LoopThread:
     def __init__(self, name: str) -> None:
         self._loop = loop_factory()()
         self._thread = Thread(target=self._loop.run_forever, name=name, daemon=True)
+        self._lock = RLock()
+        self._is_closed = False
         self._thread.start()
+
+    @property
+    def is_current(self) -> bool:
+        """Whether this is asked in the thread itself."""
+        return current_thread() is self._thread
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the thread, and return its result here. Ctrl-C cancels it.
 
         Raises:
-            ConfigError: The thread has ended.
+            ConfigError: The thread has ended, perhaps meanwhile.
         """
-        if self._loop.is_closed():
-            coroutine.close()
-            raise ConfigError("this connection is closed; call flockmq.connect again")
-        future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        with self._lock:
+            if self._is_closed:
+                coroutine.close()
+                raise ConfigError(_CLOSED)
+            future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
             return future.result()
+        except CancelledError:
+            raise ConfigError(_CLOSED) from None
         finally:
             future.cancel()
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         """Call back in the thread, if it has not ended."""
-        if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(callback)
+        with self._lock:
+            if not self._is_closed:
+                self._loop.call_soon_threadsafe(callback)
 
     def close(self) -> None:
-        """End the thread. Harmless if repeated."""
-        if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join()
-            self._loop.close()
+        """End the thread, and what it still runs for others. Harmless if repeated."""
+        with self._lock:
+            if self._is_closed:
+                return
+            self._is_closed = True
+        asyncio.run_coroutine_threadsafe(_cancel_others(), self._loop).result()
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+
+async def _cancel_others() -> None:
+    others = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in others:
+        task.cancel()
+    await asyncio.gather(*others, return_exceptions=True)

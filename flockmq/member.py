@@ -6,10 +6,11 @@ It publishes no status and no heartbeat, so no other device reports it as lost w
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import time
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import orjson
 
@@ -40,11 +41,19 @@ if TYPE_CHECKING:
     from flockmq.agent.shared_inference.shared_models import Answered, SharedModels
     from flockmq.agent.world.changes import ChangeKind, ChangeStream
     from flockmq.agent.world.snapshot import Snapshot
-    from flockmq.messages import MessageStream
+    from flockmq.broker import node as broker_node
+    from flockmq.broker.payload import Payload
+    from flockmq.messages import MessageStream, QoS
 
 __all__ = ["Member", "join"]
 
+logger = logging.getLogger(__name__)
+
 LOOK_S: Final = 0.01
+CONFIRM_S: Final = 1.0
+"""How often a device is asked whether it has what was published; as often as it reports that anyway."""
+LEAVE_S: Final = 5.0
+"""How long a program that ends waits for its device, which may be starting again. Guess."""
 AGAIN_S: Final = 0.2
 """Pause before a device is asked again that has not answered: it may be starting."""
 
@@ -59,11 +68,16 @@ class Member:
 
     def __init__(self, node: Node, site: str) -> None:
         self.node = node
+        self.has_failed = False
+        """Whether the program ends by an exception, so that it is not done with its jobs."""
+        self._inner = inner = cast("broker_node.Node", node)
+        self._confirming: asyncio.TimerHandle | None = None
+        """Set until it is known that the device has all that was published."""
         self.world = World(site, node.device)
-        self.calls = Calls(node, site)
+        self.calls = Calls(inner, site)
         self._changes = WorldChanges(self.world)
-        self._publisher = Publisher(node, site)
-        node.subscribe(lambda batch: self._take(batch, time.monotonic_ns()))
+        self._publisher = Publisher(inner, site)
+        inner.subscribe(lambda batch: self._take(batch, time.monotonic_ns()))
 
     @cached_property
     def _models(self) -> SharedModels:
@@ -99,9 +113,33 @@ class Member:
         """See `Device.changes`."""
         return self._changes.stream(kinds)
 
-    async def infer(self, model: str, values: ArrayLike, timeout_s: float) -> Answered:
+    async def infer(self, model: str, values: ArrayLike, deadline_ms: int) -> Answered:
         """See `Device.infer`."""
-        return await self._models.infer(model, values, deadline_ms=timeout_s * 1000)
+        return await self._models.infer(model, values, deadline_ms=deadline_ms)
+
+    async def publish(self, topic: str, payload: Payload, qos: QoS, *, retain: bool) -> None:
+        """See `Node.publish`."""
+        await self.node.publish(topic, payload, qos=qos, retain=retain)
+        if self._confirming is None:
+            self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
+
+    async def stop(self) -> None:
+        """Stop the node once the device has what was published, since the node's state ends with it."""
+        self._changes.close()
+        due_s = time.monotonic() + LEAVE_S
+        while self._confirming is not None and not self._inner.is_passed_on():
+            if time.monotonic() > due_s:
+                logger.warning("the device does not answer; the last messages may be lost")
+                break
+            await asyncio.sleep(LOOK_S)
+        if self._confirming is not None:
+            self._confirming.cancel()
+        await self.node.__aexit__(self.has_failed)
+
+    def _confirm(self) -> None:
+        self._confirming = None
+        if not self._inner.is_passed_on():
+            self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 
     def _take(self, batch: list[Delivered], now_ns: int) -> None:
         self.world.apply_batch(batch, now_ns)
@@ -139,7 +177,7 @@ async def join(
     member = Member(node, site)
     try:
         await node.start()
-        await _wait_for(node, neighbour, due_s)
+        await _wait_for(cast("broker_node.Node", node), neighbour, due_s)
     except BaseException:
         await node.stop()
         raise
@@ -147,7 +185,7 @@ async def join(
     return member
 
 
-async def _wait_for(node: Node, neighbour: Neighbour, due_s: float) -> None:
+async def _wait_for(node: broker_node.Node, neighbour: Neighbour, due_s: float) -> None:
     """Return once there is a link to a neighbour, and its retained values are here."""
     while node.joining or not node.has_neighbours():
         if time.monotonic() > due_s:

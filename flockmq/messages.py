@@ -3,29 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
-from functools import partial
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias, cast
-from weakref import ref
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias
 
-from flockmq.broker.embedded.shares.program_member import ProgramMember
 from flockmq.broker.payload import json_value
 from flockmq.broker.topic_names import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from types import TracebackType
-    from weakref import finalize
 
-    from flockmq.broker.embedded.shares.shared_message import SharedMessage
     from flockmq.broker.mesh.retained.retained_map import Version
     from flockmq.broker.payload import Payload
 
-__all__ = ["Message", "MessageStream", "QoS", "Will", "WorkStream"]
-
-logger = logging.getLogger(__name__)
+__all__ = ["Message", "MessageStream", "QoS", "Will"]
 
 MESSAGES_MAX: Final = 10_000
 """Messages that wait for a slow reader: as many as the embedded broker keeps for a slow subscriber."""
@@ -48,6 +40,11 @@ class Message(NamedTuple):
     origin: str
     """The device that published it."""
 
+    @property
+    def retain(self) -> bool:
+        """The same as `retained`, by the name that paho has."""
+        return self.retained
+
     def json(self) -> Any:
         """Return the payload's value.
 
@@ -56,14 +53,14 @@ class Message(NamedTuple):
         """
         return json_value(self.payload, f"the payload on {self.topic}")
 
-    async def __aenter__(self) -> Self:
-        """Begin to work on a message of a work queue, which is done at the end of the `async with` block.
+    def __enter__(self) -> Self:
+        """Begin to work on a message of a work queue, which is done at the end of the `with` or `async with` block.
 
-        If an exception leaves the block, the message goes back to the queue, which gives it to a member a second later.
+        If an exception leaves the block, the message goes back to the queue.
         """
         return self
 
-    async def __aexit__(
+    def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
@@ -71,11 +68,8 @@ class Message(NamedTuple):
     ) -> None:
         """Do nothing for messages that are not of a work queue."""
 
-
-class Job(Message):
-    """A message of a work queue, which knows the stream that it came from."""
-
-    stream: ref[WorkStream]
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
 
     async def __aexit__(
         self,
@@ -83,20 +77,40 @@ class Job(Message):
         error: BaseException | None,
         at: TracebackType | None,
     ) -> None:
-        if (stream := self.stream()) is not None:
-            stream.end_job(self, is_done=kind is None)
+        self.__exit__(kind, error, at)
 
 
-class Will(NamedTuple):
-    """A message that is published if a node's program dies: see `Node`."""
-
+class _WillFields(NamedTuple):
     topic: str
     payload: Payload
-    """As `Node.publish` takes it; at most 16 KiB."""
     qos: QoS = 0
-    """0, 1 or 2."""
     retained: bool = False
-    """Whether it replaces the topic's retained value."""
+
+
+class Will(_WillFields):
+    """A message that is published if a node's program dies: see `Node`.
+
+    Args:
+        topic: A topic name.
+        payload: As `Node.publish` takes it; at most 16 KiB.
+        qos: 0, 1 or 2.
+        retained: The same as `retain`, from earlier releases.
+        retain: Whether it replaces the topic's retained value.
+    """
+
+    __slots__ = ()
+
+    def __new__(
+        cls,
+        topic: str,
+        payload: Payload,
+        qos: QoS = 0,
+        retained: bool = False,  # noqa: FBT001, FBT002 - by position in release 0.3.0
+        *,
+        retain: bool = False,
+    ) -> Self:
+        """Create it."""
+        return super().__new__(cls, topic, payload, qos, retain or retained)
 
 
 class MessageStream:
@@ -193,102 +207,3 @@ class MessageStream:
         message = self._waiting.popleft()
         self._waiting_bytes -= len(message.payload)
         return message
-
-
-class WorkStream(MessageStream):
-    """This program's part of a work queue, `$share/{name}/{filter}`.
-
-    Args:
-        topic_filter: The shared subscription; it has been checked.
-        device: The node's name.
-    """
-
-    def __init__(self, topic_filter: str, device: str) -> None:
-        super().__init__(topic_filter, ())
-        # The queue keeps its members, but not a stream that the program has dropped.
-        self.member = ProgramMember(partial(_receive, ref(self), device))
-        self.leave: finalize[[], WorkStream] | None = None
-        """Ends the membership, also when the program drops the stream."""
-        self._job: Job | None = None
-        """What the program is working on. Another member gets it if the program fails."""
-        self._worker: ref[asyncio.Task[object]] | None = None
-        """The task that works on it."""
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        at: TracebackType | None,
-    ) -> None:
-        if kind is None:
-            self.close()
-        else:
-            self.abandon()
-
-    async def __anext__(self) -> Job:
-        self._finish()
-        if not self._waiting and not self._closed:
-            self.member.ask()
-        try:
-            job = Job(*await super().__anext__())
-        finally:
-            self.member.stop_asking()
-        job.stream = ref(self)
-        if job.qos:
-            self._job = job
-            self._watch_worker()
-        return job
-
-    def close(self) -> None:
-        """End the stream. The last message is done; one that waits goes to another member."""
-        self._finish()
-        super().close()
-        if self.leave is not None:
-            self.leave()
-
-    def abandon(self) -> None:
-        """End the stream although the last message is not done."""
-        self._job = None
-        self.close()
-
-    def end_job(self, job: Job, *, is_done: bool) -> None:
-        """Note that the program is done with a job, or hand it back. Harmless if it is not working on it any more."""
-        if job is self._job:
-            self._job = None
-            self.member.finish(is_done=is_done)
-
-    def _finish(self) -> None:
-        if self._job is not None:
-            self.end_job(self._job, is_done=True)
-
-    def _watch_worker(self) -> None:
-        """Hand the job back if the task that works on it fails, though the program may still have the stream."""
-        task = asyncio.current_task()
-        if task is not None and (self._worker is None or self._worker() is not task):
-            self._worker = ref(task)
-            task.add_done_callback(partial(_on_worker_end, ref(self)))
-
-    def worker_ended(self, task: asyncio.Task[object]) -> None:
-        """Hand back the job of a task that was cancelled or failed."""
-        job = self._job
-        if job is None or self._worker is None or self._worker() is not task:
-            return
-        error = None if task.cancelled() else task.exception()
-        if error is not None:
-            logger.error("a worker failed; %s goes back to its queue", job.topic, exc_info=error)
-        if task.cancelled() or error is not None:
-            self.end_job(job, is_done=False)
-
-
-def _on_worker_end(stream: ref[WorkStream], task: asyncio.Task[object]) -> None:
-    if (found := stream()) is not None:
-        found.worker_ended(task)
-
-
-def _receive(receiver: ref[WorkStream], device: str, message: SharedMessage) -> None:
-    stream = receiver()
-    if stream is not None:
-        topic, origin = message.topic_field[2:].decode(), message.message_id[0] or device
-        stream._add(  # noqa: SLF001 - a method would keep the stream
-            Message(topic, message.payload, cast("QoS", message.qos), retained=False, origin=origin)
-        )

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 import orjson
 
 from flockmq.agent.config.addresses import is_loopback
 from flockmq.agent.errors import ConfigError
 from flockmq.agent.local_topics import WORLD_TOPIC
+from flockmq.arguments import check_name, check_neighbour, check_port, check_text
 from flockmq.broker import node as broker_node
 from flockmq.broker.calls.calls import Calls
 from flockmq.broker.embedded.sessions.trie import LINKS
@@ -23,12 +25,15 @@ from flockmq.broker.links.link import Neighbour
 from flockmq.broker.mqtt import bodies as mqtt
 from flockmq.broker.mqtt.topic_filters import first_level
 from flockmq.broker.payload import payload_bytes
+from flockmq.broker.runtime.seconds import timeout_ms
 from flockmq.broker.runtime.startable import Startable, warn_not_started
 from flockmq.broker.runtime.tasks import start_task
 from flockmq.broker.store.commits import Durability
 from flockmq.broker.store.store import Store
-from flockmq.broker.topic_names import check_topic_name, is_id
+from flockmq.broker.topic_names import check_topic_name
 from flockmq.broker.topics import CALL_DEADLINE_MS
+from flockmq.link_watch import LinkWatch
+from flockmq.messages import Will
 from flockmq.streams import Streams
 
 if TYPE_CHECKING:
@@ -36,11 +41,10 @@ if TYPE_CHECKING:
 
     from flockmq.broker.embedded.sessions.held_will import HeldWill
     from flockmq.broker.payload import Payload
-    from flockmq.messages import MessageStream, QoS, Will
+    from flockmq.messages import MessageStream, QoS
 
 __all__ = ["Node"]
 
-PORT_MAX: Final = 65_535
 _PROGRAM: Final = "@program"
 """Under this name the program's will is held. A client with this id has another one (`AdmittedClient.session_name`)."""
 _SILENCE_S: Final = 10
@@ -50,12 +54,33 @@ _WILL_BYTES_MAX: Final = 16 * 1024
 
 
 _OFFERED: Final = frozenset(
-    {"device", "dial", "link_port", "linked", "messages", "port", "publish", "start", "stop"}
-)
+    ("device", "dial", "link_port", "linked", "messages", "port", "publish", "retained_value", "start", "stop")
+)  # fmt: skip
 """What programs need. The other names are for flockmq itself, and work as they did in earlier releases."""
 
+if TYPE_CHECKING:
 
-class Node(broker_node.Node, Startable):
+    class _Base:
+        """What editors and type checkers see of the broker's node, so that they offer only what programs need."""
+
+        device: str
+
+        @property
+        def port(self) -> int:
+            """The port for plain MQTT."""
+
+        @property
+        def link_port(self) -> int:
+            """The port that neighbours dial: the one for TLS, if there is an identity."""
+
+        def retained_value(self, topic: str) -> bytes | None:
+            """Return a retained payload, empty if it was deleted, None if there never was one."""
+
+else:
+    _Base = broker_node.Node
+
+
+class Node(_Base, Startable):
     """A broker of the mesh in this process. MQTT clients connect to it, and neighbours link to it.
 
     Use it as `async with`, or call `start` and `stop`.
@@ -84,6 +109,10 @@ class Node(broker_node.Node, Startable):
         FlockmqError: The state folder or the identity cannot be used.
     """
 
+    _DURABILITY: ClassVar[Durability] = Durability.POWER
+    """With a state folder. A temporary one need not survive a power cut."""
+    _SEED: ClassVar[int | None] = None
+
     def __init__(
         self,
         name: str,
@@ -99,11 +128,14 @@ class Node(broker_node.Node, Startable):
         plain_listen: bool = False,
         will: Will | None = None,
     ) -> None:
-        _check_names(name, site or "home", neighbours)
+        check_name(name)
+        check_name(site or "home")
+        check_text(host, "host")
+        check_port(port)
+        check_port(tls_port)
+        neighbours = _listed(neighbours, name)
         self._will = None if will is None else _checked(will)
-        for number in (port, tls_port):
-            if not 0 <= int(number) <= PORT_MAX:
-                raise ConfigError(f"port {number} is not between 0 and {PORT_MAX}")
+        node = self._node = cast("broker_node.Node", self)
         dialled = [] if identity is not None else [each.host for each in neighbours]
         for address in (host, *dialled):
             if not (plain_listen or is_loopback(address)):
@@ -118,33 +150,33 @@ class Node(broker_node.Node, Startable):
         folder = Path(self._temporary.name if self._temporary else state or "").expanduser()
         store = Store(folder)
         try:
-            super().__init__(
+            broker_node.Node.__init__(
+                node,
                 name,
                 store,
                 host=host,
-                port=port,
+                port=int(port),
                 tls=tls,
                 neighbours=neighbours,
-                # A temporary folder need not survive a power cut.
-                durability=Durability.PROCESS if state is None else Durability.POWER,
+                durability=Durability.PROCESS if state is None else self._DURABILITY,
+                seed=self._SEED,
             )
             self._credentials: Credentials | None = None
             if tls is not None:
-                self.border.site = site or tls.trust.certificate.site
-                own = self.border.site or "home"
-                self._credentials = Credentials(self, tls.trust, own, tls.seals)
+                node.border.site = site or tls.trust.certificate.site
+                own = node.border.site or "home"
+                self._credentials = Credentials(node, tls.trust, own, tls.seals)
         except BaseException:
             store.close()  # the program may try again
             raise
         self._starting = asyncio.Lock()
         self._is_started = False
         self._renewal: asyncio.Task[None] | None = None
-        self._streams = Streams(self)
-        self._link_changed = asyncio.Event()
-        self.watch_links(lambda *_: self._link_changed.set())
-        own_site = self.border.site or site or "home"
-        self.show_current(partial(_introduction, name, own_site))
-        Calls(self, own_site)  # tells callers that there is no such service
+        self._streams = Streams(node)
+        self._link_watch = LinkWatch(node)
+        own_site = node.border.site or site or "home"
+        node.show_current(partial(_introduction, name, own_site))
+        Calls(node, own_site)  # tells callers that there is no such service
         self._stopping: asyncio.Task[None] | None = None
         """Stops the node; None before `stop`."""
         self._held_will: HeldWill | None = None
@@ -166,9 +198,9 @@ class Node(broker_node.Node, Startable):
         async with self._starting:
             if self._is_started:
                 return
-            await super().start()
+            await broker_node.Node.start(self._node)
             self._is_started = True
-            wills = self._broker.wills
+            wills = self._node.clients.wills
             wills.client_returned(_PROGRAM, same_session=False)  # it left one if it was killed
             if self._will is not None:
                 self._held_will = wills.hold(_PROGRAM, self.device, self._will, _SILENCE_S)
@@ -185,35 +217,46 @@ class Node(broker_node.Node, Startable):
         if any(error):
             self._streams.abandon_work()
             if self._held_will is not None:
-                self._broker.wills.publish_now(self._held_will)
+                self._node.clients.wills.publish_now(self._held_will)
         await self.stop()
 
     async def _stop(self) -> None:
-        self._link_changed.set()
+        self._link_watch.close()
         self._streams.close()
         if self._held_will is not None:
-            self._broker.wills.discard(self._held_will)
+            self._node.clients.wills.discard(self._held_will)
         if self._renewal is not None:
             self._renewal.cancel()
             await asyncio.gather(self._renewal, return_exceptions=True)
-        await super().stop()
+        await broker_node.Node.stop(self._node)
         if self._temporary is not None:
             self._temporary.cleanup()
 
-    async def linked(self, neighbour: str) -> None:
-        """Return once there is a link to a neighbour, whichever side has dialled. `asyncio.timeout` limits the wait.
+    def dial(self, neighbour: Neighbour) -> None:
+        """Keep a link to this neighbour up from now on.
 
         Raises:
+            ConfigError: It is no valid `Neighbour`.
+        """
+        check_neighbour(neighbour, self.device, "dial was given")
+        broker_node.Node.dial(self._node, neighbour)
+
+    async def linked(self, neighbour: str, *, timeout: float | None = None) -> None:
+        """Return once there is a link to a neighbour, whichever side has dialled.
+
+        Args:
+            neighbour: Its name.
+            timeout: How many seconds to wait; None: for ever.
+
+        Raises:
+            TimeoutError: There is no link in time. The text says why.
             ConfigError: The name is invalid, or the node was stopped.
         """
-        _check_names(neighbour, "home", ())
-        while neighbour not in self.links:
-            if self._stopping is not None:
-                raise ConfigError(f"{self.device} was stopped, so {neighbour} cannot link to it")
-            self._link_changed.clear()
-            await self._link_changed.wait()
+        if not self._is_started and self._stopping is None:
+            warn_not_started(self.device, f"the link to {neighbour}")
+        await self._link_watch.linked(neighbour, timeout)
 
-    async def publish(  # type: ignore[override]  # the names of paho and Python beside those of earlier releases
+    async def publish(
         self,
         topic: str,
         payload: Payload,
@@ -251,14 +294,16 @@ class Node(broker_node.Node, Startable):
             ValueError: The topic name or the QoS is invalid, or the payload contains NaN or infinity.
             TypeError: The payload is None, or cannot be written as JSON.
         """
-        if not self._is_started:
-            warn_not_started(self.device, topic)
-        return await super().publish(
+        check_text(topic, "the topic")
+        if not self._is_started and self._stopping is None:
+            warn_not_started(self.device, f"the message on {topic}")
+        return await broker_node.Node.publish(
+            self._node,
             topic,
             payload,
             qos=qos,
             retained=retain or retained,
-            deadline_ms=round(timeout * 1000) if deadline_ms is None else deadline_ms,
+            deadline_ms=timeout_ms(timeout) if deadline_ms is None else deadline_ms,
         )
 
     def messages(self, topic_filter: str, *, session: str = "") -> MessageStream:
@@ -294,6 +339,10 @@ def _checked(will: Will) -> mqtt.Will:
         ValueError: The topic or the QoS is invalid, or the payload is too long.
         TypeError: The payload is None, or cannot be written as JSON.
     """
+    given: object = will
+    if not isinstance(given, Will):
+        raise TypeError(f"will is {will!r:.80}; write flockmq.Will(topic, payload)")
+    check_text(will.topic, "the will's topic")
     check_topic_name(will.topic)
     if first_level(will.topic) == LINKS:
         raise ValueError(f"{will.topic!r} is for links between devices; choose another topic")
@@ -314,15 +363,13 @@ def _temporary_folder() -> tempfile.TemporaryDirectory[str]:
         ) from None
 
 
-def _check_names(name: str, site: str, neighbours: Sequence[Neighbour]) -> None:
-    """Raise ConfigError if one of the names is not a valid id, or a neighbour is the node itself."""
-    for neighbour in neighbours:
-        if not isinstance(neighbour, Neighbour):
-            raise ConfigError(
-                f"neighbours has {neighbour!r}; write flockmq.Neighbour(name, host, port) for each"
-            )
-    for each in (name, site, *(neighbour.name for neighbour in neighbours)):
-        if not is_id(each):
-            raise ConfigError(f"the name {each!r} is not a valid id; use 1 to 32 of a-z, 0-9 and -")
-    if any(neighbour.name == name for neighbour in neighbours):
-        raise ConfigError(f"the neighbour {name} is this node itself; remove it")
+def _listed(neighbours: object, device: str) -> list[Neighbour]:
+    """Return the neighbours of a device as a list, or raise ConfigError."""
+    if isinstance(neighbours, Neighbour | str) or not isinstance(neighbours, Iterable):
+        raise ConfigError(
+            f"neighbours is {neighbours!r}; write a list: [flockmq.Neighbour(name, host, port)]"
+        )
+    found = list(neighbours)
+    for each in found:
+        check_neighbour(each, device, "neighbours has")
+    return found

@@ -7,13 +7,13 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 from weakref import WeakSet, finalize
 
+from flockmq.arguments import check_text
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
 from flockmq.broker.topic_names import check_topic_filter, is_id
-from flockmq.messages import Message, MessageStream, WorkStream
+from flockmq.messages import Message, MessageStream
+from flockmq.work_stream import WorkStream, call_soon
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from flockmq.broker.delivered import Delivered
     from flockmq.broker.node import Node
     from flockmq.messages import QoS
@@ -37,6 +37,8 @@ class Streams:
 
     def messages(self, topic_filter: str, session: str = "") -> MessageStream:
         """See `Node.messages` of flockmq/node.py."""
+        check_text(topic_filter, "the topic filter")
+        check_text(session, "session")
         matched = matched_filter(topic_filter)
         if topic_filter and not matched:
             raise ValueError(f"{topic_filter!r} is no work queue; write $share/NAME/FILTER")
@@ -71,11 +73,13 @@ class Streams:
         """End all streams, also later ones."""
         self._is_closed = True
         for stream in self._open or ():
+            if isinstance(stream, WorkStream):
+                stream.forget_blocks()
             stream.close()
 
     def _join(self, topic_filter: str, session: str) -> WorkStream:
         """Become a member of a work queue, until the stream is closed or dropped."""
-        stream = WorkStream(topic_filter, self._node.device)
+        stream = WorkStream(topic_filter, self._node)
         if self._is_closed:
             return stream
         clients, member = self._node.clients, stream.member
@@ -88,7 +92,7 @@ class Streams:
             if leave_place is not None:
                 leave_place()
 
-        stream.leave = finalize(stream, partial(_call_soon, asyncio.get_running_loop(), leave))
+        stream.leave = finalize(stream, partial(call_soon, asyncio.get_running_loop(), leave))
         stream.leave.atexit = False
         return stream
 
@@ -121,9 +125,3 @@ class Streams:
         )
         for stream in list(self._open or ()):
             stream.offer(message)
-
-
-def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
-    """Call back from the event loop, if it still runs. Python may drop a stream in another thread, or at the end."""
-    if not loop.is_closed():
-        loop.call_soon_threadsafe(callback)

@@ -10,8 +10,9 @@ import inspect
 import re
 import textwrap
 from itertools import pairwise
+from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, get_origin
 
 import flockmq
 
@@ -20,11 +21,11 @@ __all__ = ["GROUPS", "PAGE", "reference"]
 PAGE: Final = Path(__file__).parent.parent / "docs" / "reference.md"
 GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
     "A broker": {
-        "Node": ("start", "stop", "publish", "messages", "dial", "linked"),
+        "Node": ("start", "stop", "publish", "messages", "dial", "linked", "retained_value"),
         "Neighbour": (),
         "Payload": (),
         "QoS": (),
-        "Message": ("json",),
+        "Message": ("json", "retain"),
         "MessageStream": ("close",),
         "Will": (),
     },
@@ -41,6 +42,7 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
             "infer",
             "close",
         ),
+        "BlockingStream": ("close",),
     },
     "A whole device": {
         "load_config": (),
@@ -68,6 +70,21 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
         "Observer": (),
     },
     "Sensors": {"Sensor": ("observations",), "Observation": (), "Sighting": ()},
+    "Tests": {
+        "testing.LocalFleet": (
+            "add",
+            "add_device",
+            "device",
+            "run",
+            "kill",
+            "restart",
+            "cut",
+            "heal",
+            "agreed",
+        ),
+        "testing.run": (),
+        "testing.until": (),
+    },
 }
 """The public names by subject, each with its methods for programs. Other methods are for flockmq itself."""
 HEAD: Final = """# Reference
@@ -78,6 +95,8 @@ Everything in the Python package `flockmq`. [python.md](python.md) shows how to 
 """
 LISTS: Final = {"Args": "Parameters", "Attributes": "Attributes", "Raises": "Raises"}
 """The sections of a docstring that are lists, and their titles on the page."""
+RETURNED: Final = {"BlockingStream"}
+"""Classes without fields that only flockmq creates."""
 WIDTH: Final = 100
 
 
@@ -141,6 +160,8 @@ def _fields(owner: type) -> str:
     for node, below in pairwise([*definition.body, ast.Pass()]):
         if isinstance(node, ast.AnnAssign):
             name = ast.unparse(node.target)
+            if name.startswith("_"):
+                continue
             default = f" = {defaults[name]!r}" if name in defaults else ""
             found.append(f"- `{name}: {ast.unparse(node.annotation)}{default}`")
             if isinstance(below, ast.Expr) and isinstance(below.value, ast.Constant):
@@ -150,15 +171,17 @@ def _fields(owner: type) -> str:
 
 def _entry(name: str, methods: tuple[str, ...]) -> list[str]:
     """Return a class with its fields, or else as it is called, and with its methods; or a function."""
-    member = getattr(flockmq, name)
+    member = attrgetter(name)(flockmq)
     found = [f"### {name}"]
-    if not callable(member):
+    if not callable(member) or get_origin(member):
         return [*found, f"```python\n{name} = {re.sub(r'[a-z.]+[.]', '', str(member))}\n```"]
     fields = _fields(member) if inspect.isclass(member) else ""
     if fields:
         found += [*_docstring(member, omit="Args"), fields]
-    elif inspect.isclass(member) and "__init__" not in vars(member):
-        found += _docstring(member)  # programs do not create it
+    elif inspect.isclass(member) and (
+        name in RETURNED or not {"__init__", "__new__"} & {*vars(member)}
+    ):
+        found += _docstring(member, omit="Args")  # programs do not create it
     else:
         found += [f"```python\n{_signature(name, member)}\n```", *_docstring(member)]
     for method in methods:

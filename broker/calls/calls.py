@@ -42,6 +42,7 @@ from flockmq.broker.errors import CallFailed, CallTimeout, Refused, Unreachable
 from flockmq.broker.json_text import write_json
 from flockmq.broker.mesh.spread.unicast import check_unicast
 from flockmq.broker.payload import is_written, json_value, payload_bytes
+from flockmq.broker.runtime.seconds import timeout_ms
 from flockmq.broker.topic_names import call_topic, reply_topic
 from flockmq.broker.topics import CALL_DEADLINE_MS, parse
 
@@ -56,7 +57,7 @@ if TYPE_CHECKING:
 Handler: TypeAlias = "Callable[[Request], object]"
 """Answers a request, or is a coroutine that does: see `Calls.serve`."""
 
-__all__ = ["Calls", "Handler", "Request"]
+__all__ = ["Calls", "Handler", "Request", "own_site"]
 
 logger = logging.getLogger(__name__)
 
@@ -110,8 +111,15 @@ class _Service(NamedTuple):
 
 _serials: Final = count(1)
 """Of calls. All `Calls` of a node get its answers, and must know which ones are theirs."""
+_own_sites: Final[WeakKeyDictionary[Node, str]] = WeakKeyDictionary()
+"""The site of the first `Calls` of a node, which `flockmq.Node` and `Device` create."""
 _served: Final[WeakKeyDictionary[Node, set[tuple[str, str]]]] = WeakKeyDictionary()
 """Site and name of the services of all `Calls` of a node. Only if none has a service, the caller is told so."""
+
+
+def own_site(node: Node) -> str:
+    """Return the site of a node's calls, unless a program names another one."""
+    return _own_sites.get(node, "home")
 
 
 class Calls:
@@ -142,6 +150,7 @@ class Calls:
         node.watch_links(self._on_link)
         node.links.receive_direct(self._on_direct)
         self._served = _served.setdefault(node, set())
+        _own_sites.setdefault(node, site)
 
     @overload
     async def call(
@@ -211,7 +220,7 @@ class Calls:
             TypeError: The payload cannot be written as JSON.
         """
         if deadline_ms is None:
-            deadline_ms = round(timeout * 1000)
+            deadline_ms = timeout_ms(timeout)
         if not is_written(payload):
             if binary:
                 raise TypeError(f"a binary service takes bytes, not {type(payload).__name__}")
@@ -275,10 +284,13 @@ class Calls:
         """Answer calls of a service from now on; unless it `answers`, only take what others `tell` it.
 
         The handler gets a `Request` and returns the result, or is a coroutine that does: a value that is sent as JSON,
-        JSON as bytes or text, or any bytes if `binary`. A plain
-        function must be quick, because it blocks the device. If the handler raises, the caller gets an error of kind
-        `failed`.
+        JSON as bytes or text, or any bytes if `binary`. A plain function must be quick, because it blocks the device.
+        If the handler raises, the caller gets an error of kind `failed`.
         """
+        if not callable(handler):
+            raise TypeError(
+                f"the handler of {service} is {handler!r:.80}; pass the function itself"
+            )
         self._services[service] = _Service(handler, binary, answers)
         self._served.add((self._site, service))
 
@@ -506,7 +518,10 @@ def _check_json(payload: bytes | str) -> None:
     try:
         msgspec.json.decode(payload)
     except (ValueError, RecursionError) as error:
-        raise ValueError(f"the payload of a call or reply must be JSON: {error}") from None
+        raise ValueError(
+            f"the payload of a call or reply must be JSON: {error}; bytes and text are sent as they are, "
+            'so put plain text into a value: {"text": ...}'
+        ) from None
 
 
 def _text(error: Exception) -> str:

@@ -577,6 +577,21 @@ class Mesh:
         """Return the present time as a hybrid clock stamp."""
         return self._state.clock.read(now_ns)
 
+    def positions(self) -> dict[tuple[str, int], tuple[int, int]]:
+        """Return the position in each kept stream."""
+        return {stream: kept.position for stream, kept in self._state.kept.items()}
+
+    def is_passed_on(self, now_ns: int) -> bool:
+        """Return whether a neighbour has all that this device has published. Those that may have it are asked."""
+        state = self._state
+        own = [each for each in state.kept.items() if each[0][0] == state.device]
+        for peer in state.peers.values():
+            if peer.established and not peer.outbox.count:
+                if all(peer.progress.position(stream) >= kept.position for stream, kept in own):
+                    return True
+                peer.request_digest(now_ns)
+        return False
+
     def statistics(self) -> MeshStatistics:
         """Return the counters since the start."""
         return self._state.statistics()

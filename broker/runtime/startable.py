@@ -32,7 +32,7 @@ class Startable(ABC):
         await self.stop()
 
 
-def warn_not_started(name: str, topic: str) -> None:
-    """Say that a message waits for the start. It is no error, since earlier releases let programs do this."""
-    text = f"{name} has not started, so the message on {topic} waits; call `start`, or use `async with`"
+def warn_not_started(name: str, what: str) -> None:
+    """Say that something waits for the start. It is no error, since earlier releases let programs do this."""
+    text = f"{name} has not started, so {what} waits; call `start`, or use `async with`"
     warnings.warn(text, RuntimeWarning, stacklevel=3)

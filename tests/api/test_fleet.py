@@ -1,23 +1,27 @@
 """`flockmq.connect`: the fleet for scripts and notebooks."""
 
 import asyncio
+import contextlib
 import re
 import subprocess
 import sys
 import time
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
 import flockmq
+from flockmq import member
 from flockmq.agent.config.sensors import SensorConfig
 from flockmq.agent.config.sharing import ShareConfig
 from flockmq.broker.topic_names import model_topic
 from flockmq.loop_thread import LoopThread
 from tests.identity.fleet import Fleet
 from tests.models.follow import SITE, good, payload
-from tests.ports import closed_port
+from tests.ports import closed_port, free_ports
 from tests.program import device_toml
 from tests.shared_inference.fleet import MODEL, devices
 from tests.waiting import DEADLINE_S, until
@@ -175,3 +179,74 @@ def test_address_without_a_device_is_named():
         flockmq.connect(f"127.0.0.1:{port}", timeout=0)
     with pytest.raises(flockmq.ConfigError, match="for example"):
         flockmq.connect("192.168.10", timeout=0)
+
+
+def test_script_that_ends_waits_for_a_device_that_starts_again(loop, tmp_path):
+    async def start(port):
+        node = flockmq.Node("kitchen", port=port, state=tmp_path)
+        await node.start()
+        return node
+
+    node = loop.run(start(free_ports(1)))
+    port, fleet = node.port, connect(node)
+    loop.run(node.stop())
+    fleet.publish("n", "last", qos=1, retain=True)
+    with patch.object(member, "LEAVE_S", DEADLINE_S), ThreadPoolExecutor() as threads:
+        closed = threads.submit(fleet.close)
+        node = loop.run(start(port))
+        closed.result()
+    assert node.retained_value("n") == b"last"
+    loop.run(node.stop())
+
+
+def test_script_is_told_if_its_last_messages_have_not_arrived(kitchen, loop, monkeypatch, caplog):
+    monkeypatch.setattr(member, "LEAVE_S", 0)
+    with connect(kitchen) as fleet:
+        loop.run(kitchen.stop())
+        fleet.publish("n", "last", qos=1)
+    assert "the last messages may be lost" in caplog.text
+
+
+def test_script_works_on_jobs_and_an_exception_hands_one_back(kitchen):
+    tried = []
+    with connect(kitchen) as fleet, fleet.messages("$share/g/jobs", timeout=DEADLINE_S) as jobs:
+        for number in range(2):
+            fleet.publish("jobs", number, qos=1)
+        for job in jobs:
+            with contextlib.suppress(ZeroDivisionError), job:
+                tried.append(job.json())
+                if len(tried) == 1:
+                    raise ZeroDivisionError
+            if len(tried) == 3:
+                break
+    assert tried == [0, 1, 0]
+
+
+def test_script_that_fails_is_not_done_with_its_job(kitchen):
+    with connect(kitchen) as fleet:
+        others = fleet.messages("$share/g/jobs", timeout=DEADLINE_S)
+        fleet.publish("jobs", "paint", qos=1)
+        with contextlib.suppress(ZeroDivisionError):
+            for _ in fleet.messages("$share/g/jobs", timeout=DEADLINE_S):
+                raise ZeroDivisionError
+        assert next(others).payload == b"paint"
+
+
+def test_closing_ends_the_streams_of_other_threads(kitchen):
+    with ThreadPoolExecutor() as threads:
+        with connect(kitchen) as fleet:
+            streams = fleet.changes("alert"), fleet.messages("nothing")
+            reading = [threads.submit(list, each) for each in streams]
+        assert [each.result(DEADLINE_S) for each in reading] == [[], []]
+
+
+def test_stream_goes_on_after_a_cell_was_interrupted(kitchen):
+    with connect(kitchen) as fleet:
+        messages = fleet.messages("door", timeout=DEADLINE_S)
+        with (
+            patch.object(Future, "result", side_effect=KeyboardInterrupt),
+            pytest.raises(KeyboardInterrupt),
+        ):
+            next(messages)
+        fleet.publish("door", "open")
+        assert next(messages).payload == b"open"

@@ -355,7 +355,10 @@ def test_completion_offers_what_programs_need():
     async def story():
         async with flockmq.Node("kitchen", port=0) as node:
             offered = [name for name in dir(node) if not name.startswith("_")]
-        assert " ".join(offered) == "device dial link_port linked messages port publish start stop"
+        assert (
+            " ".join(offered)
+            == "device dial link_port linked messages port publish retained_value start stop"
+        )
 
     asyncio.run(story())
 

@@ -21,7 +21,8 @@ def test_page_has_everything_that_is_offered():
         for name, each in offered.items()
         if inspect.isclass(each) and issubclass(each, Exception)
     }
-    assert listed | errors == offered.keys()
+    for_tests = {f"testing.{name}" for name in flockmq.testing.__all__}
+    assert listed | errors == offered.keys() | for_tests
 
 
 def test_errors_that_the_page_names_can_be_imported():
@@ -38,5 +39,5 @@ def test_errors_that_the_page_names_can_be_imported():
 def test_types_in_signatures_can_be_imported():
     signatures = "".join(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL))
     named = set(re.findall(r"\b[A-Z][a-z]\w+", re.sub(r"'.*?'", "", signatures)))
-    elsewhere = {"Any", "ArrayLike", "Literal", "Path", *collections.abc.__all__}
+    elsewhere = {"Any", "ArrayLike", "Literal", "LocalFleet", "Path", *collections.abc.__all__}
     assert sorted(named - elsewhere - set(flockmq.__all__) - vars(builtins).keys()) == []

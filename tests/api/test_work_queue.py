@@ -3,14 +3,15 @@
 import asyncio
 import contextlib
 import gc
+import pickle
+import shutil
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 
 import flockmq
 from flockmq.broker.embedded.shares import shared_subscription
-from flockmq.broker.embedded.shares.program_member import ProgramMember
+from flockmq.testing import LocalFleet, run, until
 from tests.embedded.harness import client
 from tests.program import DEADLINE_S
 
@@ -66,21 +67,23 @@ def test_unfinished_message_of_a_dropped_stream_goes_to_an_mqtt_client():
 
 
 @pytest.mark.parametrize("fails", [False, True])
-def test_program_that_fails_is_not_done_with_its_message(fails, monkeypatch):
-    finish = Mock()
-    monkeypatch.setattr(ProgramMember, "finish", finish)
-
+def test_program_that_fails_is_not_done_with_its_message(fails, tmp_path):
     async def story():
-        async with flockmq.Node("kitchen", port=0) as node:
+        async with flockmq.Node("kitchen", port=0, state=tmp_path) as node:
             stream = node.messages(JOBS)
-            await node.publish("jobs/1", "paint", qos=1)
+            for payload in ("paint", "sweep"):
+                await node.publish("jobs/1", payload, qos=1)
             assert await next_payload(stream) == b"paint"
             if fails:
                 raise ZeroDivisionError
 
+    async def again():
+        async with flockmq.Node("kitchen", port=0, state=tmp_path) as node:
+            return await next_payload(node.messages(JOBS))
+
     with pytest.raises(ZeroDivisionError) if fails else contextlib.nullcontext():
         asyncio.run(story())
-    assert finish.called is not fails
+    assert run(again()) == (b"paint" if fails else b"sweep")
 
 
 def test_job_that_fails_goes_back_to_the_queue_and_others_are_done_at_the_end_of_their_block():
@@ -147,11 +150,8 @@ def test_block_around_a_stream_ends_it_and_a_failure_in_it_hands_the_job_back():
     asyncio.run(asyncio.wait_for(story(), DEADLINE_S))
 
 
-@pytest.mark.interpreted
 @pytest.mark.parametrize("session", ["", "worker"])
-def test_program_that_crashes_gets_its_jobs_when_it_starts_again(tmp_path, monkeypatch, session):
-    monkeypatch.setattr(shared_subscription, "LATE_S", 0.0)  # there is no other device
-
+def test_program_that_crashes_gets_its_jobs_when_it_starts_again(tmp_path, session):
     async def story(*, crashes):
         async with flockmq.Node("kitchen", port=0, state=tmp_path) as node:
             jobs = node.messages(JOBS, session=session)
@@ -163,8 +163,8 @@ def test_program_that_crashes_gets_its_jobs_when_it_starts_again(tmp_path, monke
             return [await next_payload(jobs) for _ in range(3)]
 
     with pytest.raises(ZeroDivisionError):
-        asyncio.run(story(crashes=True))
-    assert sorted(asyncio.run(story(crashes=False))) == [b"0", b"1", b"2"]
+        run(story(crashes=True))
+    assert sorted(run(story(crashes=False))) == [b"0", b"1", b"2"]
 
 
 @pytest.mark.interpreted
@@ -213,3 +213,111 @@ def test_invalid_work_queue_is_rejected(wrong):
                 node.messages(wrong)
 
     asyncio.run(story())
+
+
+def test_job_in_a_task_of_its_own_is_not_done_when_the_next_one_is_asked_for():
+    tried = []
+
+    async def do(job):
+        with contextlib.suppress(ZeroDivisionError):
+            async with job:
+                await asyncio.sleep(5)
+                tried.append(job.payload)
+                if tried == [b"0"]:
+                    raise ZeroDivisionError
+
+    async def story():
+        async with LocalFleet("a") as fleet, fleet["a"].messages(JOBS) as jobs:
+            for number in range(3):
+                await fleet["a"].publish("jobs/1", str(number), qos=1)
+            async with asyncio.TaskGroup() as tasks:
+                for _ in range(4):
+                    tasks.create_task(do(await anext(jobs)))
+
+    run(story())
+    assert tried == [b"0", b"1", b"2", b"0"]
+
+
+def test_workers_that_share_a_stream_end_only_their_own_jobs():
+    done = []
+
+    async def work(jobs, *, fails):
+        async for job in jobs:
+            await asyncio.sleep(2 if fails else 0.1)
+            if fails:
+                raise ZeroDivisionError
+            done.append(job.payload)
+
+    async def story():
+        async with LocalFleet("a") as fleet, fleet["a"].messages(JOBS) as jobs:
+            workers = [asyncio.create_task(work(jobs, fails=not each)) for each in range(3)]
+            for number in range(9):
+                await fleet["a"].publish("jobs/1", str(number), qos=1)
+            await until(lambda: len(done) == 9)
+            jobs.close()
+            await asyncio.gather(*workers, return_exceptions=True)
+
+    run(story())
+    assert len(set(done)) == 9
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_job_whose_stream_is_closed_meanwhile_ends_with_its_block(fails):
+    async def story():
+        async with LocalFleet("a") as fleet:
+            jobs, others = fleet["a"].messages(JOBS), fleet["a"].messages(JOBS)
+            await fleet["a"].publish("jobs/1", "first", qos=1)
+            with contextlib.suppress(ZeroDivisionError):
+                async with await anext(jobs):
+                    jobs.close()
+                    with pytest.raises(TimeoutError):
+                        await asyncio.wait_for(anext(others), 10)
+                    if fails:
+                        raise ZeroDivisionError
+            await asyncio.sleep(2)
+            await fleet["a"].publish("jobs/1", "second", qos=1)
+            return await next_payload(others)
+
+    assert run(story()) == (b"first" if fails else b"second")
+
+
+def test_block_that_begins_too_late_is_named():
+    async def story():
+        async with LocalFleet("a") as fleet, fleet["a"].messages(JOBS) as jobs:
+            for _ in range(2):
+                await fleet["a"].publish("jobs/1", "paint", qos=1)
+            first, _ = await anext(jobs), await anext(jobs)
+            with pytest.warns(RuntimeWarning, match="has ended before this block"):
+                async with first:
+                    pass
+
+    run(story())
+
+
+def test_jobs_that_never_wait_are_stored_as_done_one_by_one(tmp_path):
+    """As with `time.sleep`, or a computation. The state folder is copied as a kill would leave it."""
+
+    async def story():
+        async with flockmq.Node("a", port=0, state=tmp_path / "a") as node:
+            jobs = node.messages(JOBS)
+            for number in range(5):
+                await node.publish("jobs/1", str(number), qos=1)
+            async for job in jobs:
+                if job.payload == b"3":
+                    shutil.copytree(tmp_path / "a", tmp_path / "killed")
+                    break
+        async with flockmq.Node("a", port=0, state=tmp_path / "killed") as node:
+            return await next_payload(node.messages(JOBS))
+
+    assert run(story()) == b"3"
+
+
+def test_job_is_printed_and_pickled_as_any_message():
+    async def story():
+        async with LocalFleet("a") as fleet, fleet["a"].messages(JOBS) as jobs:
+            await fleet["a"].publish("jobs/1", "paint", qos=1)
+            job = await anext(jobs)
+            assert repr(job).startswith("Message(topic='jobs/1'")
+            assert pickle.loads(pickle.dumps(job)) == job
+
+    run(story())

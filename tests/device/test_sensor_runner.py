@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq import testing
 from flockmq.agent.errors import NoAnswer, SensorError
 from flockmq.agent.interfaces.sensor import SensorReport
 from flockmq.agent.sensors.runner import PAUSE_S_MAX, SensorRunner
-from tests.virtual_loop import VirtualLoop
 
 
 class Sensor:
@@ -23,6 +23,15 @@ class Sensor:
         yield len(self.errors)
         if self.errors:
             raise self.errors.pop(0)
+
+
+class Unplugged(Sensor):
+    """Yields nothing until its last error."""
+
+    async def observations(self):
+        if self.errors:
+            raise self.errors.pop(0)
+        yield 0
 
 
 def run(sensor, monkeypatch):
@@ -44,8 +53,8 @@ def run(sensor, monkeypatch):
 
 def test_failed_sensor_restarts_after_growing_pauses(monkeypatch, caplog):
     gone = OSError(5, "Input/output error")
-    seen, pauses, runner = run(Sensor(*[gone] * 9), monkeypatch)
-    assert seen == list(range(9, -1, -1))
+    seen, pauses, runner = run(Unplugged(*[gone] * 9), monkeypatch)
+    assert seen == [0]
     assert pauses == [1, 2, 4, 8, 16, 32, PAUSE_S_MAX, PAUSE_S_MAX, PAUSE_S_MAX]
     assert runner.report() == {
         "source": "tests.device.test_sensor_runner",
@@ -56,7 +65,8 @@ def test_failed_sensor_restarts_after_growing_pauses(monkeypatch, caplog):
     assert caplog.text.count("Traceback") == 1
 
 
-def test_sensor_that_works_in_between_restarts_soon():
+@pytest.mark.parametrize("works_s", [0, 5])
+def test_sensor_that_works_in_between_restarts_soon(works_s):
     times = []
 
     class Flaky:
@@ -64,16 +74,20 @@ def test_sensor_that_works_in_between_restarts_soon():
 
         async def observations(self):
             yield len(times)
-            await asyncio.sleep(5)
+            await asyncio.sleep(works_s)
             if len(times) < 8:
                 raise OSError
 
     async def take(_):
         times.append(asyncio.get_running_loop().time())
 
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        runner.run(SensorRunner("lot-1", Flaky(), take).run())
-    assert times == [6 * number for number in range(8)]
+    async def story():
+        runner = SensorRunner("lot-1", Flaky(), take)
+        await asyncio.sleep(1)
+        await runner.run()
+
+    testing.run(story())
+    assert times == [1 + (works_s + 1) * number for number in range(8)]
 
 
 def test_sensor_stays_off_after_sensor_error(monkeypatch):

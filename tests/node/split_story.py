@@ -4,8 +4,8 @@ import asyncio
 from itertools import pairwise
 from random import Random
 
-from tests.node.virtual import VirtualLoop
-from tests.node.virtual_fleet import SILENT_S, Program, VirtualFleet, virtual_clocks
+from flockmq.testing import run
+from tests.node.virtual_fleet import SILENT_S, Program, VirtualFleet
 
 SPLIT_S = 60
 SETTLE_S = 30
@@ -14,11 +14,7 @@ EVENTS = ("move", "move", "lose", "stop", "publish", "kill", "boot", "boot")
 
 def run_story(seed, directory, skew_ms=0):
     """Run the story of a seed, in which clocks are wrong by up to `skew_ms`, and return what was wrong in the end."""
-    with (
-        asyncio.Runner(loop_factory=VirtualLoop) as runner,
-        virtual_clocks(runner.get_loop()),
-    ):
-        return runner.run(_tell(Random(seed), directory, skew_ms))
+    return run(_tell(Random(seed), directory, skew_ms))
 
 
 async def _tell(random, directory, skew_ms):

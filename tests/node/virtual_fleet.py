@@ -6,65 +6,17 @@ Everything but sockets is real: mesh, store, sessions, wills and their copies.
 import asyncio
 import time
 from collections import defaultdict
-from contextlib import contextmanager
-from unittest.mock import patch
 
-from flockmq.broker.embedded.limits import LINK_AHEAD_BYTES
 from flockmq.broker.mqtt.bodies import Will
 from flockmq.broker.node import Node
 from flockmq.broker.store.commits import Durability
 from flockmq.broker.store.store import Store
+from flockmq.testing.network import Network
 
-WALL_MS = 1_800_000_000_000
 KEEP_ALIVE_S = 4
 SILENT_S = 1.5 * KEEP_ALIVE_S
 """After this time a broker notices that a client is gone."""
-LATENCY_S = 0.002
 REDIAL_S = 0.5
-
-
-@contextmanager
-def virtual_clocks(loop):
-    """Let all clocks of this process show the virtual time."""
-
-    def now_ns():
-        return int((loop.time() + 1_000) * 1e9)
-
-    clocks = {
-        "monotonic_ns": now_ns,
-        "monotonic": lambda: now_ns() / 1e9,
-        "time_ns": lambda: WALL_MS * 1_000_000 + now_ns(),
-        "time": lambda: WALL_MS / 1e3 + now_ns() / 1e9,
-    }
-    with patch.multiple(time, **clocks):
-        yield
-
-
-class _Pipe:
-    """One end of a link. What it sends arrives at the `other` end, unless the fleet is cut there."""
-
-    unsent_bytes = 0
-    ahead_bytes = LINK_AHEAD_BYTES
-
-    def __init__(self, fleet, source, target):
-        self._fleet, self._source, self._target = fleet, source, target
-        self.owner, self.other, self.is_open = fleet.nodes[source], None, True
-
-    def send(self, frames):
-        if self.is_open:
-            for frame in frames:
-                asyncio.get_running_loop().call_later(LATENCY_S, self.other.receive, frame)
-
-    def receive(self, frame):
-        if self.is_open and self._fleet.reaches(self._source, self._target):
-            self.owner.links.link_frame(self._target, self, frame)
-
-    def close(self):
-        if self.is_open:
-            self.is_open = False
-            self.owner.links.link_detached(self._target, self)
-            if self._fleet.reaches(self._source, self._target):
-                asyncio.get_running_loop().call_later(LATENCY_S, self.other.close)
 
 
 class Program:
@@ -154,17 +106,13 @@ class VirtualFleet:
         self._directory, self.edges = directory, edges
         self._skews_ms = skews_ms or {}
         """By device: by how many milliseconds its clock is wrong."""
-        self.parts = dict.fromkeys(names, 0)
-        """By device: the part of the network that it is in."""
-        self.nodes = {}
+        self._network = Network()
+        self.parts, self.nodes = self._network.parts, self._network.nodes
         self.heard = {name: defaultdict(list) for name in names}
         """By device and topic: what its subscribers got."""
         for name in names:
             self.boot(name)
         self._dialling = asyncio.create_task(self._dial())
-
-    def reaches(self, one, other):
-        return self.parts[one] == self.parts[other] and {one, other} <= self.nodes.keys()
 
     def boot(self, name):
         node = self.nodes[name] = Node(
@@ -185,7 +133,8 @@ class VirtualFleet:
 
     def kill(self, name):
         """End a device as a power cut does. Its neighbours notice that it is silent."""
-        node = self.nodes.pop(name)
+        node = self.nodes[name]
+        self._network.remove(name, is_silent=True)
         node._turn.close()
         node._broker._router.wills.close()
         node._broker._will_copies.close()
@@ -193,19 +142,8 @@ class VirtualFleet:
 
     async def _dial(self):
         while True:
-            for one, other in self.edges:
-                if self.reaches(one, other):
-                    a, b = self.nodes[one], self.nodes[other]
-                    if other not in a.links and one not in b.links:
-                        self._link(one, other)
+            self._network.connect(self.edges)
             await asyncio.sleep(REDIAL_S)
-
-    def _link(self, one, other):
-        ends = _Pipe(self, one, other), _Pipe(self, other, one)
-        ends[0].other, ends[1].other = ends[1], ends[0]
-        self.nodes[one].links._diallers.setdefault(other, (None, None))
-        self.nodes[one].links.link_dialled(other, ends[0])
-        self.nodes[other].links.link_attached(one, ends[1])
 
     async def close(self):
         self._dialling.cancel()

@@ -85,6 +85,10 @@ class Members:
         """Return whether a device has members, and did not get the messages of this hybrid clock itself."""
         return self._holds.get(device, 0) > clock
 
+    def after(self, device: str) -> list[str]:
+        """Return the other devices with members, in the order of their names, beginning after this one."""
+        return sorted(self._steps.keys() - {device}, key=lambda name: (name < device, name))
+
     def set(self, device: str, steps: Steps, holds: int = 0) -> None:
         """Set the members of one device, and from which hybrid clock it holds all messages."""
         former = self._steps.get(device, [])

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq.broker.embedded.queues.message_queue import DESCRIBED_AT_ONCE
 from flockmq.broker.embedded.queues.queued_message import EXPIRES_SHIFT, encode_queued, has_expired
 from flockmq.broker.embedded.queues.routed_message import with_properties
+from flockmq.broker.embedded.shares.backlog import Backlog
 from flockmq.broker.embedded.shares.members import LEAD, Members, Steps
 from flockmq.broker.embedded.shares.program_member import ProgramMember
 from flockmq.broker.embedded.shares.shared_message import WAITS, SharedMessage
@@ -44,7 +45,8 @@ LATE_S: Final = 3.0
 TAKE_OVER_S: Final = 0.5
 """How long a device that takes over a message waits for reports that another one does. The later report counts."""
 RETRY_S: Final = 1.0
-"""How long a message waits that a program has handed back. One that always fails is then no load. Guess."""
+"""How long a message waits that a program has handed back, unless another device gets it at the next tick. One that
+always fails is then no load. Guess."""
 CHECKED_MAX: Final = 500
 """Messages that are assigned at once, 2 ms."""
 MOVED_MAX: Final = 500
@@ -96,6 +98,8 @@ class SharedSubscription:
         """Its members on this device with the options of their subscriptions, absent ones too."""
         self.since = 0
         """This device holds the messages published from this hybrid clock on."""
+        self.missed_before = 0
+        """Before this hybrid clock it may lack messages of other devices even so, since it has joined the mesh then."""
         self.settles_s = 0.0
         """Until then messages wait, since the other devices' members are not known yet."""
         self.done: list[MessageId] = []
@@ -120,10 +124,7 @@ class SharedSubscription:
         """This device's messages that it has not reported to have, and since when it has them."""
         self._checks: list[tuple[float, MessageId]] = []
         """A heap of the messages to check again, by time. A row counts if its time is still `SharedMessage.check_s`."""
-        self._shares_s = 0.0
-        """When to share what waits here with a device that has come; 0: not planned."""
-        self._unshared: deque[MessageId] = deque()
-        """What is still to be shared with it."""
+        self._backlog = Backlog()
         self._early: OrderedDict[MessageId, tuple[int, str]] = OrderedDict()
         """Reports about messages that are not here: done, or when which device had them."""
 
@@ -162,10 +163,13 @@ class SharedSubscription:
                 self._check_at(message, time.monotonic())
         self.hand_out()
 
-    def set_members(self, device: str, steps: Steps, holds: int, settle_s: float) -> None:
+    def set_members(
+        self, device: str, steps: Steps, holds: int, settle_s: float, *, is_new: bool = False
+    ) -> None:
         """Set the connected members of a device, and from which hybrid clock it holds all messages.
 
         If it had none in between, its messages are assigned anew after `settle_s`: by then its reports are here.
+        `is_new`: it has had none before, so there are no reports to wait for.
         """
         former, was_empty = self.members.since(device), not self.members
         self.members.set(device, steps, holds)
@@ -173,7 +177,7 @@ class SharedSubscription:
         if former and former != self.members.since(device):
             self._release(device, now_s + settle_s)
         if steps and former != self.members.since(device) and device != self._device:
-            self._shares_s = now_s + LATE_S  # by then it is known what was done there
+            self._backlog.plan(now_s + LATE_S, at_once=is_new)
         if was_empty and self.members:
             self.settles_s = max(self.settles_s, now_s + settle_s)
             self._release("", self.settles_s)
@@ -211,13 +215,19 @@ class SharedSubscription:
             if len(self._ready) == 1:  # otherwise no member was free a moment ago
                 self.hand_out()
 
-    def offer_moved(self, message: SharedMessage, now: int) -> None:
+    def offer_moved(self, message: SharedMessage, now: int, *, is_given: bool) -> None:
         """Take another device's copy of a message. This one may have had it before, and may know that it is done.
 
-        A stamp ahead of `now` does not show that, since its origin's clock is wrong.
+        A stamp ahead of `now` does not show that, since its origin's clock is wrong. One that `is_given` to this
+        device is always taken, since no other one would hand it out.
         """
-        if not self.since <= message.message_id[1] <= now + LEAD:
+        if is_given or not self._complete_since <= message.message_id[1] <= now + LEAD:
             self.offer(message, late=True)
+
+    @property
+    def _complete_since(self) -> int:
+        """A message from this hybrid clock on that is not held here is done."""
+        return max(self.since, self.missed_before)
 
     def restore(self, messages: Iterable[SharedMessage]) -> None:
         """Take the messages from before the last start."""
@@ -369,6 +379,8 @@ class SharedSubscription:
             self._on_acknowledged(message)
         elif self._handed_out.pop(message.message_id, None) is not None:
             self._check_at(message, time.monotonic() + RETRY_S)
+            if len(self.members) > 1:
+                self._backlog.pass_on(message.message_id)
             self.hand_out()
 
     def _on_acknowledged(self, message: SharedMessage) -> None:
@@ -384,7 +396,7 @@ class SharedSubscription:
     def _end(self, message_id: MessageId) -> bool:
         """Drop a message that is done. Returns False if it is not held."""
         was_held = self._forget(message_id)
-        if not was_held or message_id[1] < self.since:  # it may still come, or come again
+        if not was_held or message_id[1] < self._complete_since:  # it may still come, or come again
             self._note_early(message_id, _DONE)
         return was_held
 
@@ -455,34 +467,42 @@ class SharedSubscription:
         is_due = bool(self._checks) and self._checks[0][0] <= now_s
         return is_due or len(self.taken) >= CLAIMED_MAX
 
-    def to_share(self, bytes_max: int) -> list[SharedMessage]:
-        """Return what is to be shared next with devices that came later: at most `bytes_max`, or one message."""
-        if self._shares_s and self._shares_s <= time.monotonic():
-            self._shares_s, self._unshared = 0.0, deque(filter(self._is_here, self._held))
-        found: list[SharedMessage] = []
-        while self._unshared and len(found) < MOVED_MAX:
-            message = self._held.get(self._unshared[0])
-            if message is not None:
+    def to_share(self, bytes_max: int, now: int) -> list[tuple[SharedMessage, str]]:
+        """Return what is to be copied to the other devices next: at most `bytes_max`, or one message.
+
+        With each comes the device that is to hand it out from now on; empty if it stays here.
+        """
+        found: list[tuple[SharedMessage, str]] = []
+        waiting = self._backlog.waiting(time.monotonic(), filter(self._is_here, self._held))
+        while waiting and len(found) < MOVED_MAX:
+            message_id, has_failed = next(iter(waiting.items()))
+            if self._is_here(message_id):
+                message = self._held[message_id]
                 bytes_max -= message.size_bytes
                 if found and bytes_max < 0:
                     break
-                found.append(message)
-            self._unshared.popleft()
+                found.append((message, self._heir(message_id, now, has_failed=has_failed)))
+            del waiting[message_id]
         return found
 
-    def heir(self, message: SharedMessage, now: int) -> str:
-        """Return which other device is to hand out a message that waits here; empty if it stays."""
-        if not self._is_here(message.message_id) or message.message_id in self._handed_out:
+    def _heir(self, message_id: MessageId, now: int, *, has_failed: bool) -> str:
+        """Return the next device if a message has failed here, else one that came too late to get its part."""
+        if message_id in self._handed_out:
             return ""
-        heir = self.members.choose(message.message_id, 0, at=now)
-        came_after = heir != self._device and self.members.came_after(heir, message.message_id[1])
-        return heir if came_after and heir in self._divisions else ""
+        if has_failed:
+            others = self.members.after(self._device)
+            return next((each for each in others if each in self._divisions), "")
+        heir = self.members.choose(message_id, 0, at=now + LEAD)
+        among = self._divisions.of(message_id)
+        is_late = self.members.came_after(heir, message_id[1]) or (among and heir not in among)
+        return heir if is_late and heir != self._device and heir in self._divisions else ""
 
     def on_given(self, message_id: MessageId, device: str, clock: int) -> None:
         """Leave a message to a device, which may be this one, since the one that had it has decided so."""
         self.on_taken(message_id, device, clock + 1)
         if device == self._device and self._is_here(message_id):
             self.taken.append(message_id)  # for devices of earlier releases
+            self._check_at(self._held[message_id], time.monotonic())
 
     def _is_here(self, message_id: MessageId) -> bool:
         message = self._held.get(message_id)

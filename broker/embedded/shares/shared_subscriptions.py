@@ -7,7 +7,8 @@ of those that a device has are collected for up to TICK_S. All of it travels on 
 which clients neither receive nor write.
 
 When a device gets its first member, or is linked again, the others copy to it what waits there, and leave it a part. So
-nothing is lost with one device, and new members help with a backlog.
+nothing is lost with one device, and new members help with a backlog. A message that a program hands back goes to the
+next device in the same way.
 
 A device that has no member any more hands over the messages that only it holds, since the members on other devices
 connected later.
@@ -219,6 +220,11 @@ class SharedSubscriptions:
             self.has_to_tell = self.has_to_tell or bool(self._division[1])
         self._ask()
 
+    def on_joining(self) -> None:
+        """Note that this device joins a mesh, which does not deliver to it what was published before."""
+        for group in self._groups.values():
+            group.missed_before = self._clock() + LEAD
+
     def _ask(self) -> None:
         if self._groups or self._others:
             self._asks = True
@@ -397,8 +403,9 @@ class SharedSubscriptions:
             group.on_taken(message_id, device, notice.clock)
         if notice.taken and notice.clock < self._lost.get(device, 0):
             return  # others have taken over what it copied
+        given = set(self._reported(notice.given.get(self._device, {})))
         for moved in notice.moved:
-            self._on_moved(moved)
+            self._on_moved(moved, given)
         for heir, message_ids in notice.given.items():
             for group, message_id in self._reported(message_ids):
                 group.on_given(message_id, heir, notice.clock)
@@ -423,11 +430,11 @@ class SharedSubscriptions:
                 del self._lost[next(iter(self._lost))]
         if _counts(former) != _counts(members):
             self._compare_division()
-        if self._timer is None:
+        if self._timer is None or members.keys() - former.keys():  # a backlog may wait for it
             self._tick_soon()
         for key, group in self._groups.items():
             holds, steps = members.get(key, (0, []))
-            group.set_members(device, steps, holds, SETTLE_S)
+            group.set_members(device, steps, holds, SETTLE_S, is_new=device not in self._lost)
 
     def _reported(self, message_ids: MessageIds) -> list[tuple[SharedSubscription, MessageId]]:
         return [
@@ -438,7 +445,9 @@ class SharedSubscriptions:
             for clock in clocks
         ]
 
-    def _on_moved(self, moved: MovedMessage) -> None:
+    def _on_moved(
+        self, moved: MovedMessage, given: set[tuple[SharedSubscription, MessageId]]
+    ) -> None:
         group = self._groups.get(moved.share)
         if group is None or not group.sessions:
             return
@@ -456,7 +465,8 @@ class SharedSubscriptions:
             else:
                 waited_ms = wall_ms_of(self._clock()) - wall_ms_of(message.message_id[1])
                 message.flags |= expires_flags(reduce_expiry(message.passed_on, waited_ms))
-            group.offer_moved(message, self._clock())
+            is_given = (group, message.message_id) in given
+            group.offer_moved(message, self._clock(), is_given=is_given)
             self._limit_held()
 
     # In the background.
@@ -537,16 +547,16 @@ class SharedSubscriptions:
 
     def _share_backlog(self, key: str, group: SharedSubscription) -> None:
         """Copy what waits here to devices that came later, and leave them their part of it."""
-        found = [
-            each for each in group.to_share(MOVED_BYTES_MAX) if each.size_bytes <= MOVABLE_BYTES_MAX
-        ]
+        now = self._clock()
+        found: list[SharedMessage] = []
+        given: dict[str, list[MessageId]] = {}
+        for message, heir in group.to_share(MOVED_BYTES_MAX, now):
+            if message.size_bytes <= MOVABLE_BYTES_MAX:
+                found.append(message)
+                if heir:
+                    given.setdefault(heir, []).append(message.message_id)
         if not found:
             return
-        now = self._clock()
-        given: dict[str, list[MessageId]] = {}
-        for message in found:
-            if heir := group.heir(message, now):
-                given.setdefault(heir, []).append(message.message_id)
         notice = ShareNotice(
             clock=now,
             taken=_by_origin({key: [each.message_id for each in found]}),

@@ -1,0 +1,32 @@
+"""Calls between devices, for a program's `Node` or `Device`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq.arguments import check_name
+from flockmq.broker import node as broker_node
+from flockmq.broker.calls import calls as broker_calls
+
+if TYPE_CHECKING:
+    from flockmq.agent.device import Device
+    from flockmq.node import Node
+
+__all__ = ["Calls"]
+
+
+class Calls(broker_calls.Calls):
+    """The calls of one node or device, outgoing and incoming. A program may have several.
+
+    Args:
+        node: A `Node` or a `Device`.
+        site: The site in the topics, equal on all devices that call each other; by default that of the node.
+    """
+
+    def __init__(self, node: Node | Device | broker_node.Node, site: str = "") -> None:
+        inner = getattr(node, "node", node)
+        if not isinstance(inner, broker_node.Node):
+            raise TypeError(f"Calls needs a flockmq.Node or a flockmq.Device, not {node!r:.80}")
+        site = site or broker_calls.own_site(inner)
+        check_name(site)
+        super().__init__(inner, site)

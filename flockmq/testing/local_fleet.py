@@ -1,0 +1,389 @@
+"""A fleet in one process. Broker, mesh and store are the real ones; only the links are in memory (`network.py`).
+
+A kill takes the device out of the network and copies its state folder, in one step of the event loop. The device is
+then stopped where nobody sees it, and the copy replaces the folder. So a restart finds what `kill -9` would have left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import shutil
+import tempfile
+from dataclasses import dataclass, field
+from itertools import combinations, permutations
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from msgspec.structs import replace
+
+from flockmq.agent.config.config import Config, DiscoveryConfig, TopologyConfig, load
+from flockmq.agent.errors import ConfigError
+from flockmq.arguments import check_name
+from flockmq.broker.errors import NotStarted, StoreFailed
+from flockmq.broker.links.links import LINKS_MAX
+from flockmq.broker.mesh.wire.bundle import START
+from flockmq.broker.runtime.startable import Startable
+from flockmq.broker.runtime.tasks import start_task
+from flockmq.broker.store.commits import Durability
+from flockmq.node import Node
+from flockmq.testing.network import LATENCY_S, Network
+from flockmq.testing.virtual_time import VirtualLoop
+from flockmq.testing.waiting import until
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+
+    from flockmq.agent.device import Device
+    from flockmq.agent.interfaces.sensor import Sensor
+    from flockmq.broker import node as broker_node
+    from flockmq.broker.statistics import Progress
+    from flockmq.messages import Will
+
+__all__ = ["LocalFleet"]
+
+REDIAL_S: Final = 0.4
+"""How soon a link that has closed is made again: as by a real device (`broker/links/dialler.py`)."""
+COPIES_MAX: Final = 1_000
+"""Attempts to copy a state folder. A checkpoint, which changes it, takes as long as a few."""
+
+
+class _Node(Node):
+    """Waits for no disk, and makes the same random choices in each run."""
+
+    _DURABILITY = Durability.PROCESS
+    _SEED = 1
+
+
+@dataclass
+class _Member:
+    """A device of the fleet over all its lives."""
+
+    create: Callable[[], Node | Device]
+    programs: list[Callable[[Any], Coroutine[Any, Any, object]]] = field(default_factory=list)
+    running: Node | Device | None = None
+    tasks: list[asyncio.Task[None]] = field(default_factory=list)
+
+
+class LocalFleet(Startable):
+    """Nodes and devices in this process, linked with each other, for tests.
+
+    Use it as `async with`, which returns once they have agreed. `fleet["robot-a"]` is a `Node`. MQTT clients can
+    connect to its `port`. Each has a temporary state folder, which `restart` finds as `kill -9` leaves it.
+
+    Args:
+        names: Of the nodes that it begins with.
+        links: The pairs of devices that are neighbours, also of those that are added later; None: all.
+        site: The site of the nodes.
+
+    Raises:
+        ConfigError: A name is invalid or there twice.
+    """
+
+    def __init__(
+        self, *names: str, links: Iterable[tuple[str, str]] | None = None, site: str = "home"
+    ) -> None:
+        self._links = None if links is None else [_pair(each) for each in links]
+        self._site = site
+        self._members: dict[str, _Member] = {}
+        self._network = Network()
+        self._folder: Path | None = None
+        """Has the state folders while the fleet runs."""
+        self._linking: asyncio.Task[None] | None = None
+        self._failure: Exception | None = None
+        """The first exception of a program."""
+        for name in names:
+            self._add_node(name, None)
+
+    def __getitem__(self, name: str) -> Node:
+        node = self._running(name)
+        if not isinstance(node, Node):
+            raise ConfigError(f"{name} is a whole device; write fleet.device({name!r})")
+        return node
+
+    async def start(self) -> None:
+        """Start the nodes, and return once they have agreed. Harmless if repeated."""
+        if self._linking is not None:
+            return
+        self._folder = Path(tempfile.mkdtemp(prefix="flockmq-"))
+        self._linking = start_task(self._keep_linking(), "links of the fleet")
+        for name, member in self._members.items():
+            await self._boot(name, member)
+        await self.agreed()
+
+    async def stop(self) -> None:
+        """End the programs and devices, and delete their state. Raises the first exception of a program, if any."""
+        if self._linking is None or self._folder is None:
+            return
+        folder, self._folder = self._folder, None
+        await _cancel([self._linking, *(t for each in self._members.values() for t in each.tasks)])
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(shutil.rmtree, folder)
+            for member in self._members.values():
+                if member.running is not None:
+                    stack.push_async_callback(member.running.stop)
+        if self._failure is not None:
+            raise self._failure
+
+    async def add(self, name: str, *, will: Will | None = None) -> Node:
+        """Start one more node, and return it once all have agreed.
+
+        Args:
+            name: Its id.
+            will: See `Node`.
+        """
+        self._check_runs()
+        await self._join(name, self._add_node(name, will))
+        return self[name]
+
+    async def add_device(
+        self, config: Config | Mapping[str, Any] | str | Path, *, sensor: Sensor | None = None
+    ) -> Device:
+        """Start a whole device, and return it once all have agreed.
+
+        Args:
+            config: As for `Device`. The fleet chooses state folder and port, and leaves out all that reaches other
+                machines' brokers: identity, neighbours, discovery, hubs and bridges.
+            sensor: As for `Device`.
+        """
+        from flockmq.agent.device import Device  # noqa: PLC0415 - it takes a while, and many tests need only nodes
+
+        self._check_runs()
+        given = config if isinstance(config, Config) else load(config)
+        if given.model is not None and isinstance(asyncio.get_running_loop(), VirtualLoop):
+            raise ConfigError("a model runs in another process, on real time; use asyncio.run")
+        name = given.device
+        local = _local(given, self._state(name))
+        await self._join(name, self._add(name, lambda: Device(local, sensor=sensor)))
+        return self.device(name)
+
+    def device(self, name: str) -> Device:
+        """Return a device of `add_device`. After a restart it is another object, as a node is."""
+        device = self._running(name)
+        if isinstance(device, Node):
+            raise ConfigError(f"{name} is a node; write fleet[{name!r}]")
+        return device
+
+    def run(self, name: str, program: Callable[[Any], Coroutine[Any, Any, object]]) -> None:
+        """Run a program on a node or device. It dies with it, and starts again with it.
+
+        Args:
+            name: The node or device.
+            program: An async function, which gets the `Node` or `Device`. If it raises an exception, so does the end of
+                the fleet's `async with` block.
+        """
+        if asyncio.iscoroutine(given := cast("object", program)):
+            given.close()
+            raise TypeError("pass the function itself, so that it can start again: run(name, work)")
+        running, member = self._running(name), self._members[name]
+        member.programs.append(program)
+        member.tasks.append(start_task(self._watch(program, running), f"a program on {name}"))
+
+    async def kill(self, name: str) -> None:
+        """End a node or device and its programs as `kill -9` does. After `cut`, that is a power cut to the others."""
+        running, member = self._running(name), self._members[name]
+        state = self._state(name)
+        left = state.with_suffix(".left")
+        self._network.remove(name)
+        _copy_at_one_moment(state, left)
+        tasks, member.tasks, member.running = member.tasks, [], None
+        await _cancel(tasks)
+        await running.stop()
+        shutil.rmtree(state)
+        left.rename(state)
+
+    async def restart(self, name: str) -> None:
+        """Start a node or device again with its state and programs, and return once all have agreed.
+
+        One that still runs is killed first.
+        """
+        if self._member(name).running is not None:
+            await self.kill(name)
+        await self._boot(name, self._members[name])
+        await self.agreed()
+
+    def cut(self, *names: str) -> None:
+        """Cut these off from all others, silently, as a lost radio does. They still reach each other."""
+        if not names:
+            raise TypeError("name the devices to cut off")
+        for name in names:
+            self._member(name)
+        parts = self._network.parts
+        parts.update(dict.fromkeys(names, max(parts.values(), default=0) + 1))
+
+    async def heal(self) -> None:
+        """End all cuts, and return once all have agreed."""
+        self._network.parts.clear()
+        await self.agreed()
+
+    async def agreed(self) -> None:
+        """Return once all that reach each other are linked, and have the same retained values.
+
+        What was published before at QoS 1 or 2 has then arrived at each, and programs have had their turn.
+
+        Raises:
+            AssertionError: That has not happened within a minute.
+        """
+        self._check_runs()
+        self._network.connect(self._pairs())
+        await asyncio.sleep(2 * LATENCY_S)  # turns end, and programs start
+        goals = {name: node.progress() for name, node in self._network.nodes.items()}
+
+        def has_agreed() -> bool:
+            pairs = self._pairs()
+            self._network.connect(pairs)
+            now = {name: node.progress() for name, node in self._network.nodes.items()}
+            return all(
+                other in now[one].neighbours and one in now[other].neighbours
+                for one, other in pairs
+            ) and all(
+                _has_all(now[name], now[other], goals.get(other))
+                for group in _groups(pairs)
+                for name, other in permutations(group, 2)
+            )
+
+        await until(has_agreed, "a fleet whose devices are linked and have the same messages")
+        await asyncio.sleep(2 * LATENCY_S)
+
+    def _add_node(self, name: str, will: Will | None) -> _Member:
+        site = self._site
+        return self._add(
+            name, lambda: _Node(name, port=0, state=self._state(name), site=site, will=will)
+        )
+
+    def _add(self, name: str, create: Callable[[], Node | Device]) -> _Member:
+        check_name(name)
+        if name in self._members:
+            raise ConfigError(f"the fleet has a {name} already; `restart` starts it again")
+        if self._links is None and len(self._members) > LINKS_MAX:
+            raise ConfigError(f"a device has at most {LINKS_MAX} neighbours; pass links=")
+        member = self._members[name] = _Member(create)
+        return member
+
+    async def _join(self, name: str, member: _Member) -> None:
+        try:
+            await self._boot(name, member)
+        except BaseException:
+            if member.running is None:
+                del self._members[name]  # the test may correct it
+            raise
+        await self.agreed()
+
+    async def _boot(self, name: str, member: _Member) -> None:
+        running = member.running = member.create()
+        if isinstance(running, Node):
+            self._network.nodes[name] = cast("broker_node.Node", running)
+        else:
+            self._network.nodes[name] = running.node
+            await self.agreed()  # so that the others get its first readings
+        await running.start()
+        member.tasks = [
+            start_task(self._watch(each, running), f"a program on {name}")
+            for each in member.programs
+        ]
+
+    async def _watch(
+        self, program: Callable[[Any], Coroutine[Any, Any, object]], running: Node | Device
+    ) -> None:
+        try:
+            await program(running)
+        except Exception as error:
+            self._failure = self._failure or error
+            raise
+
+    async def _keep_linking(self) -> None:
+        while True:
+            await asyncio.sleep(REDIAL_S)
+            self._network.connect(self._pairs())
+
+    def _pairs(self) -> list[tuple[str, str]]:
+        """Return the neighbours that run and reach each other."""
+        network = self._network
+        pairs = combinations(self._members, 2) if self._links is None else self._links
+        return [
+            each for each in pairs if {*each} <= network.nodes.keys() and network.reaches(*each)
+        ]
+
+    def _state(self, name: str) -> Path:
+        assert self._folder is not None, "the fleet runs"
+        return self._folder / name
+
+    def _check_runs(self) -> None:
+        if self._folder is None:
+            raise NotStarted("the fleet does not run; use it within `async with`")
+
+    def _member(self, name: str) -> _Member:
+        self._check_runs()
+        if name not in self._members:
+            raise ConfigError(f"the fleet has no {name!r}; it has: {', '.join(self._members)}")
+        return self._members[name]
+
+    def _running(self, name: str) -> Node | Device:
+        running = self._member(name).running
+        if running is None:
+            raise ConfigError(f"{name} was killed; `restart` starts it again")
+        return running
+
+
+def _pair(link: Sequence[str]) -> tuple[str, str]:
+    if isinstance(link, str) or len(link) != 2 or link[0] == link[1]:
+        raise ConfigError(f'links has {link!r}; write two devices for each: [("a", "b")]')
+    return link[0], link[1]
+
+
+def _local(config: Config, state: Path) -> Config:
+    """Return a configuration whose broker has only the fleet's links."""
+    return replace(
+        config,
+        state=str(state),
+        broker=replace(config.broker, host="127.0.0.1", port=0, websocket_port=None),
+        store=replace(config.store, durability="process"),
+        tls=None,
+        topology=TopologyConfig(),
+        discovery=DiscoveryConfig(),
+        neighbour=(),
+        hub=(),
+        bridge=(),
+    )
+
+
+def _groups(pairs: Iterable[tuple[str, str]]) -> list[set[str]]:
+    """Return the sets of devices that these links connect."""
+    groups: list[set[str]] = []
+    for pair in pairs:
+        joined = {*pair}.union(*(each for each in groups if not each.isdisjoint(pair)))
+        groups = [joined, *(each for each in groups if each.isdisjoint(pair))]
+    return groups
+
+
+def _has_all(own: Progress, other: Progress, earlier: Progress | None) -> bool:
+    """Return whether a device has the retained values of another one, and the messages which that had earlier."""
+    return own.retained == other.retained and all(
+        own.positions.get(stream, START) >= position
+        for stream, position in (earlier.positions.items() if earlier else ())
+    )
+
+
+async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
+    others = [task for task in tasks if task is not asyncio.current_task()]
+    for task in others:
+        task.cancel()
+    await asyncio.gather(*others, return_exceptions=True)
+
+
+def _copy_at_one_moment(folder: Path, to: Path) -> None:
+    """Copy a folder, and again if a thread of its device has changed it meanwhile. The event loop starts no other."""
+    for _ in range(COPIES_MAX):
+        with contextlib.suppress(FileNotFoundError, shutil.Error):
+            before = _listing(folder)
+            shutil.copytree(folder, to)
+            if _listing(folder) == before:
+                return
+        shutil.rmtree(to, ignore_errors=True)
+    raise StoreFailed(
+        f"{folder} cannot be copied; is its disk full, or does a thread keep writing?"
+    )
+
+
+def _listing(folder: Path) -> dict[Path, tuple[int, int]]:
+    return {path: (path.stat().st_size, path.stat().st_mtime_ns) for path in folder.rglob("*")}

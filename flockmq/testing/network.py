@@ -1,0 +1,144 @@
+"""Links between nodes of one process, in memory, which behave as TCP does when a network is cut or a process dies.
+
+During a cut nothing arrives, not even that the other end has closed. If the cut ends before the nodes give the link up,
+all that was sent arrives late. What a node has sent before it died still arrives, unless there is a cut,
+and then the link closes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from flockmq.broker.embedded.limits import LINK_AHEAD_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq.broker.links.rhythm import Rhythm
+    from flockmq.broker.node import Node
+
+__all__ = ["LATENCY_S", "Network"]
+
+LATENCY_S: Final = 0.001
+"""As in a wired network."""
+
+
+class Network:
+    """The nodes that run, and the links between them."""
+
+    def __init__(self) -> None:
+        self.nodes: dict[str, Node] = {}
+        self.parts: dict[str, int] = {}
+        """By device: the part of the network that it is in; 0 if it is missing."""
+        self._ends: dict[tuple[str, str], _End] = {}
+        """By device and neighbour: the device's end of their last link."""
+
+    def reaches(self, one: str, other: str) -> bool:
+        """Return whether two devices are in the same part."""
+        return self.parts.get(one, 0) == self.parts.get(other, 0)
+
+    def connect(self, pairs: Iterable[tuple[str, str]]) -> None:
+        """Pass on what a cut has held up, and link those of these pairs that run, reach each other and have no link."""
+        for end in list(self._ends.values()):
+            end.pass_on()
+        for one, other in pairs:
+            runs = one in self.nodes and other in self.nodes
+            if runs and self.reaches(one, other) and not self._is_open(one, other):
+                near, far = _End(self, one, other), _End(self, other, one)
+                near.far, far.far = far, near
+                self._ends[one, other], self._ends[other, one] = near, far
+                self.nodes[one].links.link_attached(other, near)
+                self.nodes[other].links.link_attached(one, far)
+
+    def remove(self, name: str, *, is_silent: bool = False) -> None:
+        """Take a node out, as if its process had ended, or if `is_silent` its power: others see nothing more of it."""
+        for (device, _), end in self._ends.items():
+            if device == name:
+                end.die(is_silent=is_silent)
+        del self.nodes[name]
+
+    def _is_open(self, one: str, other: str) -> bool:
+        ends = self._ends.get((one, other)), self._ends.get((other, one))
+        return any(end is not None and end.is_open for end in ends)
+
+
+class _End:
+    """One end of a link: a `Pipe` of its node."""
+
+    far: _End
+
+    def __init__(self, network: Network, device: str, peer: str) -> None:
+        self.ahead_bytes = LINK_AHEAD_BYTES
+        self.is_open = True
+        self._network, self._device, self._peer = network, device, peer
+        self._links = network.nodes[device].links
+        self._sent: deque[list[bytes] | None] = deque()
+        """What is on its way, in order; None: this end has closed."""
+        self._due = 0
+        """How many of these would have arrived without a cut."""
+        self._held_bytes = 0
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Bytes that a cut holds up."""
+        return self._held_bytes if self.is_open else 0
+
+    def send(self, frames: list[bytes]) -> None:
+        """Send frames to the far end."""
+        if self.is_open:
+            if not self._network.reaches(self._device, self._peer):
+                self._held_bytes += sum(map(len, frames))
+            self._put(frames)
+
+    def close(self) -> None:
+        """Close the link, and tell this end's node."""
+        if self.is_open:
+            self.hang_up()
+            asyncio.get_running_loop().call_soon(self._links.link_detached, self._peer, self)
+
+    def keep_rhythm(self, rhythm: Rhythm) -> bool:
+        """Return False: these links are never steady."""
+        del rhythm
+        return False
+
+    def hang_up(self) -> None:
+        """Send and receive nothing more. The far end learns of it after all that was sent."""
+        if self.is_open:
+            self.is_open = False
+            self._put(None)
+
+    def die(self, *, is_silent: bool) -> None:
+        """Hang up, or only fall silent. What a cut holds up is lost."""
+        if not self._network.reaches(self._device, self._peer):
+            self._sent = deque(None if each is None else [] for each in self._sent)
+        if is_silent:
+            self.is_open = False
+        self.hang_up()
+
+    def pass_on(self) -> None:
+        """Give the far end what is due, unless the network is cut between them."""
+        far = self.far
+        while self._due and self._network.reaches(self._device, self._peer):
+            self._due -= 1
+            far.receive(self._sent.popleft())
+            if self._held_bytes:
+                self._held_bytes = 0
+                self._links.request_flush()
+
+    def receive(self, frames: list[bytes] | None) -> None:
+        """Take frames from the far end; None: it has closed."""
+        if frames is None:
+            self.close()
+        for frame in frames or ():
+            if self.is_open:
+                self._links.link_frame(self._peer, self, frame)
+
+    def _put(self, frames: list[bytes] | None) -> None:
+        self._sent.append(frames)
+        asyncio.get_running_loop().call_later(LATENCY_S, self._on_due)
+
+    def _on_due(self) -> None:
+        self._due += 1
+        self.pass_on()

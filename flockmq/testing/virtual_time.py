@@ -1,0 +1,146 @@
+"""Virtual time: when all tasks wait, the clock jumps to the next timer. So a minute passes in a moment.
+
+Sockets within the process work, since the loop reads them before each jump. While a thread of `asyncio.to_thread`
+works, time passes no faster than real time. Other processes and threads are not waited for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import selectors
+import time
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+from unittest.mock import patch
+
+from flockmq.broker.store import background_sync
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator
+
+__all__ = ["VirtualLoop", "run"]
+
+T = TypeVar("T")
+
+_BOOTED_NS: Final = 1_000 * 10**9
+"""The monotonic clock at the start. Code may take 0 for "never"."""
+_WALL_NS: Final = 1_800_000_000 * 10**9
+"""The wall clock at the start, in January 2027: the same in each run."""
+
+
+class _Selector(selectors.DefaultSelector):
+    """Lets virtual time pass instead of waiting."""
+
+    passed_ns = 0
+    threads = 0
+    """How many work for the loop now."""
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        """Return what is ready. If nothing is, the next timer is due."""
+        ready = super().select(timeout if self.threads or timeout is None else 0)
+        if not ready and timeout:
+            self.passed_ns += max(1, round(timeout * 1e9))
+        return ready
+
+
+class VirtualLoop(asyncio.SelectorEventLoop):
+    """An event loop whose own clock is virtual, and begins at 0."""
+
+    def __init__(self) -> None:
+        self._virtual = _Selector()
+        super().__init__(self._virtual)
+        self._ties: dict[float, float] = {}
+        """By the time that timers have asked for since `_ties_ns`: the time of the last of them."""
+        self._ties_ns = 0
+
+    @property
+    def passed_ns(self) -> int:
+        """The virtual time in nanoseconds."""
+        return self._virtual.passed_ns
+
+    def time(self) -> float:
+        """Return the virtual time in seconds."""
+        return self._virtual.passed_ns / 1e9
+
+    def call_at(  # type: ignore[override]  # typeshed's needs a TypeVarTuple
+        self, when: float, callback: Callable[..., object], *args: Any, context: Any = None
+    ) -> asyncio.TimerHandle:
+        """Set a timer. Those of the same time fire in the order in which they were set, as on real time."""
+        if self._ties_ns != self.passed_ns:
+            self._ties, self._ties_ns = {}, self.passed_ns
+        last = self._ties.get(when)
+        self._ties[when] = when if last is None else math.nextafter(last, math.inf)
+        return super().call_at(self._ties[when], callback, *args, context=context)
+
+    def run_in_executor(  # type: ignore[override]  # typeshed's needs a TypeVarTuple
+        self, executor: Any, func: Callable[..., T], *args: Any
+    ) -> asyncio.Future[T]:
+        """Run a function in a thread, which virtual time does not overtake."""
+        future = super().run_in_executor(executor, func, *args)
+        self._virtual.threads += 1
+        future.add_done_callback(self._on_thread_end)
+        return future
+
+    def _on_thread_end(self, _: object) -> None:
+        self._virtual.threads -= 1
+
+
+def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600) -> T:
+    """Run a coroutine as `asyncio.run` does, but on virtual time: when all tasks wait, the clock jumps ahead.
+
+    `time.time` and `time.monotonic` follow it, in the whole process. Other processes, models and `flockmq.connect` need
+    real time.
+
+    Args:
+        main: The coroutine.
+        timeout: Virtual seconds after which it is cancelled, since a test that waits in vain would never end.
+
+    Raises:
+        TimeoutError: It has not ended by then.
+    """
+    if not asyncio.iscoroutine(main):
+        raise TypeError(f"{main!r} is no coroutine; call the function: `run(story())`")
+    loop = VirtualLoop()
+    with (
+        _clocks_of(loop),
+        # Disks are then synced in threads, which the loop waits for.
+        patch.object(background_sync, "KernelSync", side_effect=OSError),
+        asyncio.Runner(loop_factory=lambda: loop) as runner,
+    ):
+        return runner.run(_within(main, timeout))
+
+
+async def _within(main: Coroutine[Any, Any, T], timeout_s: float) -> T:
+    limit = asyncio.timeout(timeout_s)
+    try:
+        async with limit:
+            return await main
+    except TimeoutError as error:
+        if limit.expired():
+            text = f"the test still waits after {timeout_s} s of virtual time; see above for where"
+            raise TimeoutError(text) from error
+        raise
+
+
+@contextmanager
+def _clocks_of(loop: VirtualLoop) -> Iterator[None]:
+    """Let the clocks of the module `time` show a loop's time."""
+    real_ns = time.clock_gettime_ns
+    steady = {time.CLOCK_MONOTONIC, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)}
+
+    def monotonic_ns() -> int:
+        return _BOOTED_NS + loop.passed_ns
+
+    def time_ns() -> int:
+        return _WALL_NS + loop.passed_ns
+
+    with patch.multiple(
+        time,
+        monotonic_ns=monotonic_ns,
+        monotonic=lambda: monotonic_ns() / 1e9,
+        time_ns=time_ns,
+        time=lambda: time_ns() / 1e9,
+        clock_gettime_ns=lambda clock: monotonic_ns() if clock in steady else real_ns(clock),
+    ):
+        yield

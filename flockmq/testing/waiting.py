@@ -1,0 +1,44 @@
+"""Waiting for what happens elsewhere: for a condition, never for a time."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["DEADLINE_S", "until"]
+
+DEADLINE_S: Final = 60
+"""Far more than anything takes, also where other tests use the processors."""
+_PAUSE_S: Final = 0.005
+_PAUSE_S_MAX: Final = 0.025
+"""Looking takes processor time, too."""
+
+
+async def until(
+    condition: Callable[[], object], what: str = "what is awaited", *, timeout: float = DEADLINE_S
+) -> None:
+    """Wait until a condition holds.
+
+    Args:
+        condition: A plain function, such as `lambda: len(done) == 100`.
+        what: Names it in the error.
+        timeout: Seconds that it may take.
+
+    Raises:
+        AssertionError: It does not hold in time.
+    """
+    given: object = condition
+    if not callable(given) or inspect.iscoroutinefunction(given):
+        raise TypeError(f"the condition is {condition!r}; pass a plain function: `lambda: ...`")
+    try:
+        async with asyncio.timeout(timeout):
+            pause_s = _PAUSE_S
+            while not condition():
+                await asyncio.sleep(pause_s)
+                pause_s = min(1.2 * pause_s, _PAUSE_S_MAX)
+    except TimeoutError:
+        raise AssertionError(f"after {timeout} s there is not: {what}") from None

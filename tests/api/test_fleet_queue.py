@@ -1,0 +1,177 @@
+"""Programs on several devices that share a work queue, on virtual time."""
+
+import asyncio
+import contextlib
+import os
+from collections import Counter
+from functools import partial
+from random import Random
+
+import pytest
+
+from flockmq.testing import LocalFleet, run, until
+
+TASKS = "$share/robots/tasks/+"
+RUNS = int(os.environ.get("QUEUE_RUNS", "20"))
+
+
+class Robots:
+    """What the robots of a fleet have done."""
+
+    def __init__(self, fleet, work_s=lambda: 0.1):
+        self.fleet, self._work_s = fleet, work_s
+        self.done = []
+        """Topic and robot."""
+        self.in_hand = {}
+        self.broken = set()
+
+    async def start(self, *names):
+        for name in names:
+            self.fleet.run(name, partial(self._work, name))
+        await self.fleet.agreed()
+
+    async def _work(self, name, node):
+        async with node.messages(TASKS, session="worker") as jobs:
+            async for job in jobs:
+                with contextlib.suppress(OSError):
+                    async with job:
+                        self.in_hand[name] = job.topic
+                        if name in self.broken:
+                            raise OSError
+                        await asyncio.sleep(self._work_s())
+                        self.done.append((job.topic, name))
+
+    async def publish(self, name, count):
+        for number in range(count):
+            await self.fleet[name].publish(f"tasks/{number}", "paint", qos=1)
+
+    async def finish(self, count, timeout=60):
+        """Wait for all tasks, and return those that are done twice."""
+        await until(lambda: len(dict(self.done)) == count, "each task", timeout=timeout)
+        await asyncio.sleep(15)
+        return {task for task, times in Counter(task for task, _ in self.done).items() if times > 1}
+
+    def done_by(self, name):
+        return sum(robot == name for _, robot in self.done)
+
+
+@pytest.mark.parametrize("seed", range(RUNS))
+def test_jobs_right_after_two_devices_have_linked_are_done_once(seed):
+    random = Random(seed)
+
+    async def story():
+        async with LocalFleet("a", "b") as fleet:
+            robots = Robots(fleet, lambda: 0.03)
+            fleet.cut("a")
+            await fleet.restart("b")
+            await asyncio.sleep(3)  # a has given the link up
+            await robots.start("a", "b")
+            await asyncio.sleep(random.choice([0, 0.3, 1, 12]))
+            healing = asyncio.create_task(fleet.heal())
+            await fleet["a"].linked("b")
+            await asyncio.sleep(random.uniform(0, 0.1) * (seed % 4 > 0))
+            await robots.publish("a", 40)
+            await healing
+            assert await robots.finish(40) == set()
+
+    run(story())
+
+
+@pytest.mark.parametrize("seed", range(RUNS))
+def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(seed):
+    random = Random(seed)
+    work_s = random.choice([0.002, 0.03, 0.2])
+
+    async def story():
+        async with LocalFleet("a", "b", "c") as fleet:
+            robots = Robots(fleet, lambda: random.uniform(0, work_s))
+            await robots.start("a", "b", "c")
+            await asyncio.sleep(random.choice([0, 0.5, 2]))
+            await robots.publish(random.choice("abc"), 100)
+            dies, restarts = random.sample("abc", 2)
+            in_hand = set()
+            for name in random.sample([dies, restarts], 2):
+                await asyncio.sleep(random.uniform(0, 8 * work_s))
+                in_hand.add(robots.in_hand.get(name))
+                await fleet.kill(name)
+            await asyncio.sleep(random.choice([0, 0.5, 2, 3, 8]))
+            await fleet.restart(restarts)
+            assert await robots.finish(100) <= in_hand
+
+    run(story())
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_queue_of_a_killed_program_goes_on_elsewhere_within_four_seconds(seed):
+    async def story():
+        async with LocalFleet("a", "b", "c") as fleet:
+            robots = Robots(fleet, lambda: 0.001)
+            await robots.start("a", "b", "c")
+            await asyncio.sleep(2 + seed / 4)
+            await robots.publish("b", 100)
+            await fleet.kill("a")
+            assert len(robots.done) < 90
+            await robots.finish(100, timeout=4)
+
+    run(story())
+
+
+@pytest.mark.parametrize("has_waited_alone", [False, True])
+@pytest.mark.parametrize("first_dies", [False, True])
+def test_robot_that_comes_late_helps_with_the_backlog_and_keeps_it(first_dies, has_waited_alone):
+    """It starts in the fleet, or has started out of its reach."""
+
+    async def story():
+        async with LocalFleet("a", "desk") as fleet:
+            robots = Robots(fleet, lambda: 1)
+            await robots.start("a")
+            if has_waited_alone:
+                fleet.cut("a", "desk")
+                await fleet.add("b")
+                await robots.start("b")
+            await asyncio.sleep(5)
+            await robots.publish("a", 40)
+            await asyncio.sleep(2.5)
+            if has_waited_alone:
+                await fleet.heal()
+            else:
+                await fleet.add("b")
+                await robots.start("b")
+            await asyncio.sleep(0.1)
+            if first_dies:
+                await fleet.kill("a")
+            else:
+                await until(lambda: robots.done_by("b"), "help", timeout=2)
+            assert await robots.finish(40) == set()
+            assert robots.done_by("b") > 10
+
+    run(story())
+
+
+def test_robot_that_returns_from_a_cut_helps_with_what_was_published_meanwhile():
+    async def story():
+        async with LocalFleet("a", "b") as fleet:
+            robots = Robots(fleet, lambda: 1)
+            await robots.start("a", "b")
+            await asyncio.sleep(5)
+            fleet.cut("b")
+            await asyncio.sleep(10)
+            await robots.publish("a", 40)
+            await fleet.heal()
+            assert await robots.finish(40) == set()
+            assert robots.done_by("b") > 10
+
+    run(story())
+
+
+def test_jobs_that_fail_on_one_robot_go_to_another():
+    async def story():
+        async with LocalFleet("a", "b", "c") as fleet:
+            robots = Robots(fleet)
+            robots.broken = {"a", "b"}
+            await robots.start("a", "b", "c")
+            await asyncio.sleep(2)
+            await robots.publish("a", 30)
+            assert await robots.finish(30, timeout=6) == set()
+
+    run(story())
