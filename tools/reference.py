@@ -174,7 +174,7 @@ def _entry(name: str, methods: tuple[str, ...]) -> list[str]:
     member = attrgetter(name)(flockmq)
     found = [f"### {name}"]
     if not callable(member) or get_origin(member):
-        return [*found, f"```python\n{name} = {re.sub(r'[a-z.]+[.]', '', str(member))}\n```"]
+        return [*found, f"`{re.sub(r'[a-z.]+[.]', '', str(member))}`"]
     fields = _fields(member) if inspect.isclass(member) else ""
     if fields:
         found += [*_docstring(member, omit="Args"), fields]
