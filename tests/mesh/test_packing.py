@@ -49,7 +49,7 @@ def test_receiver_gets_the_same_bytes(tag, to, count):
 
 
 def test_long_bundles_and_those_of_programs_are_not_packed():
-    assert not is_packable(bundle(40)[2])
+    assert Stored(*bundle(40), None, 0).packed() is None
     assert not is_packable(bundle(2, topic="home/lamp/%d")[2])
 
 
