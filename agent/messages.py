@@ -340,6 +340,10 @@ CLASSES: Final[Mapping[str, MessageClass]] = {
 """The classes with typed payloads, by name. The comments say what their room is for."""
 # fmt: on
 OF_A_DEVICE: Final = tuple(name for name, row in CLASSES.items() if row.goes_with_device)
+_ANY_NUMBERS: Final = frozenset({"inference", "alert"})
+"""Topic classes with whole numbers that have no range. Long ones in readings are rounded."""
+_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+"""Finds long numbers faster than a pattern."""
 _NAMES: Final = {row.payload: name for name, row in CLASSES.items()}
 _JUNCTION_FIELDS: Final = frozenset(JunctionReading.__struct_fields__)
 _READERS: Final = {name: msgspec.json.Decoder(row.payload).decode for name, row in CLASSES.items()}
@@ -390,6 +394,11 @@ def decode(class_name: str, payload: bytes) -> Payload:
     at_ms = getattr(message, "at_ms", None) if CLASSES[class_name].by_programs else None
     if at_ms is not None and is_in_seconds(at_ms):
         raise PayloadInvalid(f"{class_name}: at_ms is in seconds; send milliseconds since 1970")
+    if class_name in _ANY_NUMBERS and b"0" * 19 in payload.translate(_ZEROS):
+        try:
+            orjson.dumps(message, default=to_builtins)
+        except TypeError:  # nor could the page and `flockmq world` show the values of others
+            raise PayloadInvalid(f"{class_name}: a number has over 64 bits; send text") from None
     return message
 
 

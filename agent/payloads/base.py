@@ -1,6 +1,6 @@
 """The base class of typed payloads, and the ranges that several of them share."""
 
-from typing import Annotated, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -32,6 +32,7 @@ Sha256: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
 DurationMs: TypeAlias = Annotated[float, Meta(ge=0, le=3_600_000)]
 SensorSecond: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 Megabytes: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
+_NESTED: Final = (dict, list)
 
 
 class Payload(msgspec.Struct, frozen=True, kw_only=True, gc=False):
@@ -40,7 +41,14 @@ class Payload(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 def is_deeper(value: object, levels: int) -> bool:
     """Return whether objects and arrays are nested deeper than `levels`."""
-    if not isinstance(value, dict | list):
-        return False
-    parts = value.values() if isinstance(value, dict) else value
-    return levels == 0 or any(is_deeper(part, levels - 1) for part in parts)
+    found = [value]
+    for _ in range(levels):
+        parts = [
+            each.values() if isinstance(each, dict) else each
+            for each in found
+            if isinstance(each, _NESTED)
+        ]
+        found = [part for each in parts for part in each if isinstance(part, _NESTED)]
+        if not found:
+            return False
+    return isinstance(found[0], _NESTED)

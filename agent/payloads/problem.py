@@ -8,6 +8,7 @@ from msgspec import Meta
 __all__ = [
     "BAD",
     "FAILING",
+    "FOR_S_MAX",
     "LEVELS",
     "NOTE",
     "PROBLEMS_SENT_MAX",
@@ -23,6 +24,7 @@ NOTE: Final = "note"
 """Everything works, but something should be done."""
 LEVELS: Final = (FAILING, BAD, NOTE)
 """The worst first."""
+FOR_S_MAX: Final = 10**10
 PROBLEMS_SENT_MAX: Final = 8
 """Problems that a device tells others, with its resources. Guess."""
 TEXT_CHARACTERS_MAX: Final = 300
@@ -49,5 +51,5 @@ class Problem(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The reason, as far as it is known."""
     do: Text = ""
     """What to do."""
-    for_s: Annotated[int, Meta(ge=0, le=10**10)] = 0
+    for_s: Annotated[int, Meta(ge=0, le=FOR_S_MAX)] = 0
     """How long there has been this problem, in seconds."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq.agent.payloads.problem import LEVELS, TEXT_CHARACTERS_MAX, Problem
+from flockmq.agent.payloads.problem import FOR_S_MAX, LEVELS, TEXT_CHARACTERS_MAX, Problem
 from flockmq.agent.problems.found import Found
 
 if TYPE_CHECKING:
@@ -74,7 +74,7 @@ def problem_of(found: Found, for_s: float = 0.0) -> Problem:
     return Problem(
         found.kind[:32], found.what[:TEXT_CHARACTERS_MAX], found.level, found.device,
         found.about[:TEXT_CHARACTERS_MAX], found.why[:TEXT_CHARACTERS_MAX],
-        found.do[:TEXT_CHARACTERS_MAX], max(0, int(for_s)),
+        found.do[:TEXT_CHARACTERS_MAX], max(0, int(min(for_s, FOR_S_MAX))),
     )  # fmt: skip
 
 

@@ -63,6 +63,8 @@ _DIGEST_BYTES: Final = 16
 _APPLIED: Final = Outcome.APPLIED
 """Bound here because each access to an enumeration's member costs 70 ns, for every message."""
 _MS: Final = 1_000_000
+_TOTAL_MAX: Final = 2**63 - 1
+"""JSON writers refuse more. Only a program that lies gets there."""
 _PLACES_MAX: Final = 16_384
 """Topics whose class and view are cached, about 6 MB. The cache is emptied when full; a lookup costs 3 us."""
 _DELETABLE: Final = {row.name for row in TABLE if row.retained}
@@ -426,7 +428,8 @@ class World:
         name = ids["name"]
         self._counters.put(name, ids["device"], replica)
         joined = self._counters.get(name)
-        self._views["count"].set(name, None if joined is None else joined.value)
+        total = None if joined is None else max(-_TOTAL_MAX, min(joined.value, _TOTAL_MAX))
+        self._views["count"].set(name, total)
 
     def _join_tasks(self, ids: dict[str, str], replica: OrSet | None) -> None:
         task = ids["id"]

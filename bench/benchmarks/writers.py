@@ -30,6 +30,8 @@ __all__ = ["KINDS", "run"]
 
 FLOOD_BYTES: Final = 48_000_000
 """Three times the target."""
+COSTLY_BYTES: Final = 8_000_000
+"""Of those that take 25 times as much when they are decoded, and a long time."""
 MESSAGES_MAX: Final = 20_000
 QUICK_MESSAGES: Final = 5
 AT_ONCE: Final = 200
@@ -60,6 +62,7 @@ class Kind(NamedTuple):
     retained: bool = False
     is_kept: bool = True
     """Whether it has QoS 1."""
+    flood_bytes: int = FLOOD_BYTES
 
 
 def _text(size: int = 60_000) -> str:
@@ -116,12 +119,14 @@ def _own(name: str) -> str:
 
 _STATUS: Final = {"state": "up", "incarnation": 1, "refutation": 0, "by": "d-1"}
 KINDS: Final = {
-    "readings": Kind(_own("sensor"), _json(lambda _: {"x": [[]] * 19_000}, 0)),
+    "readings": Kind(
+        _own("sensor"), _json(lambda _: {"x": [[]] * 19_000}, 0), flood_bytes=COSTLY_BYTES
+    ),
     "readings with new fields": Kind(
         "flock/v1/home/sensor/d-1/one", _json(lambda n: {f"{n}-{k}": 1 for k in range(4_000)}, 0)
     ),
     "small readings": Kind(_own("sensor"), _json(lambda _: {"x": "on"}, 0)),
-    "results": Kind(_own("inference"), _json(_result, 0)),
+    "results": Kind(_own("inference"), _json(_result, 0), flood_bytes=COSTLY_BYTES),
     "obstacles": Kind(_own("obstacle"), _json(_obstacle)),
     "small obstacles": Kind(_own("obstacle"), _json(_obstacle, 0)),
     "counts": Kind(
@@ -209,7 +214,7 @@ def _flood(kind: Kind, first: int, second: int, pid: int, *, quick: bool) -> flo
                     unanswered.clear()
                     time.sleep(PAUSE_S)
                     highest = max(highest, own_mb(pid))
-                if sent_bytes >= FLOOD_BYTES:
+                if sent_bytes >= kind.flood_bytes:
                     break
         time.sleep(0 if quick else SETTLE_S)
         return max(highest, own_mb(pid)) - before
