@@ -93,6 +93,11 @@ def test_source_files_are_found():
     assert len(CORES) > 4
 
 
+def test_top_level_has_what_users_expect_there():
+    names = "pyproject.toml agent broker topics.md docker-compose.yml tests README.md"
+    assert [name for name in names.split() if not (ROOT / name).exists()] == []
+
+
 def test_imports_follow_the_layers():
     def violations(path):
         imports = _facts(path).imports

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from flockmq.broker.topics import TABLE, Lifetime, TopicClass
 
-PAGE = Path(__file__).parents[2] / "docs" / "developers" / "topics.md"
+PAGE = Path(__file__).parents[2] / "topics.md"
 
 
 def _row(row: TopicClass) -> list[str]:
