@@ -185,6 +185,32 @@ def test_program_that_has_restarted_elsewhere_with_another_will_is_not_shown_as_
     asyncio.run(story())
 
 
+@pytest.mark.parametrize("is_new", [True, False])
+def test_board_that_has_moved_on_with_another_id_is_not_shown_as_lost(tmp_path, is_new):
+    """One that was there long before is another board."""
+
+    async def story():
+        async with chain(tmp_path, "abc") as (a, b, c):
+            hurry(a, b, c)
+            heard, there = Listener(c), c._broker._router.wills
+            async with program(a, "esp-1"):
+                await until(lambda: copies(b) == [TOPIC] and heard.payloads(TOPIC), "the copy")
+                async with program(c, "esp-2"):
+                    await until(lambda: len(copies(b)) == 2, "its copy")
+                    if not is_new:
+                        there._held["esp-2"] = there._held["esp-2"]._replace(connected=1)
+                    cut(a, [b])
+                    taken = b._broker._router.wills
+                    await until(lambda: len(copies(b)) == 1 and not taken._due, "the answer")
+                    if not is_new:
+                        await until(lambda: b"offline" in heard.payloads(TOPIC), "the will")
+                    await b.publish("end", b"1", qos=1)
+                    await until(lambda: heard.payloads("end"), "all that b has published")
+                    assert (b"offline" in heard.payloads(TOPIC)) is not is_new
+
+    asyncio.run(story())
+
+
 def test_program_that_said_goodbye_while_its_device_was_cut_off_has_no_will(tmp_path):
     async def story():
         async with chain(tmp_path, "abc") as (a, b, _):

@@ -2,7 +2,8 @@
 
 Decides: which clients are the same. One with the same client id and the same will topic is. A program may also restart
 here with another will or with none. It is then the same if this device has published the present retained value on the
-old will's topic. The client id alone shows nothing, since programs of different devices often have the same.
+old will's topic. The client id alone shows nothing, since programs of different devices often have the same. A board
+with a random id is the same if it has just come, with a retained will on that topic, and has published its value.
 
 A client that moves may take a moment to connect and to publish, so a question stays open until the device that asked
 publishes the will.
@@ -44,6 +45,7 @@ class Questions:
         limits: Bounds.
         sessions: The sessions of its clients.
         wills: The keys of their wills.
+        newcomers: Returns the hashes of the will topics of clients that may have come with another id.
         answer: Called with the keys of clients that are connected here.
     """
 
@@ -53,12 +55,14 @@ class Questions:
         limits: Limits,
         sessions: Mapping[str, Session],
         wills: Container[str],
+        newcomers: Callable[[], set[int]],
         answer: Callable[[list[str]], None],
     ) -> None:
         self._ingress = ingress
         self._limits = limits
         self._sessions = sessions
         self._wills = wills
+        self._newcomers = newcomers
         self._answer = answer
         self._open: dict[str, _Question] = {}
         self._lost: OrderedDict[tuple[int, int], None] = OrderedDict()
@@ -129,8 +133,14 @@ class Questions:
             for key, question in self._open.items()
             if key not in self._wills and self._ingress.known_wills.published(question.topic_hash)
         ]
-        connected = self._connected() if moved else set()
-        return here + [key for key in moved if self._open[key].client_hash in connected]
+        if not moved:
+            return here
+        connected, newcomers = self._connected(), self._newcomers()
+        return here + [
+            key
+            for key in moved
+            if self._open[key].client_hash in connected or self._open[key].topic_hash in newcomers
+        ]
 
     def _connected(self) -> set[int]:
         """Return the hashes of the ids that connected clients have sent."""

@@ -51,6 +51,8 @@ _TOGETHER_S: Final = 0.05
 """Clients that are lost within this time share one question, for example all of an access point. Guess."""
 _YIELD_S: Final = 2.0
 """How much longer than the first neighbour of a lost device the others wait before they ask. Guess."""
+_ASKED_S: Final = 10.0
+"""From the end of a client's time until the question about it has arrived: its device may be lost as well. Guess."""
 _RETRY_S: Final = 1.0
 """Between attempts while the node is full, and between looks for a client. Guess."""
 
@@ -95,6 +97,7 @@ class Wills:
             limits,
             sessions,
             self._here,
+            self._newcomers,
             lambda here: self._notify_mesh(ClientNotice(here=here)),
         )
         self._closed = False
@@ -296,6 +299,20 @@ class Wills:
                 for other in self._held.values()
             )
         )
+
+    def _newcomers(self) -> set[int]:
+        """Return the hashes of the topics of retained wills whose clients have just come, and published a value there.
+
+        They came so lately that another device may only now find their last connection dead.
+        """
+        limits, found = self._limits, set()
+        for held in self._held.values():
+            silent_s = held.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
+            if held.will.retained and held.connected > self._clock_before(silent_s + _ASKED_S):
+                topic_hash = held.hashes[1]
+                if self._ingress.known_wills.published(topic_hash) >= held.connected:
+                    found.add(topic_hash)
+        return found
 
     def _finish(self, held: HeldWill) -> None:
         if self._due.get(held.session) is held:
