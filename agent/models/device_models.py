@@ -244,10 +244,12 @@ class DeviceModels:
         }
         return FleetStatus(frozenset(snapshot.alive(time.monotonic_ns())), statuses)
 
-    def _publish_status(self, status: ModelStatus) -> None:
+    def _publish_status(self, status: ModelStatus) -> bool:
+        """See `FollowerContext.publish_status`."""
         topic = topic_names.model_status_topic(
             site=self._publisher.site, device=self._publisher.device, name=status.name
         )
-        self._publisher.publish(topic, status)
+        is_published = self._publisher.publish(topic, status)
         if status.state in RUNNING:
             self._tell(ModelRuns(status.name, status.version, status.sha256))
+        return not is_published

@@ -175,7 +175,7 @@ class ModelFollower:
     async def run(self) -> None:
         """Adopt each manifest that is published, until cancelled."""
         beside = [
-            start_task(self._reporter.report_unverified(), "reporting unverified manifests"),
+            start_task(self._reporter.keep_current(), "keeping the model's status current"),
             *(
                 start_task(_repeat(step, pause_s), step.__name__)
                 for step, pause_s in (

@@ -25,8 +25,8 @@ class FollowerContext(NamedTuple):
     """What a follower needs from its device."""
 
     device: str
-    publish_status: Callable[[ModelStatus], None]
-    """Publishes a new status."""
+    publish_status: Callable[[ModelStatus], bool]
+    """Publishes a new status. Returns whether it was refused, as by a full mesh."""
     clock_ms: Callable[[], int]
     """Returns the wall time in milliseconds."""
     fleet: Callable[[], FleetStatus]

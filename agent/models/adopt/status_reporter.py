@@ -57,6 +57,8 @@ class ModelStatusReporter:
         self._reported_unverified = 0
         self.status: ModelStatus | None = None
         """The last published status."""
+        self._is_owed = False
+        """Whether the node has refused it."""
         self.resumed: AcceptedManifest | None = None
         """The version that runs again after a restart or a rollback. Its states replace those of no other manifest."""
         self._refused: Counter[str] = Counter()
@@ -101,7 +103,7 @@ class ModelStatusReporter:
                 refused=dict(self.refused),
                 errors=self.errors(),
             )
-            self._context.publish_status(self.status)
+            self._is_owed = self._context.publish_status(self.status)
 
     def publish_stopped(self, reason: str) -> None:
         """Publish that no version runs until the device restarts. A running version no longer counts as healthy."""
@@ -111,10 +113,10 @@ class ModelStatusReporter:
             self.status = msgspec.structs.replace(
                 self.status, state=state, reason=reason, running=None
             )
-            self._context.publish_status(self.status)
+            self._is_owed = self._context.publish_status(self.status)
 
-    async def report_unverified(self) -> None:
-        """Publish the status again after unverified messages, every STATUS_INTERVAL_S at most. Runs until cancelled."""
+    async def keep_current(self) -> None:
+        """Publish the status again after unverified messages, and if it was refused. Runs until cancelled."""
         while True:
             count = sum(self._unverified.values())
             if count > self._reported_unverified:
@@ -122,6 +124,8 @@ class ModelStatusReporter:
                 self.last_refused = (
                     "a manifest without a valid operator signature, from a client or another device"
                 )
+                self.republish()
+            elif self._is_owed:
                 self.republish()
             await asyncio.sleep(STATUS_INTERVAL_S)
 
@@ -156,7 +160,7 @@ class ModelStatusReporter:
             at_ms=self._context.clock_ms(),
             errors=self.errors(),
         )
-        self._context.publish_status(self.status)
+        self._is_owed = self._context.publish_status(self.status)
 
     def _running_version(self) -> str | None:
         running = self._running()
