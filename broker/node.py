@@ -378,9 +378,7 @@ class Node:
     def is_passed_on(self) -> bool:
         """Return whether a neighbour has all that this device has published. If that is not known, it is asked."""
         self.request_flush()
-        pipes = map(self.links.pipe_to, self.links.reachable())
-        is_written = not any(pipe is not None and pipe.unsent_bytes for pipe in pipes)
-        return is_written and self._mesh.is_passed_on(time.monotonic_ns())
+        return self.links.is_all_written() and self._mesh.is_passed_on(time.monotonic_ns())
 
     async def trace(self, topic: str) -> Answer:
         """Return what this device does with messages on a topic, and why somebody does not get them.

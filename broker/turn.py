@@ -273,13 +273,13 @@ class Turn:
         now_ns, began_ns = time.monotonic_ns(), time.thread_time_ns()
         unfinished = commits.unfinished_turn = mesh.finish_bundles(now_ns, commits.turn + 1)
         committed = not mesh.must_store_before_sending or self._store()
-        if self._send_frames(now_ns):
+        if self._links.send_frames(now_ns):
             self._let_receivers_run()
         committed = self._store() and committed  # a failed sync is reported only once
         congested = mesh.is_congested
         self._broker.flush(
             TurnResult(
-                committed and commits.is_stored,
+                committed and not commits.is_unsafe,
                 congested,
                 commits.turn,
                 commits.acknowledged,
@@ -301,23 +301,6 @@ class Turn:
         schedule.on_turn_end(now_ns, spent_ns, messages, mesh.next_timer())
 
     # Inside.
-
-    def _send_frames(self, now_ns: int) -> bool:
-        """Write frames to the neighbours. Returns whether there were any."""
-        sent = False
-        for peer in self._mesh.peers_to_serve(now_ns):
-            pipe = self._links.pipe_to(peer)
-            if pipe is None:
-                continue
-            room = pipe.ahead_bytes - pipe.unsent_bytes
-            frames = self._mesh.frames_to_send(peer, room, now_ns)
-            if frames:
-                sent = True
-                pipe.send(frames)
-                if sum(map(len, frames)) >= room:
-                    # There may be more, and a socket that took everything does not call back.
-                    self._schedule.request()
-        return sent
 
     def _let_receivers_run(self) -> None:
         """Let programs run first that were just sent messages: clients, or neighbours.

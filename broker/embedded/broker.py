@@ -212,7 +212,9 @@ class EmbeddedBroker:
         self._router.writes.prepare()
         log = self.log.take() if self.log.entries.is_changed else None
         self._taken_log = log
-        return self._router.journal.take(self._router.describe_all, log)
+        journal = self._router.journal
+        is_idle = log is None and not (journal.changes or journal.whole or journal.binding)
+        return None if is_idle else journal.take(self._router.describe_all, log)
 
     def report_shared_messages(self) -> None:
         """Report which messages of shared subscriptions are done, before the links close."""

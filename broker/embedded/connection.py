@@ -144,7 +144,7 @@ class Connection(ByteStream):
         if self._published:
             self._published = False
             self._writes.write_early()
-        if self._writes.due:
+        if self._writes.dirty:
             self._router.ingress.request_flush()
 
     def _release(self) -> None:

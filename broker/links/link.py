@@ -153,22 +153,21 @@ class DialledPipe(PacketConnection):
 
     def data_received(self, data: bytes) -> None:
         """Take bytes from the neighbour's broker. Work beyond this turn's time slice continues in the next turn."""
-        self._parser.feed(data)
-        if self._waiting:
-            return
-        if self._slices.is_over_for(len(data)):
+        if not self._waiting and self._slices.is_over_for(len(data)):
             self._waiting = True
             if self._transport is not None:
                 self._transport.pause_reading()
             self._slices.defer(self._continue)
-            return
-        self.take_packets()
+        if self._waiting:
+            self._parser.feed(data)
+        else:
+            self.take_packets(data)
 
-    def take_packets(self) -> None:
+    def take_packets(self, data: bytes = b"") -> None:
         """Pass on the frames that have arrived, and handle other packets."""
         field = self._inbound_field
         try:
-            for kind, flags, body in self._parser.packets():
+            for kind, flags, body in self._parser.packets(data):
                 if kind != packets.PUBLISH:
                     self.packet(kind, flags, body)
                 elif self._attached and body.startswith(field):

@@ -74,7 +74,7 @@ class _Link(NamedTuple):
 
 
 class Links:
-    """The links of one device. Passes frames to the mesh, and notifies it of links that come up or go down.
+    """The links of one device. Passes frames to and from the mesh, and notifies it of links that come up or go down.
 
     Args:
         device: This device's id.
@@ -133,10 +133,26 @@ class Links:
         """Return the neighbours that can be sent to."""
         return [peer for peer in self._links if peer not in self._silenced]
 
-    def pipe_to(self, peer: str) -> Pipe | None:
-        """Return the pipe to a neighbour; None if it cannot be sent to."""
-        link = self._links.get(peer)
-        return link.pipe if link is not None and peer not in self._silenced else None
+    def send_frames(self, now_ns: int) -> bool:
+        """Write the mesh's frames to the neighbours, at the end of a turn. Returns whether there were any."""
+        sent = False
+        for peer in self._mesh.peers_to_serve(now_ns):
+            link = self._links.get(peer)
+            if link is None or peer in self._silenced:
+                continue
+            room = link.pipe.ahead_bytes - link.pipe.unsent_bytes
+            frames = self._mesh.frames_to_send(peer, room, now_ns)
+            if frames:
+                sent = True
+                link.pipe.send(frames)
+                if sum(map(len, frames)) >= room:
+                    # There may be more, and a socket that took everything does not call back.
+                    self.request_flush()
+        return sent
+
+    def is_all_written(self) -> bool:
+        """Return whether the kernel has accepted all that was written to the neighbours that can be sent to."""
+        return not any(self._links[peer].pipe.unsent_bytes for peer in self.reachable())
 
     def is_direct(self, peer: str) -> bool:
         """Return whether messages may go straight to a device: it is a neighbour, and nothing waits in its link.

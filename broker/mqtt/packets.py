@@ -381,7 +381,7 @@ def parse_packet_id(body: bytes) -> int:
 
 
 class PacketParser:
-    """Splits a byte stream into packets. Call `feed` with what was read, then iterate over `packets`.
+    """Splits a byte stream into packets. Iterate over `packets` with what was read, or `feed` it for later.
 
     Iteration may stop at any packet, and continue with a new call of `packets`. Only the end of a packet that spans
     reads is copied twice. Of a PUBLISH that is too long only the topic and the packet id are kept, if it may be skipped
@@ -436,25 +436,25 @@ class PacketParser:
         return len(self._buffer) - self._position + self._chunks_bytes
 
     def feed(self, data: bytes) -> None:
-        """Add what was read from the stream."""
+        """Add what was read from the stream, for the next call of `packets`."""
         self.has_rest = True
         if self._skip_bytes:
             skipped = min(self._skip_bytes, len(data))
             self._skip_bytes -= skipped
             data = data[skipped:]
-        if self._chunks or self._position < len(self._buffer):
-            self._chunks.append(data)
-            self._chunks_bytes += len(data)
-        else:  # nothing is left from the last read, so no copy is needed
-            self._buffer = data
-            self._position = 0
+        self._chunks.append(data)
+        self._chunks_bytes += len(data)
 
-    def packets(self) -> Iterator[tuple[int, int, bytes]]:
+    def packets(self, data: bytes = b"") -> Iterator[tuple[int, int, bytes]]:
         """Yield type, flags and body of each whole packet. The type of a skipped PUBLISH is `OVERSIZED`.
 
         Raises:
             MalformedPacket: The next bytes cannot start a packet. Nothing follows.
         """
+        if data and (self.has_rest or self._oversized is not None):
+            self.feed(data)
+        elif data:  # nothing is left from the last read, so no copy is needed
+            self._buffer, self._position, self.has_rest = data, 0, True
         if self._oversized is not None:
             if self._skip_bytes:
                 return

@@ -114,7 +114,7 @@ class Commits:
         """The last turn that needs a sync before it is acknowledged."""
         self._sync_failed = False
         """Whether a sync has failed since the last commit."""
-        self._is_unsafe = False
+        self.is_unsafe = False
         """Whether a sync has failed, and no later one has succeeded."""
         self._closing = False
         self._checkpoint_due = asyncio.Event()
@@ -160,7 +160,7 @@ class Commits:
             self.commits += 1
             if self._store.crowded:
                 self._checkpoint_due.set()
-        waits_for_all = self._is_unsafe and self._next_waiter is not None
+        waits_for_all = self.is_unsafe and self._next_waiter is not None
         has_own = changes is not None and bool(changes.own)
         binding = has_own or (sessions is not None and sessions.binding) or waits_for_all
         # Clients still wait for acknowledgements of the turns before one that could not be stored.
@@ -176,12 +176,12 @@ class Commits:
     @property
     def is_stored(self) -> bool:
         """Whether all that was published can be acknowledged once it is `durable`; False while the disk fails."""
-        return self._unstored is None and not self._is_unsafe
+        return self._unstored is None and not self.is_unsafe
 
     def _on_disk_mended(self) -> None:
         """End a turn, since earlier ones may now be stored and acknowledged."""
         if not self.is_stored:
-            self._is_unsafe = False
+            self.is_unsafe = False
             self._flush()
 
     @property
@@ -307,7 +307,7 @@ class Commits:
             self.on_durable(self.acknowledged)
         else:
             self.syncs_failed += 1
-            self._sync_failed = self._is_unsafe = True
+            self._sync_failed = self.is_unsafe = True
             self._fail_waiters(error)
             self._flush()
         if self._sync_ended is not None:

@@ -47,13 +47,13 @@ async def publish(node, first):
 
 
 def die(node):
-    send_frames = node._turn._send_frames
+    send_frames = node.links.send_frames
 
     def send_and_die(now_ns):
         if send_frames(now_ns):
             os.kill(os.getpid(), signal.SIGKILL)
 
-    node._turn._send_frames = send_and_die
+    node.links.send_frames = send_and_die
 
 
 async def main(name, state, *options):

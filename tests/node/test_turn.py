@@ -12,6 +12,8 @@ from unittest.mock import Mock
 import pytest
 
 from flockmq.broker.embedded.limits import LINK_AHEAD_BYTES
+from flockmq.broker.links.fault_switch import FaultSwitch
+from flockmq.broker.links.links import Links
 from flockmq.broker.mesh.events import Restored
 from flockmq.broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
 from flockmq.broker.mesh.mesh import Mesh
@@ -37,13 +39,13 @@ class Pipe:
 
 
 def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
-    links = Mock()
-    links.pipe_to = lambda _: pipe
+    schedule = TurnSchedule()
+    links = Links("a", mesh, FaultSwitch(), Random(1), None, schedule.request)
+    links._links["h"] = SimpleNamespace(pipe=pipe)
     commits = SimpleNamespace(
-        commit=commit, turn=1, acknowledged=1, problem="", is_stored=True, unfinished_turn=0
+        commit=commit, turn=1, acknowledged=1, problem="", is_unsafe=False, unfinished_turn=0
     )
     publisher = SimpleNamespace(listeners=0, deliver=lambda _: None, has_published=False)
-    schedule = TurnSchedule()
     return Turn("a", schedule, mesh, links, broker or Mock(), publisher, commits, Mock())
 
 

@@ -15,7 +15,7 @@ class Qos0Queue:
         self._limits = limits
         self._counters = counters
         self._messages: deque[tuple[bytes, int]] = deque()  # with flags that say when they expire
-        self._size_bytes = 0
+        self.size_bytes = 0
 
     def __len__(self) -> int:
         return len(self._messages)
@@ -23,8 +23,8 @@ class Qos0Queue:
     def add(self, frame: bytes, expires: int) -> None:
         """Add a message. `expires` are its flags from `expires_flags`."""
         self._messages.append((frame, expires))
-        self._size_bytes += len(frame) + OVERHEAD_BYTES
-        while self._size_bytes > self._limits.qos0_queue_bytes_max:
+        self.size_bytes += len(frame) + OVERHEAD_BYTES
+        while self.size_bytes > self._limits.qos0_queue_bytes_max:
             self._pop()
             self._counters.shed += 1
 
@@ -45,9 +45,9 @@ class Qos0Queue:
     def clear(self) -> None:
         """Drop all messages."""
         self._messages.clear()
-        self._size_bytes = 0
+        self.size_bytes = 0
 
     def _pop(self) -> tuple[bytes, int]:
         frame, expires = self._messages.popleft()
-        self._size_bytes -= len(frame) + OVERHEAD_BYTES
+        self.size_bytes -= len(frame) + OVERHEAD_BYTES
         return frame, expires

@@ -387,7 +387,7 @@ class Session:
             return False
         if self._waiting:
             return self._window.has_room
-        return bool(self._qos0_queue) and not self._congested
+        return self._qos0_queue.size_bytes > 0 and not self._congested
 
     def _fill_next_write(self) -> None:
         """Move queued messages to the next write, as far as window and socket allow."""

@@ -61,20 +61,20 @@ class SessionJournal:
 
     def __init__(self) -> None:
         self.binding = False
-        self._changes: list[Change] = []
-        self._whole = False
+        self.changes: list[Change] = []
+        self.whole = False
         self._serial = FIRST_SERIAL
         self._front = FIRST_SERIAL
 
     def record(self, verb: str, *values: object) -> None:
         """Record a change."""
-        self._changes.append((verb, values))
+        self.changes.append((verb, values))
 
     def replace(self, messages: Iterable[Change]) -> None:
         """Store messages anew that are stored already."""
         for verb, values in messages:
             # Otherwise `PendingSessions` would not know that the database may have it, and never delete it there.
-            self._changes += (("done", values[:2]), (verb, values))
+            self.changes += (("done", values[:2]), (verb, values))
 
     def next_serial(self) -> int:
         """Return a serial above all others."""
@@ -96,14 +96,14 @@ class SessionJournal:
         self, everything: Callable[[], list[Change]], log: LogChanges | None = None
     ) -> SessionChanges | None:
         """Return the changes, or None if there are none. `everything` describes all sessions, if that is necessary."""
-        if not self._changes and not self._whole and log is None:
+        if not self.changes and not self.whole and log is None:
             self.binding = False
             return None
-        changes = everything() if self._whole else self._changes
-        taken = SessionChanges(self._whole, self.binding, changes, log)
-        self._changes, self._whole, self.binding = [], False, False
+        changes = everything() if self.whole else self.changes
+        taken = SessionChanges(self.whole, self.binding, changes, log)
+        self.changes, self.whole, self.binding = [], False, False
         return taken
 
     def on_store_failed(self) -> None:
         """Note that the changes taken last could not be stored."""
-        self._whole = True
+        self.whole = True

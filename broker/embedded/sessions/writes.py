@@ -30,7 +30,7 @@ class WriteScheduler:
         self.fill: Callable[[Session], None] = lambda _: None  # reads the log for a session
         self._request_flush = request_flush
         self._slices = slices
-        self._dirty: list[Session] = []
+        self.dirty: list[Session] = []  # those that the next flush writes
         self._early_writes: list[Session] = []
         self._continuation_scheduled = False  # whether a later turn continues with those
         self._prepared = False
@@ -44,7 +44,7 @@ class WriteScheduler:
         """Include a session in the next flush."""
         if not session.dirty:
             session.dirty = True
-            self._dirty.append(session)
+            self.dirty.append(session)
 
     def queue_early_write(self, session: Session) -> None:
         """Write a session with the next `write_early`, or with the next flush if that is sooner."""
@@ -62,17 +62,12 @@ class WriteScheduler:
             if session.write_early():
                 self.touch(session)
 
-    @property
-    def due(self) -> bool:
-        """Whether a flush has something to write."""
-        return bool(self._dirty)
-
     def prepare(self) -> None:
         """Let persistent sessions choose their next messages, so that these can be stored before they are sent."""
         self._prepared = True
         if self._early_writes:
             self._merge_early_writes()
-        for session in self._dirty:
+        for session in self.dirty:
             if not session.clean:
                 session.prepare()
 
@@ -92,7 +87,7 @@ class WriteScheduler:
             self._awaiting_sync.clear()
         self._durable = result.durable
         self._is_congested = result.congested
-        dirty, self._dirty = self._dirty, []
+        dirty, self.dirty = self.dirty, []
         hold_back = result.congested or bool(self.lagging)
         for number, session in enumerate(dirty):
             session.dirty = False
@@ -149,7 +144,7 @@ class WriteScheduler:
     def _continue(self) -> None:
         self._continuation_scheduled = False
         self.write_early()
-        if self._dirty:
+        if self.dirty:
             self._request_flush()
 
     def _release_acknowledgements(self) -> None:

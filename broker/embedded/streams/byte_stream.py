@@ -238,12 +238,12 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
             return
         self._last_received_s = self._loop.time()
         self._counters.bytes_in += len(data)
-        self._parser.feed(data)
-        if not self._is_paused:
-            if self._slices.is_over_for(len(data)):
-                self._wait_for_slice()
-            else:
-                self._process()
+        if not self._is_paused and self._slices.is_over_for(len(data)):
+            self._wait_for_slice()
+        if self._is_paused:
+            self._parser.feed(data)
+        else:
+            self._process(data)
         if self._parser.has_rest or self._incomplete_bytes:
             self._track_incomplete(self._parser.buffered_bytes)
         if self._acks_are_delayed and len(data) <= _NAGLE_BYTES and not self._is_neighbour:
@@ -262,10 +262,10 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
             self._acks_are_delayed = False
             acknowledge_now(self._descriptor)
 
-    def _process(self) -> None:
+    def _process(self, data: bytes = b"") -> None:
         number = 0
         try:
-            for number, (kind, flags, body) in enumerate(self._parser.packets(), 1):
+            for number, (kind, flags, body) in enumerate(self._parser.packets(data), 1):
                 self._handle(kind, flags, body)
                 if self._is_paused or self._is_closed:
                     break

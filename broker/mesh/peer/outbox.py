@@ -123,7 +123,8 @@ class Outbox:
         self.size_bytes += stored.weight_bytes
         self.count += 1
         while self.size_bytes > OUTBOX_BYTES_MAX or self.count > OUTBOX_BUNDLES_MAX:
-            self._drop_least_urgent()
+            self.pop(reversed(range(PRIORITIES)), 0)  # at a time when none had expired
+            self.dropped += 1
 
     def pop(self, priorities: Iterable[int], now_ns: int, *, pieces: bool = True) -> Stored | None:
         """Return the next bundle to send, or None. Skips expired fresh bundles; expired kept ones go as headers.
@@ -133,7 +134,14 @@ class Outbox:
         for priority in priorities:
             queue = self._queues[priority]
             while queue and (pieces or not queue[0][0].is_hidden):
-                stored = self._take(queue)
+                slot = queue.popleft()
+                stored = slot[0]
+                self.size_bytes -= stored.weight_bytes
+                self.count -= 1
+                if stored.header.to:
+                    self._unicast_ids.discard(stored.header.unicast_id)
+                if self._fresh.get(stored.stream) is slot:
+                    del self._fresh[stored.stream]
                 if stored.header.lane & KEPT or stored.remaining_ms(now_ns):
                     return stored
         return None
@@ -158,22 +166,6 @@ class Outbox:
         slot[0] = stored
         self.conflated += 1
         return True
-
-    def _take(self, queue: deque[Slot]) -> Stored:
-        slot = queue.popleft()
-        stored = slot[0]
-        self.size_bytes -= stored.weight_bytes
-        self.count -= 1
-        if stored.header.to:
-            self._unicast_ids.discard(stored.header.unicast_id)
-        if self._fresh.get(stored.stream) is slot:
-            del self._fresh[stored.stream]
-        return stored
-
-    def _drop_least_urgent(self) -> None:
-        queue = next(queue for queue in reversed(self._queues) if queue)
-        self._take(queue)
-        self.dropped += 1
 
 
 class Credit:

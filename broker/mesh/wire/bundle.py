@@ -331,30 +331,41 @@ def decode_header(data: bytes) -> Header:
             tag = data[at + TAG_HEAD.size :]
             if len(tag) != tag_length:
                 raise BundleInvalid("header length does not match its fields")
-        _check_header(flags, lane, messages, incarnation, sequence, body_bytes, closes)
-        if not 0 < clock < CLOCK_MAX or sequence >= INTEGER_MAX:
-            raise BundleInvalid("clock or sequence out of range")
-        if not is_device_id(origin) or len(tag) > TAG_BYTES_MAX or (topics and lane & 1):
-            raise BundleInvalid("origin, tag or topic hashes outside their limits")
-        return Header(
-            origin,
-            lane,
-            incarnation,
-            sequence,
-            messages,
-            clock,
-            lifetime_ms,
-            body_bytes,
-            closes,
-            bool(flags & _LOST_BIT),
-            topics,
-            tag_kind,
-            tag,
-            to,
-            bool(flags & _COMPRESSED_BIT),
-        )
     except (struct.error, IndexError, UnicodeDecodeError):
         raise BundleInvalid("header truncated or not UTF-8") from None
+    if flags & ~(_CLOSES_BIT | _LOST_BIT | _UNICAST_BIT | _COMPRESSED_BIT):
+        raise BundleInvalid("unknown flags")
+    if lane >= PRIORITIES * 2:
+        raise BundleInvalid(f"no lane {lane}")
+    if not 0 < messages <= BUNDLE_MESSAGES_MAX or not incarnation or not sequence:
+        raise BundleInvalid("message count, incarnation or sequence out of range")
+    if body_bytes > BODY_BYTES_MAX:
+        raise BundleInvalid(f"body of {body_bytes} bytes is over the limit")
+    if (flags & (_CLOSES_BIT | _LOST_BIT) and sequence != 1) or (
+        closes and closes[0] >= incarnation
+    ):
+        raise BundleInvalid("closes an earlier incarnation at an invalid position")
+    if not 0 < clock < CLOCK_MAX or sequence >= INTEGER_MAX:
+        raise BundleInvalid("clock or sequence out of range")
+    if not is_device_id(origin) or len(tag) > TAG_BYTES_MAX or (topics and lane & 1):
+        raise BundleInvalid("origin, tag or topic hashes outside their limits")
+    return Header(
+        origin,
+        lane,
+        incarnation,
+        sequence,
+        messages,
+        clock,
+        lifetime_ms,
+        body_bytes,
+        closes,
+        bool(flags & _LOST_BIT),
+        topics,
+        tag_kind,
+        tag,
+        to,
+        bool(flags & _COMPRESSED_BIT),
+    )
 
 
 def is_compressed(head: bytes) -> bool:
@@ -378,26 +389,3 @@ def _check_unicast(flags: int, lane: int, to: str) -> None:
         raise BundleInvalid("unicast that closes an incarnation or is not on a kept lane")
     if not is_device_id(to):
         raise BundleInvalid("destination outside its limits")
-
-
-def _check_header(
-    flags: int,
-    lane: int,
-    messages: int,
-    incarnation: int,
-    sequence: int,
-    body_bytes: int,
-    closes: Position | None,
-) -> None:
-    if flags & ~(_CLOSES_BIT | _LOST_BIT | _UNICAST_BIT | _COMPRESSED_BIT):
-        raise BundleInvalid("unknown flags")
-    if lane >= PRIORITIES * 2:
-        raise BundleInvalid(f"no lane {lane}")
-    if not 0 < messages <= BUNDLE_MESSAGES_MAX or not incarnation or not sequence:
-        raise BundleInvalid("message count, incarnation or sequence out of range")
-    if body_bytes > BODY_BYTES_MAX:
-        raise BundleInvalid(f"body of {body_bytes} bytes is over the limit")
-    if (flags & (_CLOSES_BIT | _LOST_BIT) and sequence != 1) or (
-        closes and closes[0] >= incarnation
-    ):
-        raise BundleInvalid("closes an earlier incarnation at an invalid position")

@@ -83,13 +83,12 @@ class PacketConnection(asyncio.Protocol, abc.ABC):
 
     def data_received(self, data: bytes) -> None:
         """Handle bytes from the broker."""
-        self._parser.feed(data)
-        self.take_packets()
+        self.take_packets(data)
 
-    def take_packets(self) -> None:
-        """Handle the whole packets that have arrived."""
+    def take_packets(self, data: bytes = b"") -> None:
+        """Handle the whole packets that have arrived, with `data` as the last bytes."""
         try:
-            for kind, flags, body in self._parser.packets():
+            for kind, flags, body in self._parser.packets(data):
                 self.packet(kind, flags, body)
         except MalformedPacket as error:
             self.on_malformed(error)
