@@ -219,6 +219,10 @@ class Node:
         """What decides who may use this device, for other servers on it."""
         return self._broker.admission
 
+    def set_all_there(self, *, are_there: bool) -> None:
+        """See `Mesh.set_all_there`."""
+        self._mesh.set_all_there(are_there=are_there)
+
     def judge_again(self) -> None:
         """Close connections and links whose certificates are no longer valid."""
         self._broker.judge_again()

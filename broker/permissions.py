@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import msgspec
 
 from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC
-from flockmq.broker.mesh.limits import INCARNATION_KNOWN_MAX
+from flockmq.broker.mesh.limits import CACHED_CHARACTERS_MAX, INCARNATION_KNOWN_MAX
 from flockmq.broker.mesh.wire.tags import CONTROL_LANES, Authorisation
 from flockmq.broker.rights import Right, may
 from flockmq.broker.topics import REFUTATION_BITS, TABLE, Priority, classify, parse, status_rank
@@ -209,6 +209,7 @@ class OriginPermissions:
         return origin_may_publish(origin, topic, payload, rank)
 
     def _remember(self, origin: str, topics: set[str]) -> None:
+        topics = {topic for topic in topics if len(topic) <= CACHED_CHARACTERS_MAX}
         if not topics:
             return
         if self._count + len(topics) > KNOWN_TOPICS_MAX:

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Any
 
 from flockmq.agent.network.device_node import neighbourhood_settings
@@ -39,7 +40,7 @@ class DeviceNetwork(Part):
         home.node.watch_links(lambda peer, up: home.parts.tell(LinkChanged(peer, up)))
 
     def listens(self) -> Listeners:
-        return {Reported: self._remove_revoked, "model": self._on_model}
+        return {Reported: self._on_reported, "model": self._on_model}
 
     async def start(self) -> None:
         config = self._home.config
@@ -62,7 +63,9 @@ class DeviceNetwork(Part):
         if self.trust is not None and not message.payload:
             self._home.world.forget_deleted(message.topic)
 
-    def _remove_revoked(self, _: Reported) -> None:
-        tls = self._home.tls
+    def _on_reported(self, _: Reported) -> None:
+        tls, world = self._home.tls, self._home.world
         if tls is not None and tls.seals is not None:
-            remove_revoked(self._home.world, tls.seals)
+            remove_revoked(world, tls.seals)
+        states = world.snapshot().states(time.monotonic_ns())
+        self._home.node.set_all_there(are_there=set(states.values()) == {"up"})

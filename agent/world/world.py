@@ -53,6 +53,7 @@ from flockmq.agent.world.snapshot import Heard, Seen, Snapshot
 from flockmq.agent.world.view import Readings, View
 from flockmq.agent.world.writers import ROOMS, Room, Writers
 from flockmq.broker.mesh.clock import LOGICAL_BITS
+from flockmq.broker.mesh.limits import CACHED_CHARACTERS_MAX
 from flockmq.broker.topic_names import sensor_topic
 from flockmq.broker.topics import TABLE, classify, parse
 
@@ -307,7 +308,8 @@ class World:
         place = _Place(name, ids, key, pool, counts, take, room.small_bytes, room.small_cost)
         if len(self._places) >= _PLACES_MAX:
             self._places.clear()
-        self._places[topic] = place
+        if pool is not None or len(topic) <= CACHED_CHARACTERS_MAX:
+            self._places[topic] = place
         return place
 
     def _apply_obstacle(self, place: _Place, message: Applied, now_ns: int) -> Outcome:

@@ -22,6 +22,8 @@ class Room(NamedTuple):
     bytes_max: int
     is_free: bool = False
     """Whether their fields are free, so that the decoded value can be much larger than the payload."""
+    has_tables: bool = False
+    """Whether only long payloads can have so many values."""
 
     @property
     def small_bytes(self) -> int:
@@ -38,14 +40,17 @@ class Room(NamedTuple):
         size = len(payload)
         if size <= self.small_bytes:
             return self.small_cost
-        if not self.is_free:
+        if not (self.is_free or self.has_tables):
             return size + 2 * KIB
         count = payload.count  # the weights are those of CPython 3.11
         objects = 240 * count(b"{") + 64 * count(b"[") + 28 * count(b'"') + 32 * count(b",")
         return 2 * size + objects + 2 * KIB  # texts are copied
 
 
-ROOMS: Final = {name: Room(row.room_kib * KIB, row.is_free) for name, row in CLASSES.items()}
+ROOMS: Final = {
+    name: Room(row.room_kib * KIB, row.is_free, has_tables=name in {"count", "model-status"})
+    for name, row in CLASSES.items()
+}
 NAMED_MAX: Final = 32
 """Devices that are counted by name; a person does not read more. Guess."""
 LEFT_SHARE: Final = 8

@@ -148,6 +148,7 @@ KINDS: Final = {
     ),
     "other topics, QoS 0": Kind("home/n{n}", lambda _: _RANDOM.randbytes(60_000), is_kept=False),
     "other topics, QoS 1": Kind("home/n{n}", lambda _: _RANDOM.randbytes(60_000)),
+    "long topics": Kind("home/{n}/" + "\N{BIRD}" * 240, lambda _: b"1", is_kept=False),
     "large messages": Kind("home/n{n}", lambda _: _RANDOM.randbytes(1_000_000)),
     "retained values": Kind("home/n{n}", lambda _: _RANDOM.randbytes(60_000), retained=True),
     "small retained values": Kind("home/n{n}", lambda _: _RANDOM.randbytes(200), retained=True),

@@ -24,7 +24,7 @@ from flockmq.broker.calls.limits import (
     PARTS_MAX,
 )
 
-__all__ = ["BodyInvalid", "Joiner", "divide", "is_binary"]
+__all__ = ["BodyInvalid", "Joiner", "divide", "is_binary", "is_first"]
 
 VERSION: Final = 1
 HEAD: Final = Struct(">BHH")
@@ -39,6 +39,11 @@ class BodyInvalid(ValueError):
 def is_binary(payload: bytes) -> bool:
     """Return whether a message is a part of a binary body rather than JSON."""
     return payload[:1] == b"\x01"
+
+
+def is_first(part: bytes) -> bool:
+    """Return whether a part begins its body."""
+    return part[1:3] == b"\0\0"
 
 
 def divide(body: bytes) -> list[bytes]:

@@ -26,7 +26,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from flockmq.broker.calls.bodies import BodyInvalid, Joiner, divide, is_binary
+from flockmq.broker.calls.bodies import BodyInvalid, Joiner, divide, is_binary, is_first
 from flockmq.broker.calls.direct import decode_message, encode_message
 from flockmq.broker.calls.limits import (
     DIRECT_BODY_BYTES_MAX,
@@ -320,7 +320,9 @@ class Calls:
                 continue
             body: bytes | None = message.payload
             binary = is_binary(message.payload)
-            if binary and ("service" in names or self._awaits(sender, call)):
+            if binary and "service" in names and not self._takes_bytes(names["service"]):
+                body = b"" if is_first(message.payload) else None  # it is refused, so keep nothing
+            elif binary and ("service" in names or self._awaits(sender, call)):
                 body = self._join(sender, message.topic, message.payload)
             if body is None:
                 continue
@@ -328,6 +330,10 @@ class Calls:
                 self._serve(names["service"], Request(sender, call, body, binary))
             elif self._awaits(sender, call):
                 self._on_reply(sender, call, body, binary=binary)
+
+    def _takes_bytes(self, service: str) -> bool:
+        served = self._services.get(service)
+        return served is not None and served.binary
 
     def _join(self, sender: str, topic: str, payload: bytes) -> bytes | None:
         """Add a part of a binary body. Return the body if it is complete."""

@@ -89,8 +89,11 @@ STREAMS_MAX: Final = 20_000
 """Streams, which are (origin, lane) pairs: 2,000 devices that use every lane. About 300 bytes each."""
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 """Kept bundles held for repair: 30 s of 5,000 messages a second at 200 bytes. A Pi Zero 2 has 512 MB."""
+LOG_STREAM_BYTES_MAX: Final = 8 * 1024 * 1024
+"""What one stream of another device may take of that while nobody is absent or behind: half of the 16 MB that one
+device may cost another. It covers the five seconds that a power cut may lose, at 1.6 MB a second."""
 LOG_BUNDLES_MAX: Final = 50_000
-"""The same in bundles. Each costs about 250 bytes of objects, which LOG_BYTES_MAX does not include."""
+"""Bundles in the log. Each costs about 250 bytes of objects, which LOG_BYTES_MAX does not include."""
 OWN_STORED_BYTES: Final = 1024 * 1024
 """Own bundles kept on disk per lane although neighbours have them, in case those restart. About 6,000 obstacle updates,
 which a boot has to decode. Guess."""
@@ -104,8 +107,11 @@ WAITING_BYTES_MAX: Final = 8 * 1024 * 1024
 DUPLICATE_WINDOW: Final = 1_024
 """How far a fresh or unicast bundle may lag behind the newest and still be recognised as a duplicate. Also the largest
 distance between unicast numbers in flight: four times UNICAST_FLIGHTS_MAX."""
-FRESH_TOPICS_MAX: Final = 20_000
-"""Topics whose newest clock is remembered, so that an older value never follows a newer one."""
+FRESH_TOPICS_MAX: Final = 10_000
+"""Topics whose newest clock is remembered, so that an older value never follows a newer one: 1,000 devices with ten
+each, at 350 bytes."""
+CACHED_CHARACTERS_MAX: Final = 128
+"""Longer topics are rare. Tables that are limited by their number of topics do not keep them: each may take 4 KB."""
 EXPECTED_MAX: Final = 1_024
 """Retained values that arrived by reconciliation before the bundle that publishes them again. Beyond this, that bundle
 is not delivered. Guess."""
@@ -132,6 +138,11 @@ RETAINED_CONTROL_TOPICS_MAX: Final = 4_000
 """Control topics: status and certificate of 1,000 devices and of as many removed ones; keys and models."""
 RETAINED_CONTROL_BYTES_MAX: Final = 4 * 1024 * 1024
 """The same in bytes: certificates of 1 KB, a revocation list, and a dozen of the largest manifests."""
+RETAINED_WRITER_OWN_TOPICS_MAX: Final = 2_500
+"""What one device may publish of flockmq's topics, and of the control topics: 1,000 settings or certificates, and as
+many alerts or statuses. So its programs cannot leave the others without room, as for a revocation."""
+RETAINED_WRITER_OWN_BYTES_MAX: Final = 3 * 1024 * 1024
+"""The same in bytes."""
 RETAINED_GROWTH_SHARE: Final = 8
 """Values that grow may exceed the byte limits by one part in this number. A new picture seldom has the size of the
 last."""

@@ -482,6 +482,10 @@ class Mesh:
             self._state.timers_changed = self._recall.pending
         return self._next_timer_ns
 
+    def set_all_there(self, *, are_there: bool) -> None:
+        """Say whether every device of the fleet is alive. Only then the log keeps less of one that publishes much."""
+        self._state.all_are_there = are_there
+
     def hurry(self) -> None:
         """Make no pauses between the pieces of large messages any more, since the device stops."""
         self._state.origin.pauses = False

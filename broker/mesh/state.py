@@ -42,7 +42,7 @@ from flockmq.broker.mesh.spread.routes import Routes
 from flockmq.broker.mesh.spread.streams import FreshStream, KeptStream
 from flockmq.broker.mesh.trust.certificate_requests import CertificateRequests
 from flockmq.broker.mesh.trust.refused_messages import RefusedMessages
-from flockmq.broker.mesh.wire.bundle import PRIORITIES
+from flockmq.broker.mesh.wire.bundle import PRIORITIES, START
 from flockmq.broker.mesh.wire.expiry import expiry_ms
 
 if TYPE_CHECKING:
@@ -121,12 +121,14 @@ class State:
         self.horizon = Horizon(restored.known_since, restored.clock_bound, now_ns)
         self.origin = Origin(device, restored.incarnation, self.clock, authenticator)
         self.log = Log()
+        self.all_are_there = False
+        """Whether it is known that no device of the fleet is absent."""
         self.kept: dict[Stream, KeptStream] = {}
         """Reliable streams (QoS 1 and 2): delivered in order, exactly once."""
         self.fresh: dict[Stream, FreshStream] = {}
         """Best-effort streams (QoS 0)."""
         self.newest_clocks: OrderedDict[tuple[str, str, int], int] = OrderedDict()
-        """By topic, origin and incarnation: the clock of the newest fresh message delivered."""
+        """By topic (`shortened`), origin and incarnation: the clock of the newest fresh message delivered."""
         self.origin_clocks = OriginClocks(restored.heard, now_ns)
         self.incarnations: dict[str, int] = {}
         """By origin: the highest known incarnation."""
@@ -293,9 +295,25 @@ class State:
         for stream in self.log.add(stored):
             if stream in self.kept:
                 self.vector.changed[stream] = None
-        if self.keeps_relayed and stored.header.origin != self.device:
+        if stored.header.origin == self.device:
+            return
+        if self.all_are_there and self.log.is_heavy(stored.stream):
+            self._lighten_log(stored.stream)
+        if self.keeps_relayed:
             expires = 0 if stored.expires_ns is None else self.clock.read(stored.expires_ns)
             self.changes.relayed.append(RelayedBundle(stored.head, stored.body, expires))
+
+    def _lighten_log(self, stream: Stream) -> None:
+        """Let one device not fill the log with bundles that nobody lacks. A link that went down may return."""
+        kept = self.kept.get(stream)
+        if kept is None or len(self.former_peers):
+            return
+        upto = kept.position
+        for peer in self.peers.values():
+            if peer.name != stream[0]:
+                upto = min(upto, peer.progress.entries.get(stream, (START, START))[0])
+        self.log.lighten(stream, upto)
+        self.vector.changed[stream] = None
 
     def store_proofs(self, stored: Stored, messages: list[Message]) -> None:
         """Store a bundle as the proof of its retained value, if neighbours need one to accept the value.

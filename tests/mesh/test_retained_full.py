@@ -158,3 +158,15 @@ def test_programs_of_one_device_leave_room_for_those_of_others():
     held.merge("door/0", Entry(0, 999, "a", b"", 1))
     held.merge("door/1", Entry(0, 999, "b", picture, 1))
     assert held.has_room("hall", picture, writer="a"), "others were deleted, or have another writer"
+
+
+@pytest.mark.parametrize("share", [OWN, CONTROL])
+@pytest.mark.parametrize("size", [1, 60_000])
+def test_one_device_leaves_room_in_the_shares_of_flockmq(share, size):
+    """Otherwise one program could keep out a setting, or a revocation."""
+    held, payload, number = retained_map.RetainedMap(), b"v" * size, 0
+    while held.has_room(TOPICS[share].format(number), payload, b"", "o"):
+        put(held, share, [number], payload)
+        number += 1
+    assert number >= min(2_000, 50 * 60_000 // size)
+    assert held.has_room(TOPICS[share].format("other"), b"v" * 250_000, b"", "another")

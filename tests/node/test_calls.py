@@ -193,6 +193,10 @@ def test_binary_calls_carry_any_bytes_and_more_than_one_message(tmp_path):
                 await asking.call("b", "reverse", b"{}")
             with pytest.raises(CallFailed, match="are JSON"):
                 await asking.call("b", "json", b"{}", binary=True)
+            a.publish_nowait(ask("a", "b", "absent"), b"\x01\x00\x01\x00\x02second of two")
+            with pytest.raises(CallFailed, match="are JSON"):
+                await asking.call("b", "json", bytes(200_000), binary=True)
+            assert not serving._joiner._size_bytes, "nothing is kept that nobody will read"
             with pytest.raises(ValueError, match="at most"):
                 await asking.call("b", "reverse", bytes(18 * 1024 * 1024), binary=True)
             a.publish_nowait(ask("a", "b", "reverse"), b"\x01\x00")

@@ -16,6 +16,7 @@ from collections.abc import Hashable, Iterator
 from typing import Final, Generic, TypeAlias, TypeVar
 
 from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC
+from flockmq.broker.mesh.limits import CACHED_CHARACTERS_MAX
 from flockmq.broker.mqtt.packets import string_field
 from flockmq.broker.topic_names import is_of_other_site, unfit_character
 
@@ -146,7 +147,8 @@ class Trie(Generic[T]):
         answer = self._find(topic, 0)
         if len(self._cache) >= _CACHE_MAX:
             self._cache.clear()
-        self._cache[topic] = answer
+        if len(topic) <= CACHED_CHARACTERS_MAX:
+            self._cache[topic] = answer
         return answer
 
     def _find(self, topic: str, named: int) -> tuple[Targets[T], bytes]:

@@ -19,6 +19,8 @@ from flockmq.broker.mesh.limits import (
     RETAINED_TOPIC_BYTES,
     RETAINED_TOPICS_MAX,
     RETAINED_WRITER_BYTES_MAX,
+    RETAINED_WRITER_OWN_BYTES_MAX,
+    RETAINED_WRITER_OWN_TOPICS_MAX,
 )
 from flockmq.broker.mesh.wire.bundle import is_device_id
 
@@ -49,12 +51,14 @@ _NAMES: Final = {
 people teach must not keep out a status."""
 _SHOWN: Final = ("local/flockmq/", "$")
 """Topics on which a device shows its own state, and which never leave it."""
+_OWN_CHARACTERS_MAX: Final = 200
+"""None of flockmq's own topics is longer, and others would fill the cache."""
 
 
 def share_of(topic: str) -> int:
     """Return the share of a valid topic."""
     if topic.startswith("flock/v1/"):
-        return _share_of(topic)
+        return _share_of(topic) if len(topic) <= _OWN_CHARACTERS_MAX else PROGRAMS
     return OWN if topic.startswith(_SHOWN) else PROGRAMS
 
 
@@ -85,25 +89,24 @@ def _limits(share: int) -> tuple[int, int]:
 
 
 class Room:
-    """What the values of one map take: by share, and those of programs also by the device that has published them."""
+    """What the values of one map take: by share, and within each by the device that has published them."""
 
     __slots__ = ("_bytes", "_topics", "_writers")
 
     def __init__(self) -> None:
         self._topics = [0, 0, 0]
         self._bytes = [0, 0, 0]
-        self._writers: dict[str, int] = {}
+        self._writers: dict[tuple[int, str], tuple[int, int]] = {}
+        """By share and device: topics and bytes."""
 
     def count(self, topic: str, origin: str, size: int, sign: int) -> None:
         """Count a value that was added (1) or removed (-1); `size` is its signed length with its topic."""
         share = share_of(topic)
         self._topics[share] += sign
         self._bytes[share] += size
-        if share == PROGRAMS:
-            taken = self._writers.get(origin, 0) + size + sign * RETAINED_TOPIC_BYTES
-            self._writers[origin] = taken
-            if not taken:
-                del self._writers[origin]
+        topics, taken = self._writers.pop((share, origin), (0, 0))
+        if topics + sign:
+            self._writers[share, origin] = topics + sign, taken + size
 
     def fits(self, topic: str, size: int, present_size: int | None, writer: str) -> bool:
         """Return whether a value may be published, by the limits of its share. One that is no longer always may.
@@ -119,17 +122,20 @@ class Room:
         if present_size is not None:
             growth = size - present_size
             bytes_max += bytes_max // RETAINED_GROWTH_SHARE
-            taken = growth
         else:
             growth = size + len(topic)
-            taken = growth + RETAINED_TOPIC_BYTES
             if self._topics[share] >= topics_max:
                 return False
         if growth <= 0:
             return True
-        if share == PROGRAMS and self._writers.get(writer, 0) + taken > RETAINED_WRITER_BYTES_MAX:
-            return False
-        return self._bytes[share] + growth <= bytes_max
+        topics, taken = self._writers.get((share, writer), (0, 0))
+        topics, taken = topics + (present_size is None), taken + growth
+        if share == PROGRAMS:
+            has_room = taken + topics * RETAINED_TOPIC_BYTES <= RETAINED_WRITER_BYTES_MAX
+        else:
+            has_topic = present_size is not None or topics <= RETAINED_WRITER_OWN_TOPICS_MAX
+            has_room = has_topic and taken <= RETAINED_WRITER_OWN_BYTES_MAX
+        return has_room and self._bytes[share] + growth <= bytes_max
 
     def usage(self, share: int) -> Share:
         """Return the usage of a share."""

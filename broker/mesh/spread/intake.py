@@ -36,6 +36,7 @@ from flockmq.broker.mesh.wire.bundle import (
     decode_body,
 )
 from flockmq.broker.mesh.wire.frame import NO_EXPIRY, RESENT, FrameInvalid
+from flockmq.broker.mesh.wire.hashes import shortened
 from flockmq.broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large
 
 if TYPE_CHECKING:
@@ -461,7 +462,7 @@ class Intake:
         Messages of different origins are not compared, because their clocks differ.
         """
         newest = self._state.newest_clocks
-        source = (message.topic, header.origin, header.incarnation)
+        source = (shortened(message.topic), header.origin, header.incarnation)
         if newest.get(source, 0) >= message.clock:
             self._state.counters["superseded"] += 1
             return False

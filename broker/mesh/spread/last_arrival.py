@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq.broker.mesh.wire.bundle import decode_body
+from flockmq.broker.mesh.wire.hashes import shortened
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,7 +34,7 @@ def last_arrivals(state: State, topic: str) -> Iterator[Arrival | None]:
     The caller decides how far to search, and when others may run.
     """
     for origin, incarnation in list(state.incarnations.items()):
-        clock = state.newest_clocks.get((topic, origin, incarnation))
+        clock = state.newest_clocks.get((shortened(topic), origin, incarnation))
         if clock is not None:
             yield Arrival(origin, clock)
     for stored in state.log.search(topic.encode()):

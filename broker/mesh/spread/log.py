@@ -14,7 +14,13 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mesh.limits import HOUSEKEEPING_MS, LOG_BUNDLES_MAX, LOG_BYTES_MAX, MS
+from flockmq.broker.mesh.limits import (
+    HOUSEKEEPING_MS,
+    LOG_BUNDLES_MAX,
+    LOG_BYTES_MAX,
+    LOG_STREAM_BYTES_MAX,
+    MS,
+)
 from flockmq.broker.mesh.wire.bundle import (
     START,
     decode_header,
@@ -155,7 +161,7 @@ class _Row:
     position takes 100 bytes.
     """
 
-    __slots__ = ("_first", "bundles", "positions", "stream")
+    __slots__ = ("_first", "bundles", "positions", "stream", "weight_bytes")
 
     def __init__(self, stream: Stream) -> None:
         self.stream = stream
@@ -164,6 +170,12 @@ class _Row:
         """The bundle of each position; None if it was removed."""
         self._first = 0
         """Index of the first position that is not removed."""
+        self.weight_bytes = 0
+        """Of its bundles, with the bodies that have expired."""
+
+    def oldest(self) -> _Held | None:
+        """Return the first bundle; None if there is none."""
+        return self.bundles[self._first] if self._first < len(self.bundles) else None
 
     def insert(self, held: _Held) -> bool:
         """Insert a bundle that is not the last one. Return False if it is here already."""
@@ -246,13 +258,29 @@ class Log:
         elif not row.insert(held):
             return []
         self._order.append(held)
-        self._bytes += len(held.head) + len(held.body)
+        size = len(held.head) + len(held.body)
+        self._bytes += size
+        row.weight_bytes += size if held.body else held.weight_bytes
         if held.expires_ns is not None and held.body:
             self._expiry.setdefault(held.expires_ns // _TICK_NS, {})[held] = None
         lost: list[Stream] = []
         while len(self._order) > LOG_BUNDLES_MAX or self._bytes > LOG_BYTES_MAX:
             lost.append(self._evict_oldest())
         return lost
+
+    def is_heavy(self, stream: Stream) -> bool:
+        """Return whether a stream has more than LOG_STREAM_BYTES_MAX."""
+        return self._bytes > LOG_STREAM_BYTES_MAX < self._rows[stream].weight_bytes
+
+    def lighten(self, stream: Stream, upto: Position) -> None:
+        """Remove the oldest bundles of a stream while it is heavy, but none after a position."""
+        row = self._rows[stream]
+        while self.is_heavy(stream):
+            held = row.oldest()
+            if held is None or held.position > upto:
+                break
+            self._evict(held)
+            held.head = held.body = b""  # `_order` has it until it is the oldest of all
 
     def lower_floor(self, stream: Stream) -> bool:
         """Lower a stream's floor over the older bundles that were added. Returns whether it changed."""
@@ -282,7 +310,7 @@ class Log:
 
     def all(self) -> Iterator[Stored]:
         """Yield all present bundles, the oldest first, each decoded when it is reached."""
-        return (held.stored for held in list(self._order))
+        return (held.stored for held in list(self._order) if held.head)
 
     def search(self, text: bytes) -> Iterator[Stored | None]:
         """Yield each bundle that may contain a text, the last one to arrive first, and None for the others."""
@@ -336,6 +364,7 @@ class Log:
         held = self._get(stored.stream, stored.position)
         assert held is not None
         self._bytes += len(stored.head) - len(held.head)
+        self._rows[held.stream].weight_bytes += len(stored.head) - len(held.head)
         held.head = stored.head
 
     def replace(self, stream: Stream, old: list[Stored], new: list[Stored]) -> None:
@@ -360,15 +389,20 @@ class Log:
 
     def _evict_oldest(self) -> Stream:
         held = self._order.popleft()
+        if held.head:
+            self._evict(held)
+        return held.stream
+
+    def _evict(self, held: _Held) -> None:
         stream, position = held.stream, held.position
         self._rows[stream].remove(position)
         self._release(held)
         self.floors[stream] = max(position, self.floors.get(stream, START))
         self.evicted += 1
-        return stream
 
     def _release(self, held: _Held) -> None:
         self._bytes -= held.size_bytes
+        self._rows[held.stream].weight_bytes -= held.weight_bytes
         self._forget_expiry(held)
 
     def _forget_expiry(self, held: _Held) -> None:

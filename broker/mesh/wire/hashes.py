@@ -10,12 +10,12 @@ from functools import lru_cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mesh.limits import ENTRY_HASHES_MAX
+from flockmq.broker.mesh.limits import CACHED_CHARACTERS_MAX, ENTRY_HASHES_MAX
 
 if TYPE_CHECKING:
     from flockmq.broker.mesh.wire.bundle import Position, Stream
 
-__all__ = ["HASH_MASK", "entry_hash", "text_hash"]
+__all__ = ["HASH_MASK", "entry_hash", "shortened", "text_hash"]
 
 HASH_MASK: Final = (1 << 64) - 1
 """Hashes and their sums are 64 bits."""
@@ -24,6 +24,11 @@ HASH_MASK: Final = (1 << 64) - 1
 def text_hash(text: str) -> int:
     """Return the 64-bit hash of a text."""
     return int.from_bytes(blake2b(text.encode(), digest_size=8).digest(), "big")
+
+
+def shortened(topic: str) -> str:
+    """Return what stands for a topic in a table: itself, or the hash of a long one."""
+    return topic if len(topic) <= CACHED_CHARACTERS_MAX else f"#{text_hash(topic)}"
 
 
 @lru_cache(ENTRY_HASHES_MAX)
