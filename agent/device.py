@@ -31,11 +31,14 @@ from flockmq.agent.world.changes import WorldChanges
 from flockmq.agent.world.current import current_values
 from flockmq.agent.world.newest_readings import NewestReadings
 from flockmq.agent.world.world import World
+from flockmq.arguments import check_text
 from flockmq.broker import topic_names
 from flockmq.broker.calls.calls import Calls
 from flockmq.broker.errors import StoreFailed
+from flockmq.broker.runtime.seconds import timeout_ms
 from flockmq.broker.runtime.startable import Startable, warn_not_started
 from flockmq.broker.store.store import Store
+from flockmq.link_watch import LinkWatch
 from flockmq.streams import Streams
 
 if TYPE_CHECKING:
@@ -58,6 +61,8 @@ if TYPE_CHECKING:
 __all__ = ["Device"]
 
 logger = logging.getLogger(__name__)
+
+_SENSOR_HAS: Final = ("observations", "ttl_ms")
 
 
 class _Listed(NamedTuple):
@@ -108,7 +113,7 @@ class Device(Startable):
         sensor: A sensor of this program, beside those that `config` names.
 
     Attributes:
-        node: Its broker and links. It has `publish`, as `Node` has.
+        node: Its broker and links, for flockmq itself and programs of earlier releases.
         world: What it knows of the fleet. `world.snapshot()` returns a `Snapshot`.
 
     Raises:
@@ -133,6 +138,10 @@ class Device(Startable):
         """Stops the device; None before `stop`."""
         sensors = make_sensors(config)
         if sensor is not None:
+            if isinstance(sensor, type) or not all(hasattr(sensor, each) for each in _SENSOR_HAS):
+                raise ConfigError(
+                    f"sensor={sensor!r:.80} is no sensor; pass an object with `observations` and `ttl_ms`"
+                )
             if "" in sensors:
                 raise ConfigError(
                     "there are a sensor= and a [sensor]; name the latter, or remove one"
@@ -153,7 +162,7 @@ class Device(Startable):
         """Create everything that uses the store."""
         config, tls = self._config, identity_from(self._config)
         self.node = node = make_node(config, store, tls, users_from(config))
-        self._streams = Streams(node)
+        self._streams, self._link_watch = Streams(node), LinkWatch(node)
         self._parts = parts = Parts(config.device)
         publisher, calls = Publisher(node, config.site), Calls(node, config.site)
         self._home = Home(config, node, self.world, publisher, calls, tls, sensors, observer, parts)
@@ -192,6 +201,7 @@ class Device(Startable):
         await self.stop()
 
     async def _stop(self) -> None:
+        self._link_watch.close()
         self._streams.close()
         self._changes.close()
         await self._parts.stop()
@@ -224,18 +234,30 @@ class Device(Startable):
         self, topic: str, payload: Payload, *, qos: QoS = 0, retain: bool = False
     ) -> None:
         """Publish a message; see `Node.publish`."""
-        if not self._is_started:
+        check_text(topic, "the topic")
+        if not self._is_started and self._stopping is None:
             warn_not_started(self._name, f"the message on {topic}")
         await self.node.publish(topic, payload, qos=qos, retained=retain)
 
-    def messages(self, topic_filter: str) -> MessageStream:
+    def messages(self, topic_filter: str, *, session: str = "") -> MessageStream:
         """Return the messages that match an MQTT topic filter; see `Node.messages`."""
-        return self._streams.messages(topic_filter)
+        return self._streams.messages(topic_filter, session)
+
+    async def linked(self, neighbour: str, *, timeout: float | None = None) -> None:
+        """Return once there is a link to a neighbour; see `Node.linked`."""
+        if not self._is_started and self._stopping is None:
+            warn_not_started(self._name, f"the link to {neighbour}")
+        await self._link_watch.linked(neighbour, timeout)
+
+    @property
+    def port(self) -> int:
+        """The port for plain MQTT."""
+        return self.node.port
 
     @property
     def readings(self) -> NewestReadings:
         """The newest reading of each sensor in the fleet with all its fields, by (device, name)."""
-        return NewestReadings.of(self.world.snapshot())
+        return NewestReadings(self.world.snapshot())
 
     def changes(self, *kinds: ChangeKind) -> ChangeStream:
         """Return what the device knows of the fleet now, and then each change, as `Change`s.
@@ -274,7 +296,7 @@ class Device(Startable):
         shared = self._inference.shared_inference if self._inference is not None else None
         if shared is None:
             raise ConfigError(f"to use {model} of other devices, add [ask] to device.toml")
-        allowed_ms = timeout * 1000 if deadline_ms is None else deadline_ms
+        allowed_ms = timeout_ms(timeout) if deadline_ms is None else deadline_ms
         return await shared.models.infer(model, values, deadline_ms=allowed_ms)
 
     async def teach(self, label: str, *, seconds: float = 5.0, by: str = "") -> int:

@@ -113,7 +113,7 @@ class Fleet:
     @property
     def readings(self) -> NewestReadings:
         """The newest reading of each sensor with all its fields, by (device, name)."""
-        return NewestReadings.of(self.snapshot())
+        return NewestReadings(self.snapshot())
 
     def snapshot(self) -> Snapshot:
         """Return all that is known of the fleet now."""

@@ -52,6 +52,8 @@ GROUPS: Final[dict[str, dict[str, tuple[str, ...]]]] = {
             "stop",
             "publish",
             "messages",
+            "linked",
+            "port",
             "readings",
             "changes",
             "setting",
@@ -95,7 +97,7 @@ Everything in the Python package `flockmq`. [python.md](python.md) shows how to 
 """
 LISTS: Final = {"Args": "Parameters", "Attributes": "Attributes", "Raises": "Raises"}
 """The sections of a docstring that are lists, and their titles on the page."""
-RETURNED: Final = {"BlockingStream"}
+RETURNED: Final = {"BlockingStream", "NewestReadings"}
 """Classes without fields that only flockmq creates."""
 WIDTH: Final = 100
 

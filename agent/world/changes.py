@@ -12,6 +12,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias
 from weakref import WeakSet
 
+from flockmq.agent.world.newest_readings import fields_of
 from flockmq.agent.world.snapshot import Heard, Seen
 
 if TYPE_CHECKING:
@@ -49,14 +50,14 @@ class Change(NamedTuple):
     key: Any
     """What it is about, as in `Snapshot`: (device, name) for a reading."""
     value: Any
-    """Its present value; None if it has gone. That of a reading is a mapping."""
+    """Its present value; None if it has gone. That of a reading is a dictionary."""
 
 
 class ChangeStream:
     """What is known now, and then each change.
 
     `Device.changes` returns it; read it with `async for`. A slow program gets only the newest value of each thing. The
-    stream ends when it is closed, or when the device stops.
+    stream ends when it is closed, when its `async with` block ends, or when the device stops.
 
     Args:
         world: The world.
@@ -72,6 +73,12 @@ class ChangeStream:
         self._waiting: deque[Change] = deque()
         self._news = asyncio.Event()
         self._closed = False
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
 
     def __aiter__(self) -> Self:
         return self
@@ -116,7 +123,7 @@ class WorldChanges:
 
     def stream(self, kinds: tuple[ChangeKind, ...]) -> ChangeStream:
         """Return a new stream; see `Device.changes`."""
-        if unknown := sorted(set(kinds) - _FIELDS.keys()):
+        if unknown := [each for each in kinds if each not in tuple(_FIELDS)]:
             raise ValueError(
                 f"{unknown[0]!r} is no kind of change; choose from {', '.join(_FIELDS)}"
             )
@@ -150,7 +157,8 @@ def _changes(
             yield Change(kind, key, None)
         for key, value in new.items():
             if old.get(key) is not value:
-                yield Change(kind, key, _plain(value))
+                plain = _plain(value)
+                yield Change(kind, key, fields_of(plain) if kind == "reading" else plain)
 
 
 def _plain(value: object) -> Any:

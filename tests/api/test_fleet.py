@@ -119,7 +119,7 @@ def test_readings_from_before_are_there_at_once(tmp_path, monkeypatch):
     def script(device):
         with connect(device.node) as fleet:
             assert fleet.readings["lot-1", "pose"] == {"x_m": 1.5}
-            with pytest.raises(KeyError, match="there are: lot-1/pose"):
+            with pytest.raises(KeyError, match=r"there are: \('lot-1', 'pose'\)"):
                 _ = fleet.readings["lot-1", "position"]
 
     async def story():

@@ -32,8 +32,12 @@ def test_examples_print_what_the_page_says(code, expected, tmp_path, monkeypatch
 
 
 def test_all_examples_are_run():
-    """test_fleet.py runs the notebook, test_models_doc.py the class of features, and test_task_robot.py the robot."""
-    assert len(EXAMPLES) + 3 == PAGE.count("```python")
+    """test_fleet.py runs the notebook, and test_models_doc.py the class of features."""
+    assert len(EXAMPLES) + 2 == PAGE.count("```python")
+
+
+def test_page_is_short():
+    assert len(PAGE.split()) <= 1_500
 
 
 def test_names_are_sorted_and_importable():
