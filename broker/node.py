@@ -251,9 +251,14 @@ class Node:
         """Call back with the duration of each disk sync, in seconds."""
         self._commits.on_synced = callback
 
+    @property
+    def has_stopped(self) -> bool:
+        """Whether `stop` was called."""
+        return self._turn.closed
+
     def end_turn(self) -> None:
         """Send and store what this turn has changed now, since the program may block the event loop next."""
-        if not self._turn.closed:
+        if not self.has_stopped:
             self._turn.flush()
 
     def publish_nowait(

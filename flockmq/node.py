@@ -236,9 +236,11 @@ class Node(_Base, Startable):
         """Keep a link to this neighbour up from now on.
 
         Raises:
-            ConfigError: It is no valid `Neighbour`.
+            ConfigError: It is no valid `Neighbour`, or the node was stopped.
         """
         check_neighbour(neighbour, self.device, "dial was given")
+        if self._node.has_stopped:
+            raise ConfigError(f"{self.device} was stopped, so it dials nobody")
         broker_node.Node.dial(self._node, neighbour)
 
     async def linked(self, neighbour: str, *, timeout: float | None = None) -> None:

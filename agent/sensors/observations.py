@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import time
+from numbers import Real
 from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.interfaces.sensor import SENSOR_NAME
@@ -15,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq.agent.interfaces.sensor import Observation
+    from flockmq.agent.messages import Obstacle
     from flockmq.agent.publishing.publisher import Publisher
     from flockmq.agent.sensors.obstacles import ObstacleTracker
 
@@ -53,6 +56,10 @@ class ObservationPublisher:
     def on_monotonic_clock(self, observation: Observation) -> Observation:
         """Return an observation with the present as its time if a sensor has used another clock, or seconds."""
         now_ns = time.monotonic_ns()
+        if not hasattr(observation, "captured_ns"):
+            raise TypeError(
+                f"the sensor yields {observation!r:.60}; yield flockmq.Observation(time.monotonic_ns(), reading)"
+            )
         captured_ns: Any = observation.captured_ns
         try:
             if EARLIEST_NS < captured_ns <= now_ns:
@@ -110,7 +117,7 @@ class ObservationPublisher:
             try:
                 publisher.node.publish_nowait(topic, encode(event))
             except PayloadInvalid as error:
-                self._reject("obstacle", str(error))
+                self._reject("obstacle", _not_finite(event) or str(error))
                 self._obstacles.take_back(obstacle)
             except Refused as error:
                 self._reject("obstacle", str(error))
@@ -146,6 +153,15 @@ class ObservationPublisher:
             return True
         self._reject(kind, f"its {what} {text!r} is not text of 1 to 32 of a-z, 0-9 and -")
         return False
+
+
+def _not_finite(event: Obstacle) -> str:
+    """Return which number of an obstacle is infinity or NaN; empty if none is."""
+    for name in ("distance_m", "x_m", "y_m", "z_m"):
+        number = getattr(event, name)
+        if isinstance(number, Real) and not math.isfinite(number):
+            return f"{name} is {number}; leave out a sighting whose place is not known"
+    return ""
 
 
 def _joined(sensor: str, name: str) -> str:

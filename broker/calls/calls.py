@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+import warnings
 from collections import defaultdict
 from collections.abc import Coroutine
 from itertools import count
@@ -43,7 +44,7 @@ from flockmq.broker.json_text import write_json
 from flockmq.broker.mesh.spread.unicast import check_unicast
 from flockmq.broker.payload import is_written, json_value, payload_bytes
 from flockmq.broker.runtime.seconds import timeout_ms
-from flockmq.broker.topic_names import call_topic, reply_topic
+from flockmq.broker.topic_names import call_topic, is_id, reply_topic
 from flockmq.broker.topics import CALL_DEADLINE_MS, parse
 
 if TYPE_CHECKING:
@@ -230,6 +231,8 @@ class Calls:
         body = payload_bytes(payload)
         if not binary:
             _check_json(body)
+        if self._node.has_stopped:
+            raise Unreachable(to, service, f"{self._node.device} was stopped, so it calls nobody")
         if len(self._waiting) >= WAITING_MAX:
             raise Refused(f"{WAITING_MAX} calls are already waiting for answers")
         call, topic = self._new_call(to, service)
@@ -257,7 +260,8 @@ class Calls:
         except CallTimeout:
             raise
         except TimeoutError:
-            raise CallTimeout(to, service, f"no answer within {deadline_ms} ms") from None
+            why = f"no answer within {deadline_ms} ms; it is slow, or its site is not {self._site}"
+            raise CallTimeout(to, service, why) from None
         finally:
             self._waiting.pop(call, None)
             answer.cancel()  # otherwise asyncio logs an error that it has got meanwhile
@@ -291,6 +295,9 @@ class Calls:
             raise TypeError(
                 f"the handler of {service} is {handler!r:.80}; pass the function itself"
             )
+        if not is_id(service):  # no error, since earlier releases took it
+            text = f"nobody can call {service!r}; name a service with 1 to 32 of a-z, 0-9 and -"
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
         self._services[service] = _Service(handler, binary, answers)
         self._served.add((self._site, service))
 

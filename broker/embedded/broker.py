@@ -314,7 +314,9 @@ class EmbeddedBroker:
             _, chosen = self._addresses[listener]
             if chosen:
                 return chosen
-            raise NotStarted("there is no port before the start; call `start`, or use `async with`")
+            raise NotStarted(
+                "there is no port before the start or after the stop; ask within `async with`"
+            )
         port: int = next(iter(self._listeners[listener].sockets)).getsockname()[1]
         return port
 

@@ -6,6 +6,7 @@ import time
 import pytest
 
 import flockmq
+from flockmq.testing import LocalFleet, run
 from tests.waiting import DEADLINE_S
 
 
@@ -92,3 +93,19 @@ def test_wrong_arguments_are_explained(tmp_path):
                 device.changes("readings")
 
     asyncio.run(story())
+
+
+def test_device_keeps_its_place_in_a_work_queue_over_a_kill():
+    async def story():
+        async with LocalFleet("desk") as fleet:
+            device = await fleet.add_device({"device": "lot-1"})
+            await device.linked("desk")
+            device.messages("$share/g/jobs", session="worker").close()
+            await asyncio.sleep(65)
+            await fleet["desk"].publish("jobs", "paint", qos=1)
+            await fleet.agreed()
+            await fleet.restart("lot-1")
+            jobs = fleet.device("lot-1").messages("$share/g/jobs", session="worker")
+            assert (await asyncio.wait_for(anext(jobs), 10)).payload == b"paint"
+
+    run(story())

@@ -101,17 +101,20 @@ def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(seed):
     run(story())
 
 
+@pytest.mark.parametrize(("loses_power", "within_s"), [(False, 4), (True, 6)])
 @pytest.mark.parametrize("seed", range(4))
-def test_queue_of_a_killed_program_goes_on_elsewhere_within_four_seconds(seed):
+def test_queue_of_a_killed_program_goes_on_elsewhere_soon(seed, loses_power, within_s):
     async def story():
         async with LocalFleet("a", "b", "c") as fleet:
             robots = Robots(fleet, lambda: 0.001)
             await robots.start("a", "b", "c")
             await asyncio.sleep(2 + seed / 4)
             await robots.publish("b", 100)
+            if loses_power:
+                fleet.cut("a")
             await fleet.kill("a")
             assert len(robots.done) < 90
-            await robots.finish(100, timeout=4)
+            await robots.finish(100, timeout=within_s)
 
     run(story())
 

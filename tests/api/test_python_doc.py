@@ -1,14 +1,17 @@
 """docs/python.md: its examples run and print what it says."""
 
 import re
+import subprocess
 from pathlib import Path
 
 import pytest
 
 import flockmq
+from tests.releases import COMMITS, ROOT
 
 PAGE = (Path(__file__).parents[2] / "docs" / "python.md").read_text()
-EXAMPLES = re.findall(r"```python\n([^`]*)```\n\n```text\n(.*?)```", PAGE, re.DOTALL)
+EXAMPLE = r"```python\n([^`]*)```\n\n```text\n(.*?)```"
+EXAMPLES = re.findall(EXAMPLE, PAGE, re.DOTALL)
 
 
 class AllPrinted(Exception):
@@ -29,6 +32,19 @@ def test_examples_print_what_the_page_says(code, expected, tmp_path, monkeypatch
     with pytest.raises(AllPrinted):
         exec(compile(free_ports, "python.md", "exec"), {"print": fake_print, "__name__": "x"})
     assert printed == expected.splitlines()
+
+
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_examples_of_earlier_releases_print_the_same(release, tmp_path, monkeypatch):
+    """Release 0.1.0 had no such page; tests/test_release.py runs a program of its time."""
+    command = ["git", "show", f"{COMMITS[release]}:docs/python.md"]
+    page = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
+    if not page:
+        pytest.skip("needs the history of the repository")
+    examples = re.findall(EXAMPLE, page, re.DOTALL)
+    assert len(examples) >= 2
+    for code, expected in examples:
+        test_examples_print_what_the_page_says(code, expected, tmp_path, monkeypatch)
 
 
 def test_all_examples_are_run():
