@@ -23,6 +23,7 @@ class Node:
 
     device = "a"
     incarnation = 1
+    has_stopped = False
 
     def __init__(self, room=1_000):
         self.links = self
@@ -30,7 +31,7 @@ class Node:
         self.sent = []
         self.refused = 0
 
-    def subscribe(self, on_messages):
+    def subscribe(self, on_messages, prefixes=()):
         self._on_messages = on_messages
 
     def watch_undelivered(self, on_undelivered):
