@@ -120,6 +120,7 @@ def test_incomplete_body_is_dropped_even_if_no_other_comes(monkeypatch):
     async def story():
         node = Node()
         calls = Calls(node, SITE)
+        calls.serve("take", lambda _: b"", binary=True)
         node.deliver(request(), divide(bytes(200_000))[0])
         assert calls._joiner._bodies
         await until(lambda: not calls._joiner._bodies, "an empty joiner")
