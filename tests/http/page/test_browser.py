@@ -90,6 +90,9 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(address, page, tmp_path):
 
     page.locator("#mesh .about", has_text=f"{len(LINKS)} links").wait_for()
     rows.filter(has_text=" MB").nth(len(DEVICES) - 1).wait_for()
+    for number in range(4):
+        page.locator("#readings .star").nth(4 * number).click()
+    page.locator("#chosen b", has_text=re.compile(r"\d")).nth(3).wait_for()
     picture = PICTURE if os.environ.get("README_PICTURE") else tmp_path / "page.png"
     page.evaluate("scrollTo(0, 0)")
     page.screenshot(path=picture)

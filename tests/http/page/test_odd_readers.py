@@ -10,6 +10,7 @@ import pytest
 from flockmq.broker import topic_names
 from flockmq.broker.identity.passwords import hash_password
 from flockmq.broker.identity.users import Anonymous, Users, UsersAt
+from tests.http.page.measures import CONTRASTS, SHIFTED, WATCH_SHIFTS
 from tests.http.page.pages import SITE, heartbeat, link, resources, served, status
 from tests.users import written
 from tests.waiting import DEADLINE_S, until
@@ -182,7 +183,7 @@ def test_lost_devices_and_silent_sensors_on_a_phone(tmp_path):
         here.node.publish_nowait(*resources("b", 0, sensors={"door": "away"}))
         await page.goto("/")
         await page.get_by_role("heading", name="b: door is silent").wait_for()
-        await page.locator("#devices").get_by_text("door: away").wait_for()
+        await page.locator("#devices").get_by_text("door is silent").wait_for()
         await page.get_by_role("navigation").get_by_role("link", name="Topics").click()
         await page.locator("#topics").get_by_text("flock/").first.wait_for()
         topics = page.locator("#topics")
@@ -197,5 +198,31 @@ def test_lost_devices_and_silent_sensors_on_a_phone(tmp_path):
         beating.cancel()
         await page.get_by_role("heading", name="is lost").first.wait_for()
         await page.locator("#devices").get_by_text("lost since").first.wait_for()
+
+    run(story, tmp_path)
+
+
+@pytest.mark.parametrize(("width", "height", "colours"), [(1440, 900, "light"), (390, 844, "dark")])
+def test_page_stands_still_and_can_be_read_also_without_a_connection(
+    tmp_path, width, height, colours
+):
+    async def story(here, page):
+        await page.set_viewport_size({"width": width, "height": height})
+        await page.emulate_media(color_scheme=colours)
+        await page.add_init_script(WATCH_SHIFTS)
+        reading = topic_names.sensor_topic(site=SITE, device="a", name="hall"), b'{"ppm": 400}'
+        for topic, payload in (reading, status("a"), status("b", "lost"), status("c", "lost")):
+            here.node.publish_nowait(topic, payload)
+        await until(lambda: here.look() or len(here.problems.now) == 2, "the problems")
+        await page.goto("/")
+        await page.get_by_role("button", name="hall ppm", exact=True).wait_for()
+        assert await page.evaluate(SHIFTED) <= 0.1
+        texts = await page.evaluate(CONTRASTS)
+        await page.context.set_offline(offline=True)
+        await page.clock.fast_forward("01:00:00")
+        await page.locator('#feed[data-state="lost"]').wait_for()
+        texts += await page.evaluate(CONTRASTS)
+        assert len(texts) > 100
+        assert [each for each in texts if each[0] < 4.5] == []
 
     run(story, tmp_path)
