@@ -14,6 +14,7 @@ from flockmq.agent.errors import ConfigError
 
 __all__ = [
     "LOOPBACK",
+    "TLS_PORT",
     "Device",
     "EarlierDevice",
     "Host",
@@ -29,6 +30,7 @@ __all__ = [
 ]
 
 LOOPBACK = "127.0.0.1"
+TLS_PORT = 8883
 
 
 def path_option(*names: str, help: str, envvar: str | None = None) -> Any:  # noqa: A002 - typer's name for it
@@ -120,7 +122,7 @@ def address_of(host: str, port: int | None, identity: Path | None) -> Address:
         raise ConfigError(
             f"--host contains port {address.port}, but --port is {port}; leave one of them out"
         )
-    return Address(address.host, port or address.port or (1883 if identity is None else 8883))
+    return Address(address.host, port or address.port or (1883 if identity is None else TLS_PORT))
 
 
 def host_of(option: str, text: str, port: int | None = None) -> str:

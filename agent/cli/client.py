@@ -12,7 +12,7 @@ import socket
 from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
-from flockmq.agent.cli.arguments import address_of
+from flockmq.agent.cli.arguments import TLS_PORT, address_of
 from flockmq.agent.cli.device_client import HUNG_UP, ConnectionEnded, DeviceClient
 from flockmq.agent.cli.progress import progress, waiting
 from flockmq.agent.cli.session import NEVER_S, ONE_CONNECTION, Session
@@ -311,6 +311,8 @@ def _no_device(target: Target, error: ConnectionEnded) -> NoDevice:
     hint = ""
     if tls is None and str(error) == HUNG_UP:
         hint = " (if this is its TLS port, add --identity)"
+    elif tls is not None and target.port != TLS_PORT:
+        hint = f" (the identity in {target.identity} needs a port for TLS, usually {TLS_PORT})"
     elif tls is None and not is_loopback(target.host):
         hint = " (devices let other machines in by TLS only: add --identity)"
     return NoDevice(

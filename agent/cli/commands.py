@@ -24,7 +24,7 @@ _COMMANDS: Final = {
 """The commands without a group that `--help` shows, and the folder of each."""
 _GROUPS: Final = {
     "messages": ("Record messages, and publish them again.", {"record": "messages", "replay": "messages"}),
-    "fleet": ("Manage the fleet's members, their certificates, and the fleet key.", {
+    "fleet": ("Manage the fleet's members and their certificates.", {
         "init": "ca", "invite": "ca", "enroll": "device", "issue": "ca", "list": "ca", "renew": "ca", "revoke": "ca",
         "remove": "device", "keep": "ca",
     }),

@@ -43,7 +43,7 @@ def use_defaults(path: Path | None = None) -> None:
     if not exists(path):
         return
     from flockmq.agent.config.errors import Explainer  # noqa: PLC0415 - many people have no such file
-    from flockmq.agent.config.file import read_table  # noqa: PLC0415
+    from flockmq.agent.config.file import read_table  # noqa: PLC0415 - the same
 
     try:
         found = msgspec.convert(whole_numbers(read_table(path)), _Defaults)

@@ -92,7 +92,7 @@ def _alert(alert: Alert, for_s: float) -> Found:
     webhook = {"waiting": "its webhook does not answer yet", "done": "its webhook was called"}
     done = [alert.done, webhook.get(alert.webhook, "")]
     return Found(
-        "alert", what, f"{alert.by}: {', '.join(filter(None, done)) or 'nobody was told'}",
+        "alert", what, f"the rule on {alert.by}: {', '.join(filter(None, done)) or 'nobody was told'}",
         "look there; the alert ends by itself",
         device=alert.device, about=f"{alert.rule}/{alert.name}", for_s=for_s,
     )  # fmt: skip

@@ -10,6 +10,7 @@ from flockmq.agent.cli.commands import program
 from flockmq.agent.cli.defaults import use_defaults
 from flockmq.agent.cli.start import main
 from flockmq.agent.errors import ConfigError
+from tests.program import output_of
 
 SHOWN = """
 run broker doctor demo sub pub trace status messages fleet model setting user
@@ -78,3 +79,9 @@ def test_status_shows_one_thing_at_a_time(monkeypatch, capsys):
     with pytest.raises(SystemExit):
         main()
     assert "use only one of --check" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("group", ["", "messages", "fleet", "model", "setting", "user"])
+def test_no_line_of_a_list_of_commands_is_cut(group, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    assert "..." not in output_of("help", *group.split()).partition("Commands:")[2]

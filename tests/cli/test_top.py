@@ -91,6 +91,13 @@ def test_everything_important_is_on_the_screen(picture, columns, lines):
         assert expected in text
 
 
+def test_long_problem_keeps_its_remedy_on_a_narrow_terminal(picture):
+    long = Problem("sensor", "door is silent", why="it cannot be opened, " * 4, do="replug")
+    shown = drawn(msgspec.structs.replace(picture, problems=(long,) * 20), 80, 24)
+    assert sum("replug" in line for line in shown) == 4
+    assert any(line.startswith("device ") for line in shown)
+
+
 def test_lost_devices_come_first_until_sorted_otherwise(picture):
     shown = drawn(picture, 80, 24)
     first = next(number for number, line in enumerate(shown) if line.startswith("device ")) + 1

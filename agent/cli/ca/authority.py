@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from flockmq.agent.cli.arguments import TLS_PORT
 from flockmq.agent.cli.ca.own_device import check_own_device, make_own_device
 from flockmq.agent.cli.client import Target, connect
 from flockmq.agent.cli.fleet_tls import FleetTls
@@ -71,7 +72,6 @@ __all__ = [
     "values_for",
 ]
 
-TLS_PORT: Final = 8883
 OPERATOR_LIFE: Final = timedelta(minutes=10)
 Tell: TypeAlias = "Callable[[Path, str], None]"
 """Publishes what the authority in a folder has signed, through an address."""

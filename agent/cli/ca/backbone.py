@@ -14,10 +14,10 @@ from functools import partial
 from shlex import quote
 from typing import TYPE_CHECKING, Final
 
+from flockmq.agent.cli.arguments import TLS_PORT
 from flockmq.agent.cli.backbone_tls import BackboneTls
 from flockmq.agent.cli.ca.authority import (
     OPERATOR_LIFE,
-    TLS_PORT,
     catch_up,
     show_doubtful_date,
     values_for,

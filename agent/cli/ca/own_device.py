@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.cli.device.new_config import configure
+from flockmq.agent.cli.text import print_line
 from flockmq.agent.config.addresses import is_loopback
 from flockmq.agent.config.config import load
 from flockmq.agent.config.paths import path_exists
@@ -57,6 +58,7 @@ def make_own_device(directory: Path, name: str) -> None:
         hosts = []  # there is no network yet
     with Authority.at(directory, now_ms) as authority:
         authority.equip(IDENTITY, name, Role.DEVICE, now_ms, hosts=hosts)
+    print_line(f"this machine is its device {name}")
     configure(name, OWN_SITE, [], IDENTITY, CONFIG)
 
 

@@ -115,7 +115,7 @@ def broker(
         typer.Option(help="Broker to link to, as name=host:port; may be repeated."),
     ] = None,
 ) -> None:
-    """Run only a broker and its mesh links, unencrypted and on loopback."""
+    """Run only a broker and its links, unencrypted, on loopback."""
     from flockmq.agent.cli.device.broker_options import check_broker, parse_neighbours
     from flockmq.agent.cli.device.serve import run_broker
 
@@ -161,7 +161,10 @@ def status(
     ] = False,
     sites: Annotated[bool, typer.Option("--sites", help="Show all sites that are joined.")] = False,
 ) -> None:
-    """Say whether everything is fine, and show a device's links, sensors and models."""
+    """Say whether everything is fine.
+
+    Then shows a device's links, sensors and models.
+    """
     if check + watch + world + sites > 1:
         raise typer.BadParameter("use only one of --check, --watch, --world and --sites")
     target = connection.target()
@@ -218,7 +221,7 @@ def teach(
     ] = 5.0,
     json: Json = False,
 ) -> None:
-    """Tell a device what its last readings showed, so that it recognises it."""
+    """Teach a device what its last readings showed."""
     from flockmq.agent.cli.device.labels import teach as do_teach
 
     run_async(do_teach(connection.target(), label, seconds, as_json=json))
@@ -265,9 +268,10 @@ def remove(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Delete retained link topics of a device that left the fleet.
+    """Forget a device that will not return.
 
-    A device that is still running publishes them again. If the fleet has identities, also use `flockmq fleet revoke`.
+    Deletes what the fleet retains of it; one that still runs publishes that again.
+    If the fleet has identities, also use `flockmq fleet revoke`.
     """
     from flockmq.agent.cli.device.remove import remove as do_remove
 

@@ -43,6 +43,13 @@ WAIT_S: Final = 10.0
 """A device publishes its report every second, unless it is very busy."""
 SOURCES: Final = {"configured": "configuration", "seed": "asking a seed", "mdns": "mDNS"}
 """How a device learned of another, in words."""
+ROUTINE: Final = frozenset({
+    "announced", "commits", "digests_resynced", "duplicates", "grafts", "incarnation_raised", "log_bundles",
+    "log_bytes", "optimised", "prunes", "rebuilt", "reconciled", "reconciliations", "restamped", "resumed",
+    "retained_asserted", "superseded", "syncs", "tags_waiting", "unicast_acked", "unicast_duplicates",
+    "unicast_relayed", "unicast_sent", "values_requested", "values_sent", "wants",
+})  # fmt: skip
+"""Counters of the mesh's normal work, which only `--json` and the metrics have."""
 
 
 async def status(target: Target, *, as_json: bool, only_check: bool = False) -> int:
@@ -147,8 +154,12 @@ def render(report: DeviceReport, console: Console) -> None:
 
 
 def _render_counters(report: DeviceReport, console: Console) -> None:
-    """Print the counters."""
-    counted = [f"{escaped(name)} {n}" for name, n in sorted(report.counters.items()) if n]
+    """Print the counters that are not zero, and tell a user something."""
+    counted = [
+        f"{escaped(name)} {n}"
+        for name, n in sorted(report.counters.items())
+        if n and name not in ROUTINE
+    ]
     console.print(f"counters: {', '.join(counted) or 'all zero'}")
 
 

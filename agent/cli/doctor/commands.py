@@ -21,7 +21,7 @@ def doctor(
     ] = None,
     json: Json = False,
 ) -> None:
-    """Check this machine and device.toml, and suggest how to correct problems."""
+    """Check this machine and device.toml, and suggest remedies."""
     from flockmq.agent.cli.doctor.doctor import doctor as do_doctor
 
     raise typer.Exit(do_doctor(config, as_json=json))

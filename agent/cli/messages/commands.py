@@ -275,7 +275,7 @@ def trace(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Show who gets the messages on a topic, and why somebody does not."""
+    """Show who gets a message, and why somebody does not."""
     from flockmq.agent.cli.messages.pub import check_topic
     from flockmq.agent.cli.messages.trace import trace as do_trace
 

@@ -349,7 +349,7 @@ def history(
     name: Annotated[str | None, typer.Argument(help="Show only this model.")] = None,
     json: Json = False,
 ) -> None:
-    """Show who published which version, and when, as a device remembers it."""
+    """Show who published which version, and when."""
     from flockmq.agent.cli.model.history import history as model_history
 
     model_history(connection.target(), name, as_json=json)

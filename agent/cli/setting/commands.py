@@ -67,7 +67,7 @@ def show(connection: ConnectionOptions, name: OnlyName = None, json: Json = Fals
 @setting_app.command()
 @connects_to_any_device
 def history(connection: ConnectionOptions, name: OnlyName = None, json: Json = False) -> None:
-    """Show who has set what, and when, as a device remembers it."""
+    """Show who has set what, and when."""
     from flockmq.agent.cli.setting.settings import history as setting_history
 
     setting_history(connection.target(), name, as_json=json)

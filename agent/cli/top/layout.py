@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from rich.console import Group
+from rich.console import Console, Group
 from rich.layout import Layout
 from rich.text import Text
 
@@ -28,8 +28,8 @@ __all__ = ["as_text", "header", "on_screen"]
 WIDE_COLUMNS: Final = 150
 HEADER_LINES: Final = 3
 """Without problems."""
-PROBLEMS_MAX: Final = 4
-"""The worst ones, so that there is room for the tables; `flockmq status` has all."""
+PROBLEM_LINES_SHARE: Final = 1 / 3
+"""Of the screen, for the worst ones, so that there is room for the tables; `flockmq status` has all."""
 KEYS: Final = "q quit   left/right sort   up/down scroll   tab next table"
 
 
@@ -53,7 +53,12 @@ def on_screen(
         overflow: What to do with text that is too long.
     """
     columns, lines = size
-    room = max(0, lines - HEADER_LINES - min(len(picture.problems), PROBLEMS_MAX) - 1)
+    wrapping = Console(width=columns)
+    problems = [
+        line for each in picture.problems for line in in_one_line(each).wrap(wrapping, columns)
+    ]
+    del problems[int(lines * PROBLEM_LINES_SHARE) :]
+    room = max(0, lines - HEADER_LINES - len(problems) - 1)
     body = Layout()
     if columns < WIDE_COLUMNS:
         body.update(_stacked(sheets, active, room, overflow))
@@ -65,8 +70,8 @@ def on_screen(
         )
     screen = Layout()
     above = header(picture)
-    for each in picture.problems[:PROBLEMS_MAX]:
-        above.append("\n").append_text(in_one_line(each))
+    for line in problems:
+        above.append("\n").append_text(line)
     above.append(f"\n{printable(problem)}", "red")
     above.no_wrap, above.overflow = True, overflow
     screen.split_column(
