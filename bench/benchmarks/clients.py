@@ -18,7 +18,7 @@ Lost, duplicated and reordered messages fail the run.
 Why targets are missed: the bare broker misses most of them, too, and just meets the others. So little is left for the
 rest of a broker in Python.
 
-- Latency of a row: a message passes 60 to 100 functions before a device sends it on, and 15 in a bare broker. After a
+- Latency of a row: a message passes 50 to 70 functions before a device sends it on, and 15 in a bare broker. After a
   pause of 5 ms their code and data are no longer in the caches, so each takes 1.5 to 2 us.
 - Acknowledgements: paho alone takes 0.3 ms, and the sync begins when the message has left. On the slow disk most
   messages come during a sync, and wait for that and the next one. A sync that starts at once saves a sixth, but makes

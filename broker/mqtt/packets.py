@@ -312,7 +312,7 @@ def read_publish(
         UnfitPublish: The topic, the properties or the payload are too long.
         MalformedPacket: It breaks section 3.3.
     """
-    packet_id = size = 0
+    packet_id, size, passed_on = 0, 0, b""
     try:
         end = (body[0] << 8 | body[1]) + 2
         topic_data = body[2:end]
@@ -321,31 +321,28 @@ def read_publish(
             end += 2
             if not packet_id:
                 raise MalformedPacket("a PUBLISH at QoS 1 or 2 without a packet id")
+        elif end > len(body):
+            raise MalformedPacket("an incomplete PUBLISH")
         if resolve is not None:
-            size = body[end]  # of the properties
-            end += 1
-        if size >= 128:
-            # A length of two bytes, as most properties have, is decoded here, to save a call.
-            if 0 < body[end] < 128:
+            size, end = body[end], end + 1  # of the properties
+            if size >= 128 and 0 < body[end] < 128:  # decoded here to save a call, as most are
                 size, end = size & 127 | body[end] << 7, end + 1
-            else:
+            elif size >= 128:
                 size, end = properties.decode_variable(body, end - 1)
     except IndexError:
         raise MalformedPacket("an incomplete PUBLISH") from None
-    start, end = end, end + size
-    if end > len(body) and not skipped:
-        what = "properties that are longer than their packet" if size else "an incomplete PUBLISH"
-        raise MalformedPacket(what)
-    passed_on, alias = b"", 0
-    if size and resolve is not None:
-        if size <= PROPERTIES_BYTES_MAX:
+    if resolve is not None and (size or not topic_data):
+        start, end, alias = end, end + size, 0
+        if end > len(body) and not skipped:
+            raise MalformedPacket("properties that are longer than their packet")
+        if size > PROPERTIES_BYTES_MAX:
+            alias = properties.find_topic_alias(body[start : start + PROPERTIES_BYTES_MAX])
+            if not alias and not resolve(topic_data, UNKNOWN_ALIAS):
+                raise UnfitPublish(_long_properties(size), packet_id)
+        elif size:
             passed_on, alias = properties.parse_message_properties(body[start:end])
-        elif found := properties.find_topic_alias(body[start : start + PROPERTIES_BYTES_MAX]):
-            alias = found
-        elif not resolve(topic_data, UNKNOWN_ALIAS):
-            raise UnfitPublish(_long_properties(size), packet_id)
-    if (alias or not topic_data) and resolve is not None:
-        topic_data = resolve(topic_data, alias)
+        if alias or not topic_data:
+            topic_data = resolve(topic_data, alias)
     try:
         topic = decode_topic(topic_data)
     except UnfitPublish as unfit:
