@@ -149,7 +149,11 @@ class Device(Startable):
             sensors[""] = sensor
         self.world = World(config.site, config.device)
         self._changes = WorldChanges(self.world)
-        store = Store(Path(config.state), relay_log_on_disk=config.store.relay_log == "disk")
+        store = Store(
+            Path(config.state),
+            relay_log_on_disk=config.store.relay_log == "disk",
+            log_bytes_max=config.store.log_mb * 1_000_000,
+        )
         try:
             self._create_parts(store, sensors, observer)
         except BaseException:

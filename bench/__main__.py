@@ -32,6 +32,7 @@ NAMES: Final = (
     "watched",
     "placement",
     "durability",
+    "backlog",
     "broker",
     "path",
     "reading",

@@ -38,6 +38,7 @@ from flockmq.agent.config.sharing import (
     sharing_problem,
 )
 from flockmq.agent.config.short_forms import SHORT_FORMS
+from flockmq.agent.config.store import StoreConfig, store_problem
 from flockmq.agent.config.typed_values import exists
 from flockmq.agent.config.types import ID_PATTERN, ID_WORDS, ConfigTable, FarPort, Id
 from flockmq.agent.config.values import normalize_values
@@ -125,15 +126,6 @@ class UsersConfig(ConfigTable, frozen=True):
     """Created by `flockmq user add`; mode 0600."""
     anonymous: Literal["refused", "viewer", "device"] = "refused"
     """Rights of clients without a name: none, read only, or those of any program on the device."""
-
-
-class StoreConfig(ConfigTable, frozen=True):
-    """`[store]`: what this device stores, and how safely."""
-
-    durability: Literal["power", "process"] = "power"
-    """What an acknowledged publish survives: a power cut, or only the end of the process."""
-    relay_log: Literal["memory", "disk"] = "memory"
-    """Where other devices' bundles are kept for those that missed them. On disk they survive a restart."""
 
 
 class TopologyConfig(ConfigTable, frozen=True):
@@ -369,6 +361,7 @@ def _problem(config: Config) -> str:
             )
     return (
         sensor_problem(config.sensor)
+        or store_problem(config.store)
         or _port_problem(config)
         or _loop_problem(config)
         or _listening_problem(config)

@@ -25,7 +25,7 @@ __all__ = ["identity_from", "make_node", "neighbourhood_settings", "users_from"]
 def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | None) -> Node:
     """Create the device's node. Raises FlockmqError."""
     bridges = [each for each in config.bridge if not each.sites]
-    return Node(
+    node = Node(
         config.device,
         store,
         host=config.broker.host,
@@ -38,6 +38,9 @@ def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | 
         bridges=[bridge.at(config.site, Path(config.state)) for bridge in bridges],
         durability=Durability(config.store.durability),
     )
+    if keep_s := config.store.keep_s:
+        node.clients.keep_past(config.store.keep_topics or ["#"], keep_s)
+    return node
 
 
 def identity_from(config: Config) -> TlsAt | None:

@@ -13,6 +13,7 @@ from flockmq.agent.payloads.problem import FAILING, NOTE
 from flockmq.agent.problems.found import Found
 from flockmq.agent.problems.full_tables import full_tables
 from flockmq.broker.identity.tls import UNFINISHED
+from flockmq.broker.log.losses import Kind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -257,6 +258,13 @@ def _events(report: DeviceReport) -> Iterator[Found]:
         if count or last:
             why = f"{count}, the last: {last}" if last and count else last or f"{count} times"
             yield Found(counter, what, why, do, NOTE, times=max(count, 1))
+    if losses := [each for each in report.delivery_log.lost if each.kind == Kind.BRIDGE]:
+        loss = losses[0]
+        yield Found(
+            "bridge_lost", "messages dropped that waited for a bridge",
+            f"{loss.messages} for {loss.name}, as {loss.cause}",
+            "raise its keep, or log_mb in [store]", NOTE, times=sum(each.messages for each in losses),
+        )  # fmt: skip
     refusals = (
         ("refused_tags", "messages refused, as their authentication failed", report.refused_tags, ""),
         ("refused_messages", "messages refused, as their origin may not write to the topic",

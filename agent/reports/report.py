@@ -5,6 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from flockmq.agent.world.outcomes import Outcome
 
 if TYPE_CHECKING:
@@ -87,6 +89,7 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
             "lost_for_good": statistics.gaps,
             **clients,
         },
+        "delivery_log": msgspec.to_builtins(statistics.broker.log),
         "last_slow_client": counters.last_slow_consumer,
         "last_dropped": counters.last_dropped_offline,
         "last_shared_id": counters.last_shared_id,

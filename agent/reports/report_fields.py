@@ -6,6 +6,7 @@ Annotations are not postponed, since msgspec would evaluate them at each start, 
 import msgspec
 
 from flockmq.agent.payloads.problem import Problem
+from flockmq.broker.log.losses import LogStatistics
 
 __all__ = [
     "BridgeStatus",
@@ -326,6 +327,7 @@ class DeviceReport(msgspec.Struct, frozen=True):
     """None: there is no HTTP server."""
     history: HistoryStatus | None = None
     """None: nothing is recorded."""
+    delivery_log: LogStatistics = LogStatistics()
     topology: TopologyStatus = TopologyStatus()
     known: dict[str, KnownDeviceStatus] = {}
     discovery: DiscoveryStatus = DiscoveryStatus()

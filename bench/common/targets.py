@@ -242,6 +242,16 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "what a label adds to a message, with the longest vectors", 400
         ),
     },
+    "backlog": {
+        "journal_100_vs_1_absent": RatioTarget(
+            "journal bytes with 100 absent sessions over one", 1.2
+        ),
+        "memory_more_mb": RatioTarget("memory for a million waiting messages", 15),
+        "scanned_per_s": RatioTarget(
+            "entries read for one topic in 1,000", 1_000_000, at_least=True
+        ),
+        "missing_after_a_cut": RatioTarget("of 300,000 messages, at a connected subscriber", 0),
+    },
     "steady": {
         "auc_steady": RatioTarget(
             "how well a steady link tells whether somebody is there: 0.5 is chance, 1 is sure",

@@ -129,6 +129,19 @@ async def test_access_list_applies_to_the_filter_of_a_shared_subscription() -> N
         assert await anna.subscribe("$share/workers/office/+") == packets.SUBACK_REFUSED
 
 
+@pytest.mark.filterwarnings("ignore:The 'acl' option is deprecated")
+async def test_past_messages_need_the_rights_for_their_inner_filter_and_topics() -> None:
+    plugins = {ACL: {"acl": {"anna": ["home/#"]}}, HERE + "Secrets": {}}
+    async with running(plugins=plugins) as node, client(node, "one", username="anna") as anna:
+        node.broker.keep_past(["#"], 3600)
+        for topic in ("office/1", "home/1", "home/secret", "home/2"):
+            node.broker.route(topic, topic.encode(), 1)
+        for refused in ("$past/1h/#", "$past/1h/office/+"):
+            assert await anna.subscribe(refused) == packets.SUBACK_REFUSED
+        assert await anna.subscribe("$past/1h/home/+", 1) == 1
+        assert await anna.take(2) == [b"home/1", b"home/2"]
+
+
 async def test_custom_plugin_gets_its_options_and_can_publish() -> None:
     async with (
         running(plugins={HERE + "OnlyNames": {"names": ["anna"]}}) as node,

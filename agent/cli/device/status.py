@@ -12,6 +12,7 @@ import msgspec
 from rich.table import Table
 
 from flockmq.agent.cli.client import first_payload
+from flockmq.agent.cli.device.status_backlogs import render_backlogs
 from flockmq.agent.cli.device.status_hourly import render_hourly
 from flockmq.agent.cli.problem_text import answer, duration, in_full
 from flockmq.agent.cli.tables import console_for_tables, escaped
@@ -140,6 +141,7 @@ def render(report: DeviceReport, console: Console) -> None:
         console.print(_hub_line(hub))
     for bridge in report.bridges:
         console.print(_bridge_line(bridge))
+    render_backlogs(report.delivery_log, console)
     if report.http is not None:
         console.print(_http_line(report.http))
     if report.history is not None:

@@ -55,6 +55,10 @@ Seconds = Annotated[
         help="Exit after this time; with status 1 if --count was not reached.",
     ),
 ]
+Since = Annotated[
+    str | None,
+    typer.Option(metavar="TIME", help="Begin with the messages of that long ago, such as 1h."),
+]
 Qos = Annotated[int, typer.Option("--qos", "-q", min=0, max=2, help="Quality of service.")]
 RetainAsPublished = Annotated[
     bool,
@@ -123,6 +127,18 @@ def _checked_filters(topic_filters: list[str] | None) -> list[str]:
     return topic_filters or []
 
 
+def _past_filters(topic_filters: list[str], since: str) -> list[str]:
+    from flockmq.broker.durations import parse_duration
+
+    try:
+        parse_duration(since)
+    except ValueError as error:
+        raise ConfigError(f"--since: {error}") from None
+    if special := [each for each in topic_filters if each.startswith("$")]:
+        raise ConfigError(f"--since is not for filters that begin with $, such as {special[0]}")
+    return [f"$past/{''.join(since.split())}/{each}" for each in topic_filters]
+
+
 @messages_app.command("watch", help="Another name for `flockmq sub`.")
 @messages_app.command()
 @connects_to_device
@@ -137,6 +153,7 @@ def sub(
     subscribe_only: SubscribeOnly = False,
     count: Count = None,
     seconds: Seconds = None,
+    since: Since = None,
     qos: Qos = 1,
     retained: Annotated[
         RetainedChoice, typer.Option(help="Show only retained values, or none of them.")
@@ -165,8 +182,13 @@ def sub(
     if remove_retained and retained is RetainedChoice.NONE:
         raise ConfigError("--remove-retained and --retained none contradict each other")
     only = None if retained is RetainedChoice.ALL else retained is RetainedChoice.ONLY
+    topic_filters = topic_filters or ([] if unsubscribe else ["#"])
+    if since is not None:
+        if remove_retained or only:
+            raise ConfigError("--since shows no retained values; leave it out to get them")
+        topic_filters = _past_filters(topic_filters, since)
     wanted = MessageSelection(
-        topic_filters=topic_filters or ([] if unsubscribe else ["#"]),
+        topic_filters=topic_filters,
         qos=qos,
         messages_max=0 if subscribe_only else count,
         retained=remove_retained or only,
@@ -189,7 +211,7 @@ def sub(
         connection.target(),
         wanted,
         form,
-        stops_if_refused=context.info_name != "watch",
+        stops_if_refused=context.info_name != "watch" or since is not None,
         session=session,
     )
     if not run_async(printing):

@@ -7,6 +7,7 @@ escapes. Long payloads are cut on a terminal, but not in a pipe.
 
 from __future__ import annotations
 
+import re
 import sys
 import time
 from datetime import datetime
@@ -20,6 +21,7 @@ from rich.text import Text
 from flockmq.agent.cli.messages.message_line import line_of
 from flockmq.agent.cli.text import print_line, printable
 from flockmq.agent.messages import PayloadInvalid, decode
+from flockmq.broker.mqtt.made_time import TIME_NAME
 from flockmq.broker.topics import classify
 
 if TYPE_CHECKING:
@@ -31,6 +33,8 @@ __all__ = ["OutputForm", "format_message", "printer"]
 
 BYTES_SHOWN_MAX: Final = 64
 """For a binary payload."""
+DAY_SHOWN_MS: Final = 12 * 3_600_000
+"""The time of an older message is shown with its day."""
 CHARACTERS_SHOWN_MAX: Final = 500
 """On a terminal: five lines of a hundred columns. A model's manifest has three thousand characters."""
 OLD_MS: Final = 1_000
@@ -81,14 +85,22 @@ def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+def _made_ms(message: aiomqtt.Message) -> int:
+    """Return when a past message says that it was made; 0 if it does not."""
+    text = dict(getattr(message.properties, "UserProperty", ())).get(TIME_NAME, "")
+    return int(text) if re.fullmatch("[0-9]{13}", text) else 0
+
+
 def format_message(message: aiomqtt.Message, now_ms: int, characters_max: int | None) -> Text:
     """Format a message as one line, with at most `characters_max` of its payload (None: all)."""
     payload, topic = bytes(message.payload), str(message.topic)
-    at = datetime.fromtimestamp(now_ms / 1000).astimezone()
+    at_ms = _made_ms(message) or now_ms
+    at = datetime.fromtimestamp(at_ms / 1000).astimezone()
+    day = f"{at:%Y-%m-%d} " if abs(now_ms - at_ms) > DAY_SHOWN_MS else ""
     age, shown = _age_and_text(payload, now_ms)
     hidden = len(shown[characters_max:]) if characters_max else 0
     text = Text.assemble(
-        (f"{at:%H:%M:%S}.{now_ms % 1000:03d}", "dim"), " ", age, " ", (printable(topic), "cyan"),
+        (f"{day}{at:%H:%M:%S}.{at_ms % 1000:03d}", "dim"), " ", age, " ", (printable(topic), "cyan"),
         (" retained" if message.retain else "", "dim"), " ", printable(shown[:characters_max]),
         (f"… and {hidden:,} more characters" if hidden else "", "dim"),
     )  # fmt: skip

@@ -4,6 +4,7 @@
     POST /page/value    the newest value of a topic
     POST /page/readings values in the readings of all devices
     POST /page/clients  the MQTT clients of this device
+    POST /page/backlogs who waits for messages, and who has lost some
     POST /page/history  some of these values over time, with `[history]`
     POST /page/publish  publish a message, where the client may do so over MQTT
     POST /page/rollback publish the previous version of a model; operators only, and with an operator's identity here
@@ -116,6 +117,7 @@ class Requests:
         routes.add("POST", "/page/topics", self._list_topics, access=RouteAccess.READ)
         routes.add("POST", "/page/value", self._show_value, access=RouteAccess.READ)
         routes.add("POST", "/page/readings", self._list_readings, access=RouteAccess.READ)
+        routes.add("POST", "/page/backlogs", self._list_backlogs, access=RouteAccess.READ)
         routes.add("POST", "/page/clients", self._list_clients, access=RouteAccess.READ)
         routes.add("POST", "/page/history", self._show_history, access=RouteAccess.READ)
         routes.add(
@@ -146,6 +148,10 @@ class Requests:
     async def _show_value(self, request: web.Request) -> web.Response:
         answers, ask = self._question(request, AskValue)
         return _json(answers.value(ask))
+
+    async def _list_backlogs(self, request: web.Request) -> web.Response:
+        check_reader(client_of(request))
+        return _json(msgspec.json.encode(self._node.clients.statistics().log))
 
     async def _list_clients(self, request: web.Request) -> web.Response:
         check_reader(client_of(request))

@@ -17,7 +17,9 @@ from flockmq.broker.embedded.queues.queued_message import expires_flags
 from flockmq.broker.embedded.queues.routed_message import RoutedMessage, with_properties
 from flockmq.broker.embedded.sessions.past import Past, live_filter, past_seconds
 from flockmq.broker.log.losses import Kind, LogStatistics, Waiting
+from flockmq.broker.mesh.clock import wall_ms_of
 from flockmq.broker.mqtt.bodies import QOS_MASK
+from flockmq.broker.mqtt.made_time import with_time
 from flockmq.broker.mqtt.packets import string_field
 from flockmq.broker.runtime.tasks import start_task
 from flockmq.broker.topic_names import topic_matcher
@@ -196,7 +198,8 @@ def _past_message(entry: Entry, options: int, *, mqtt5: bool) -> SessionMessage:
     flags = min(entry.qos, options & QOS_MASK) << 1 | expires_flags(entry.properties)
     content = entry.payload
     if mqtt5:
-        flags, content = with_properties(flags, content, entry.properties, (options,))
+        properties = with_time(entry.properties, wall_ms_of(entry.clock))
+        flags, content = with_properties(flags, content, properties, (options,))
     return flags, string_field(entry.topic), content
 
 

@@ -1,7 +1,8 @@
 """Subscriptions that begin in the past: `$past/1h/home/#`.
 
 Such a filter is a subscription to its inner filter, with the same rights. Instead of the retained values, the client
-first gets the matching messages of that time, as far as `[store] keep` has kept them.
+first gets the matching messages of that time, as far as `[store] keep` has kept them. With MQTT 5 they say when
+they were made.
 """
 
 from dataclasses import dataclass

@@ -1,5 +1,6 @@
 // Connects the live feed with the parts of the page.
 
+import { Backlogs } from "./backlogs.js";
 import { Chosen } from "./chosen.js";
 import { Clients } from "./clients.js";
 import { h, moment, write } from "./dom.js";
@@ -30,6 +31,7 @@ const pictures = new Pictures(at("pictures"));
 const sites = new Sites(at("sites"));
 const labels = new Labels(at("labels"));
 const clients = new Clients(at("clients"));
+const backlogs = new Backlogs(at("backlogs"));
 const rules = new Rules(at("rules"));
 const chosen = new Chosen(at("chosen"), (path) => sheet.showReading(path));
 const readings = new Readings(at("readings"), (path) => sheet.showReading(path), chosen);
@@ -112,7 +114,7 @@ function onState(state, words) {
   topics.pause(isPaused);
   const isElsewhere = Boolean(fleet.reader.other);
   const asked = [readings, chosen, sites].map((part) => part.pause(isPaused));
-  asked.push(...[clients, pictures, rules].map((part) => part.pause(isPaused || isElsewhere)), labels.pause(isPaused || at("labels").hidden));
+  asked.push(...[clients, backlogs, pictures, rules].map((part) => part.pause(isPaused || isElsewhere)), labels.pause(isPaused || at("labels").hidden));
   if (!isPaused) reveal(asked);
   if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // or the last verdict would stay
   if (state === "lost") {

@@ -1,0 +1,27 @@
+// Who waits for messages of the device that serves this page, and who has lost some.
+
+import { bytes, count, h, moment, show, write } from "./dom.js";
+import { Polled } from "./polled.js";
+
+const EVERY_MS = 5000;
+
+export class Backlogs extends Polled {
+  constructor(section) {
+    super(section, "backlogs", EVERY_MS);
+    this.rows = section.querySelector("tbody");
+  }
+
+  draw({ waiting, lost, size_bytes: size, bytes_max: most }) {
+    const rows = [
+      ...waiting.map((each) => [who(each), `${count(each.messages, "message")}, ${bytes(each.size_bytes)}`, "", `since ${time(each.since_ms)}`]),
+      ...lost.map((each) => [who(each), "", `${count(each.messages, "message")}, as ${each.cause}`, `${time(each.from_ms)} to ${time(each.to_ms)}`]),
+    ];
+    this.section.hidden = !rows.length;
+    write(this.about, size ? `The delivery log has ${bytes(size)} of ${bytes(most)}.` : "");
+    const cells = () => h("tr", {}, h("th", { scope: "row" }), h("td"), h("td"), h("td"));
+    show(this.rows, rows.keys(), (at) => at, cells, (row, at) => rows[at].forEach((text, cell) => write(row.cells[cell], text)));
+  }
+}
+
+const who = ({ kind, name }) => (kind === "past" ? "late subscribers" : `${kind} ${name}`);
+const time = (ms) => (ms ? moment(ms) : "before the start");

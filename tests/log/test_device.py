@@ -1,0 +1,129 @@
+"""`[store] keep`, `flockmq sub --since`, and what `flockmq status` says of backlogs, with real devices."""
+
+import io
+import json
+import re
+import signal
+
+import msgspec
+import pytest
+from rich.console import Console
+
+from flockmq.agent.cli.device.status import render
+from flockmq.agent.config.config import load
+from flockmq.agent.errors import ConfigError
+from flockmq.agent.problems.own_problems import own_problems
+from flockmq.agent.reports.report import node_report
+from flockmq.agent.reports.report_fields import DeviceReport
+from flockmq.broker.log.losses import Cause
+from tests.node.fleet import start
+from tests.program import (
+    DEADLINE_S,
+    PROGRAM,
+    assert_one_line,
+    broker,
+    device,
+    device_toml,
+    output_of,
+    poll_until,
+    run_cli,
+)
+from tests.small_disk import small_disk
+
+KEEPS = '[store]\nkeep = "1 day"\nkeep_topics = ["home/#"]\n'
+
+
+def payloads(shown):
+    return [line.split()[-1] for line in shown.splitlines()]
+
+
+def past(port, count, *options):
+    return output_of("sub", "-p", port, "--since", "1h", "-C", count, *options)
+
+
+def test_past_messages_are_there_after_a_kill(tmp_path):
+    config = device_toml(tmp_path, KEEPS)
+    with device(config) as (process, port, _):
+        for topic, payload, qos in (("home/a", "1", 0), ("office", "no", 1), ("home/b", "2", 1)):
+            output_of("pub", "-p", port, topic, payload, "-q", qos)
+        process.kill()
+    with device(config) as (_, port, _):
+        first, second = map(json.loads, past(port, 2, "--json").splitlines())
+        assert (first["payload"], first["qos"], second["payload"]) == ("1", 0, "2")
+        ((name, made_ms),) = first["properties"]["user"]
+        assert name == "at_ms"
+        assert int(made_ms) < first["at_ms"]
+        assert re.match(rf"\d\d:\d\d:\d\d\.{made_ms[-3:]} .*home/a 1\n", past(port, 1, "home/a"))
+        kept = "kept for late subscribers: 2 messages"
+        poll_until(lambda: output_of("status", "-p", port), lambda shown: kept in shown)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["full", "read-only"])
+def test_past_messages_come_from_a_disk_that_takes_nothing(tmp_path, how):
+    config = device_toml(tmp_path, KEEPS)
+    with small_disk(tmp_path / "state") as disk:
+        program = [*disk.command, *PROGRAM]
+        for payload, end in (("segment", signal.SIGINT), ("journal", signal.SIGKILL)):
+            with device(config, program=program) as (process, port, _):
+                output_of("pub", "-p", port, "home/a", payload, "-q", 1)
+                process.send_signal(end)
+                process.wait(DEADLINE_S)
+        disk.spoil(how)
+        expected = ["segment", "journal", "memory"]
+        with device(config, program=program) as (_, port, _):
+            output_of("pub", "-p", port, "home/a", "memory", "-q", 0)
+            assert payloads(past(port, 3)) == expected
+            disk.mend()
+            poll_until(
+                lambda: run_cli("pub", "-p", port, "office", "x", "-q", 1).code,
+                lambda code: not code,
+            )
+            output_of("pub", "-p", port, "home/a", "mended", "-q", 1)
+        with device(config, program=program) as (_, port, _):
+            assert payloads(past(port, 4)) == [*expected, "mended"]
+
+
+def test_since_says_what_is_missing():
+    with broker() as (_, port):
+        for options, reason in (
+            (["--since", "1h"], r"past messages need `keep` in \[store\]"),
+            (["--since", "60"], "'60' is no duration"),
+            (["--since", "1h", "$SYS/#"], "not for filters that begin with"),
+            (["--since", "1h", "--retained", "only"], "no retained values"),
+        ):
+            assert_one_line(run_cli("sub", "-p", port, *options), reason)
+
+
+@pytest.mark.parametrize(
+    ("text", "reason"),
+    [
+        ("keep = 7", "'7' is no duration; write a number and one of"),
+        ('keep = "1 month"', "no duration"),
+        ('keep_topics = ["a"]', "needs a time"),
+        ('keep = "1h"\nkeep_topics = []', "is empty"),
+        ('keep = "1h"\nkeep_topics = ["a#"]', "wildcard inside a level"),
+        ("log_mb = 1", "log_mb"),
+    ],
+)
+def test_mistake_in_store_is_named(tmp_path, text, reason):
+    with pytest.raises(ConfigError, match=reason):
+        load(device_toml(tmp_path, f"[store]\n{text}\n"))
+
+
+async def test_status_names_who_waits_and_who_has_lost_messages(tmp_path):
+    node = await start("a", tmp_path)
+    reader = node.clients.log_reader("hub", ["t"], 3600)
+    for _ in range(5):
+        await node.publish("t", b"x", qos=1)
+    await reader.skip_to(reader.position + 2, Cause.LOG_FULL)
+    report = msgspec.convert(node_report(node.statistics(), 1.0), DeviceReport)
+    await node.stop()
+    out = io.StringIO()
+    render(report, Console(file=out, width=300))
+    time = r"20\d\d-\d\d-\d\d \d\d:\d\d:\d\d"
+    assert re.search(f"waiting for bridge hub: 3 messages, 0.0 MB, since {time}\n", out.getvalue())
+    lost = f"lost to bridge hub: 2 messages from {time} to {time}, as the log was full"
+    assert re.search(lost, out.getvalue())
+    (problem,) = own_problems(report, {})
+    assert (problem.what, problem.times) == ("messages dropped that waited for a bridge", 2)
