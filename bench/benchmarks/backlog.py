@@ -160,6 +160,7 @@ async def _million(result: BenchResult, folder: Path, count: int) -> None:
             await _leave(node, f"rare-{number}", "t/7")
         result.ratios["memory_more_mb"] = await highest_mb(QUEUED) - before_mb
     async with _node(folder) as node:
+        await node.committed()  # the first turn rebuilds the mesh's log
         result.add(
             "flockmq",
             log_bytes_per_message=node.statistics().broker.log.size_bytes / (count - QUEUED),

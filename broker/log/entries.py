@@ -6,6 +6,7 @@ Assumes: one event loop. On failure: while nothing can be stored, entries are ke
 from __future__ import annotations
 
 import asyncio
+import logging
 from bisect import bisect_right
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -21,10 +22,14 @@ if TYPE_CHECKING:
 
 __all__ = ["Entries"]
 
+logger = logging.getLogger(__name__)
+
+RETRY_S: Final = 1.0
+"""Between attempts to read, for as long as somebody waits. Guess."""
 MEMORY_BYTES_MAX: Final = 80 * 1024 * 1024
 """Entries that no segment has yet: more than the journals hold, so an entry that could be stored is never refused."""
 UNSTORED_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Entries that no journal has taken: 50,000 small ones. Each turn tries again, which takes up to 10 ms (guess)."""
+"""Entries that no journal has taken: 50,000 small ones. Each attempt to store them takes up to 10 ms (guess)."""
 BATCHES_AT_ONCE: Final = 500
 """Batches in memory that are read before others may run, and at most BLOCK_BYTES of them: half a millisecond."""
 
@@ -55,7 +60,7 @@ class Entries:
         self._new_bytes = 0
         self._batches = [_Batch(decode_entries(each)[-1].position + 1, each) for each in batches]
         self._memory_bytes = sum(map(len, batches))
-        self._unstored_bytes = 0
+        self._changed_bytes = self._taken_bytes = self._unstored_bytes = 0
         self._reading = asyncio.Lock()
         """Readers take turns at the disk, or they would take all threads, and syncs would wait."""
 
@@ -83,15 +88,14 @@ class Entries:
         self._encode_new()
         self.release(self.segments.end)
         taken, self._changes, self.is_changed = self._changes, LogChanges(), False
-        self._unstored_bytes = 0
+        self._taken_bytes, self._changed_bytes, self._unstored_bytes = self._changed_bytes, 0, 0
         return taken
 
     def put_back(self, changes: LogChanges) -> None:
-        """Take back what could not be stored."""
-        changes = LogChanges(changes.batches[:], dict(changes.values))
+        """Take back what was taken last, since it could not be stored."""
         changes.merge(self._changes)
         self._changes, self.is_changed = changes, True
-        self._unstored_bytes = sum(map(len, changes.batches))
+        self._unstored_bytes = self._changed_bytes = self._changed_bytes + self._taken_bytes
 
     def release(self, position: int) -> None:
         """Free the memory of the entries before a position."""
@@ -105,8 +109,7 @@ class Entries:
         """Return the next entries that a query asks for; none only at the end of the log."""
         while True:
             if query.position < self.segments.end:
-                async with self._reading:
-                    found = await asyncio.to_thread(self.segments.read, query)
+                found = await self._read_disk(query)
             else:
                 found = self._read_memory(query)
             if found.entries or found.position >= self.end:
@@ -114,6 +117,18 @@ class Entries:
                 return found
             query = query._replace(position=found.position)
             await asyncio.sleep(0)
+
+    async def _read_disk(self, query: Query) -> Read:
+        async with self._reading:
+            is_reported = False
+            while True:
+                try:
+                    return await asyncio.to_thread(self.segments.read, query)
+                except (OSError, RuntimeError) as error:  # no descriptor or no thread is left
+                    if not is_reported:
+                        logger.warning("the delivery log cannot be read now: %s", error)
+                    is_reported = True
+                await asyncio.sleep(RETRY_S)
 
     def _read_memory(self, query: Query) -> Read:
         self._encode_new()
@@ -144,6 +159,7 @@ class Entries:
             self._batches.append(_Batch(self.end, encoded))
             self._changes.batches.append(encoded)
             self._memory_bytes += len(encoded)
+            self._changed_bytes += len(encoded)
 
 
 def _end_of(batch: _Batch) -> int:

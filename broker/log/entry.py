@@ -71,6 +71,10 @@ class Query(NamedTuple):
     matches: Callable[[str], object] | None = None
     """Returns whether a topic is wanted; None: all are."""
 
+    def has_slot(self, slots: bytes) -> bool:
+        """Return whether its slot is among those of an entry."""
+        return int.from_bytes(slots, "little") >> self.slot & 1 == 1
+
 
 class Read(NamedTuple):
     """Entries in order, and the position at which the next read goes on."""
@@ -81,7 +85,6 @@ class Read(NamedTuple):
 
 def pick(blocks: Iterable[list[Entry]], query: Query, end: int) -> Read:
     """Return what a query asks for of these blocks, which have all entries from its position to `end`."""
-    index, bit = query.slot >> 3, 1 << (query.slot & 7)
     found: list[Entry] = []
     size_bytes, matches = 0, query.matches
     for block in blocks:
@@ -89,7 +92,8 @@ def pick(blocks: Iterable[list[Entry]], query: Query, end: int) -> Read:
         if matches is not None:
             topics = set(filter(matches, {entry.topic for entry in block}))
             some = [entry for entry in block if entry.topic in topics] if topics else []
-        for entry in [each for each in some if len(each.slots) > index and each.slots[index] & bit]:
+        slots = set(filter(query.has_slot, {entry.slots for entry in some}))
+        for entry in [each for each in some if each.slots in slots]:
             if entry.position >= query.position:
                 found.append(entry)
                 size_bytes += entry.size_bytes

@@ -3,7 +3,8 @@
 A segment is a row of frames: 4 bytes mark, u32 length, u32 CRC-32 of the content, content. Big-endian. The mark says
 what the content is, and in which version:
 
-- `fqB1`, a block: u32 length before compression, then an LZ4 block of a MessagePack array of entries (`entry.py`).
+- `fqB1`, a block: u32 length before compression, then an LZ4 block of three encoded arrays: the slots of all
+  entries, their topics, and the entries (`entry.py`). The first two save decoding entries that a reader does not want.
 - `fqI1`, the index: a MessagePack array (`Index`), then u32 length of the whole frame. It is the last frame of a
   complete segment, and saves reading the blocks at a start. Without it they are read.
 
@@ -13,18 +14,18 @@ Frames with other marks are skipped. On failure: a damaged block is skipped, too
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 from zlib import crc32
 
 import lz4.block
 import msgspec
 
-from flockmq.broker.log.entry import decode_entries, encode_entries
+from flockmq.broker.log.entry import Entry, decode_entries, encode_entries
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from flockmq.broker.log.entry import Entry
+    from flockmq.broker.log.entry import Query
 
 __all__ = ["Index", "encode_block", "encode_index", "in_blocks", "read_block", "read_index", "scan"]
 
@@ -34,6 +35,12 @@ BLOCK_BYTES: Final = 64 * 1024
 """Entries that are compressed together: as far as LZ4 looks back."""
 _FRAME: Final = struct.Struct(">4sII")
 _LENGTH: Final = struct.Struct(">I")
+_encode: Final = msgspec.msgpack.encode
+_decode_parts: Final = msgspec.msgpack.Decoder(tuple[memoryview, memoryview, memoryview]).decode
+_decode_slots: Final = msgspec.msgpack.Decoder(list[bytes]).decode
+_decode_topics: Final = msgspec.msgpack.Decoder(list[str]).decode
+_split_entries: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
 
 
 class Index(msgspec.Struct, array_like=True):
@@ -86,27 +93,48 @@ def in_blocks(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
 
 def encode_block(block: list[Entry]) -> bytes:
     """Return the frame of a block."""
-    plain = encode_entries(block)
+    columns = _encode([entry.slots for entry in block]), _encode([entry.topic for entry in block])
+    plain = _encode((*columns, encode_entries(block)))
     return _frame(BLOCK, _LENGTH.pack(len(plain)) + lz4.block.compress(plain, store_size=False))
 
 
 def encode_index(index: Index) -> bytes:
     """Return the frame that completes a segment."""
-    encoded = msgspec.msgpack.encode(index)
+    encoded = _encode(index)
     return _frame(INDEX, encoded + _LENGTH.pack(_FRAME.size + len(encoded) + _LENGTH.size))
 
 
-def read_block(file: BinaryIO, offset: int, size_bytes: int) -> list[Entry] | None:
-    """Return the block at an offset of a file of this size; None if it is damaged, or cannot be read."""
+def read_block(
+    file: BinaryIO, offset: int, size_bytes: int, query: Query | None = None
+) -> list[Entry] | None:
+    """Return the block at an offset of a file of this size; None if it is damaged, or cannot be read.
+
+    Entries that a query does not want may be left out.
+    """
     try:
         content = _content(file, BLOCK, offset, size_bytes)
         if content is None:
             return None
         (length,) = _LENGTH.unpack_from(content)
         plain = lz4.block.decompress(content[_LENGTH.size :], uncompressed_size=length)
-        return decode_entries(plain) or None
-    except (OSError, ValueError, OverflowError, struct.error, lz4.block.LZ4BlockError):
+        return _wanted(plain, query)
+    except (OSError, ValueError, IndexError, OverflowError, struct.error, lz4.block.LZ4BlockError):
         return None
+
+
+def _wanted(plain: bytes, query: Query | None) -> list[Entry]:
+    slots, topics, entries = _decode_parts(plain)
+    if query is None:
+        return decode_entries(entries)
+    column: list[Any] = _decode_slots(slots) if query.matches is None else _decode_topics(topics)
+    distinct = set(column)
+    wanted = set(filter(query.matches or query.has_slot, distinct))
+    if len(wanted) == len(distinct):
+        return decode_entries(entries)
+    if not wanted:
+        return []
+    encoded = _split_entries(entries)
+    return [_decode_entry(encoded[at]) for at, value in enumerate(column) if value in wanted]
 
 
 def read_index(file: BinaryIO, size_bytes: int) -> Index | None:
@@ -137,7 +165,7 @@ def scan(file: BinaryIO, before: int | None) -> tuple[Index, int]:
     offset = data.find(BLOCK)
     while offset >= 0:
         block = read_block(file, offset, len(data))
-        if block is not None and (not index.ends or block[0].position >= index.end):
+        if block and (not index.ends or block[0].position >= index.end):
             if before is not None and block[0].position >= before:
                 break
             index.add(block, offset)

@@ -4,12 +4,14 @@ Checkpoints append what their journal has, and delete the journal only when that
 torn is still in a journal, and is written again at the next start. A file is rewritten under another name, and renamed.
 
 Assumes: the methods that block are called in threads. On failure: writing raises OSError and changes nothing that was
-there. Reading never raises: it logs what is damaged, and skips it.
+there. Reading logs what is damaged or missing, and skips it. It raises OSError for what may pass, such as too many open
+files.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import logging
 import os
 import threading
@@ -42,7 +44,7 @@ logger = logging.getLogger(__name__)
 PREFIX: Final = "mesh.log."
 _NEW: Final = "mesh.log-new"
 LOG_BYTES_MAX: Final = 1000 * 1000 * 1000
-"""The default for all segments together: 100 readings a second for a week, or a sixteenth of a small SD card."""
+"""The default for all segments together: 20 million readings, 30 a second for a week. A small SD card has 16 GB."""
 SEGMENT_BYTES_MAX: Final = 4 * 1024 * 1024
 """Room is freed segment by segment. An SD card writes one in half a second, while a checkpoint may have to wait."""
 SEGMENTS_MIN: Final = 16
@@ -50,6 +52,7 @@ SEGMENTS_MIN: Final = 16
 SYNC_BYTES: Final = 256 * 1024
 """Written between two syncs. With more, ext4 may delay the syncs of the journal, and so acknowledgements."""
 
+_GONE: Final = frozenset((errno.ENOENT, errno.EIO, errno.EISDIR))
 _sync: Final = getattr(os, "fdatasync", os.fsync)
 
 
@@ -82,6 +85,7 @@ class Segments:
         self._writing = threading.Lock()
         self._renaming = threading.Lock()
         """Held while a file is opened for reading, or replaced."""
+        self._is_closed = False
         self._reported: set[Path] = set()
 
     @property
@@ -97,7 +101,7 @@ class Segments:
             try:
                 segment = _load(path, before)
             except OSError as error:
-                self._report(path, f"cannot be read: {error.strerror}")
+                self._report_gone(path, error)
                 continue
             if segment.contents.ends and (
                 not found or segment.contents.first >= found[-1].contents.end
@@ -117,8 +121,14 @@ class Segments:
         Raises:
             OSError: Some are not written.
         """
-        self.load(batches)
+        with self._writing:
+            self.load(batches)
         self.append(batches)
+
+    def close(self) -> None:
+        """Change no file any more, since the folder is about to be unlocked. Waits for a change that has begun."""
+        with self._writing:
+            self._is_closed = True
 
     def as_batches(self) -> list[bytes]:
         """Return all entries, for a device whose disk does not take them."""
@@ -129,43 +139,48 @@ class Segments:
 
     def read(self, query: Query) -> Read:
         """Read from the next segment that has entries for a slot. Blocks."""
-        end, index, bit = self.end, query.slot >> 3, 1 << (query.slot & 7)
+        end = self.end
         with self._renaming:
             segments = self.all
             start = bisect_right(segments, query.position, key=lambda each: each.contents.end)
             for segment in segments[start:]:
-                if any(len(s) > index and s[index] & bit for s in segment.contents.amounts):
+                if any(map(query.has_slot, segment.contents.amounts)):
                     file = self._open(segment)
                     break
             else:
                 return Read([], end)
-        return pick(self._blocks(segment, file, query.position), query, segment.contents.end)
+        return pick(self._blocks(segment, file, query), query, segment.contents.end)
 
     def entries_of(self, segment: Segment) -> Iterator[Entry]:
         """Yield the entries of a segment that is not being replaced. Blocks."""
-        return chain.from_iterable(self._blocks(segment, self._open(segment), 0))
+        return chain.from_iterable(self._blocks(segment, self._open(segment), None))
 
     def _open(self, segment: Segment) -> BinaryIO | None:
         try:
             return segment.path.open("rb")
         except OSError as error:
-            self._report(segment.path, f"cannot be read: {error.strerror}")
+            self._report_gone(segment.path, error)
             return None
 
     def _blocks(
-        self, segment: Segment, file: BinaryIO | None, position: int
+        self, segment: Segment, file: BinaryIO | None, query: Query | None
     ) -> Iterator[list[Entry]]:
-        """Yield the blocks from the one with a position on, and close the file."""
+        """Yield the blocks that a query needs, or all, and close the file."""
         if file is None:
             return
         with file:
-            contents = segment.contents
+            contents, position = segment.contents, query.position if query else 0
             for offset in contents.offsets[bisect_right(contents.ends, position) :]:
-                block = read_block(file, offset, segment.size_bytes)
+                block = read_block(file, offset, segment.size_bytes, query)
                 if block is None:
                     self._report(segment.path, f"is damaged at byte {offset}")
                 else:
                     yield block
+
+    def _report_gone(self, path: Path, error: OSError) -> None:
+        if error.errno not in _GONE:
+            raise error
+        self._report(path, f"cannot be read: {error.strerror}")
 
     def _report(self, path: Path, what: str) -> None:
         if path not in self._reported:
@@ -216,7 +231,7 @@ class Segments:
         """
         with self._writing:
             place = next((at for at, each in enumerate(self.all) if each is segment), None)
-            if place is None:
+            if place is None or self._is_closed:
                 return
             start, rest = place, []
             if any(int.from_bytes(each, "little") & slots for each in segment.contents.amounts):

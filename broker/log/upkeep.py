@@ -88,7 +88,7 @@ class Upkeep:
         log.entries.release(self._segments.end)
         await self._drop_old()
         if self._segments.all:
-            log.bytes_max = await asyncio.to_thread(self._find_bytes_max)
+            log.bytes_max = self._find_bytes_max()
             is_full = self._segments.size_bytes > log.bytes_max
             if is_full:
                 await self._drop_from_largest()

@@ -74,6 +74,9 @@ JOURNAL_BYTES_MIN: Final = 4 * 1024 * 1024
 JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size that the journals can reach while checkpoints fail; beyond it commits fail. Descriptions of all MQTT sessions do
 not count: each follows a failed commit, and would make the next one fail as well. Guess."""
+LONG_RECORD_BYTES: Final = 1024 * 1024
+RETRY_S: Final = 0.2
+"""Between attempts to write a longer record. Encoding it in each turn would take a millisecond and more. Guess."""
 MEMORY: Final = "/dev/shm"  # noqa: S108 - the folder in it has a random name, and only this user can read it
 """A file system in memory, which all Linux systems have."""
 _UNREADABLE: Final = (sqlite3.Error, OSError, OverflowError, TypeError, ValueError)
@@ -129,6 +132,8 @@ class Store:
         """The changes in the last journal."""
         self._unfinished: tuple[Changes, PendingSessions] | None = None
         """The changes in the journal before it, if its checkpoint has not succeeded."""
+        self._refused, self._retry_at_s = "", 0.0
+        """Why a long record was not written, and when to try again, unless a checkpoint ends before."""
         self._journal_began_s = 0.0
         self._is_partly_ignored = False
         """Whether earlier releases ignore a part of the last journal."""
@@ -317,6 +322,8 @@ class Store:
         """
         if self.unusable:
             raise StoreFailed(self.unusable)
+        if self._refused and time.monotonic() < self._retry_at_s:
+            raise StoreFailed(self._refused)
         changes = changes or Changes()
         record, partly_ignored = encode_record(changes, sessions)
         with self._commit_lock:
@@ -325,11 +332,15 @@ class Store:
             for each in self._journals:  # one or two
                 counted += each.size_bytes - each.uncounted_bytes
             if counted > JOURNAL_BYTES_MAX:
-                raise StoreFailed(f"{journal.path} is full, and {self._path} cannot be written")
+                raise self._refuse(
+                    record, f"{journal.path} is full, and {self._path} cannot be written"
+                )
             try:
                 journal.append(record)
             except OSError as error:
-                raise StoreFailed(f"{journal.path} cannot be written: {error.strerror}") from None
+                raise self._refuse(
+                    record, f"{journal.path} cannot be written: {error.strerror}"
+                ) from None
             self._is_partly_ignored = self._is_partly_ignored or partly_ignored
             self._pending.merge(changes)
             if sessions is not None:
@@ -337,6 +348,12 @@ class Store:
                 if sessions.whole:
                     journal.uncounted_bytes = max(journal.uncounted_bytes, len(record))
             self.crowded = journal.size_bytes > JOURNAL_BYTES_MIN
+
+    def _refuse(self, record: bytes, reason: str) -> StoreFailed:
+        """Return the error for a record that was not written. After a long one, the next commits fail at once."""
+        if len(record) > LONG_RECORD_BYTES:
+            self._refused, self._retry_at_s = reason, time.monotonic() + RETRY_S
+        return StoreFailed(reason)
 
     def save(self) -> None:
         """Make all commits so far survive a power cut, with a checkpoint if one is due. Blocks while the disk writes.
@@ -442,6 +459,7 @@ class Store:
                         f"{self._path.parent} takes no new journal: {reason_of(error, self._path.parent)}"
                     ) from None
                 self._finish_journal(*self._unfinished)
+            self._refused = ""
 
     def _finish_journal(self, changes: Changes, sessions: PendingSessions) -> None:
         """Write the changes in the oldest journal to the database, and delete the journal.
@@ -512,6 +530,7 @@ class Store:
 
     def close(self) -> None:
         """Close the files, and unlock the directory."""
+        self.log.segments.close()
         if self._database is not None:
             self._database.close()
         with self._sync_lock:

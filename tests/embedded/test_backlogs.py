@@ -3,6 +3,7 @@
 import pytest
 
 from flockmq.broker.embedded.limits import Limits
+from flockmq.broker.embedded.sessions.backlogs import PASTS_MAX
 from flockmq.broker.log import clock
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt import properties as p
@@ -173,6 +174,15 @@ async def test_invalid_past_is_refused_with_the_reason(topic_filter, reason, cap
         node.broker.keep_past(["#"], 60)
         assert await late.subscribe(topic_filter) == packets.SUBACK_REFUSED
         assert reason in caplog.text
+
+
+async def test_filters_that_read_the_past_at_once_are_limited():
+    async with running() as node, client5(node) as late:
+        node.broker.keep_past(["#"], 60)
+        router, session = node.broker._router, node.broker.sessions["c"]
+        codes = [router.subscribe(session, f"$past/1h/{n}", 0) for n in range(PASTS_MAX + 1)]
+        assert codes == [0] * PASTS_MAX + [packets.SUBACK_REFUSED]
+        await late.quiet()
 
 
 async def test_past_is_refused_where_nothing_is_kept(caplog):

@@ -5,10 +5,12 @@ import shutil
 import sqlite3
 import threading
 from contextlib import closing
+from pathlib import Path
 from random import Random
 
 import pytest
 
+from flockmq.broker.embedded.sessions.session_journal import SessionChanges
 from flockmq.broker.errors import StoreFailed
 from flockmq.broker.log import clock, entries, segments
 from flockmq.broker.log.losses import Cause
@@ -116,6 +118,39 @@ async def test_log_says_how_much_it_lacks_and_gives_the_rest(tmp_path, how, when
         await check(stored)
 
 
+async def test_too_many_open_files_lose_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr(entries, "RETRY_S", 0)
+    real_open, attempts = Path.open, []
+
+    def open_at_last(path, mode):
+        attempts.append(path)
+        return fails(errno.EMFILE)() if len(attempts) < 4 else real_open(path, mode)
+
+    with Stored(tmp_path) as stored:
+        stored.add(range(10), stored.reader())
+        stored.checkpoint()
+        with monkeypatch.context() as patch:
+            patch.setattr(Path, "open", open_at_last)
+            with pytest.raises(OSError, match="it fails"):
+                stored.segments.reduce(stored.segments.all[0], 1)
+            assert await drain(stored.reader()) == list(range(10))
+
+
+async def test_long_record_is_not_encoded_in_each_turn_on_a_full_disk(tmp_path, monkeypatch):
+    monkeypatch.setattr(f"{Store.__module__}.RETRY_S", DEADLINE_S)
+    disk = FullDisk(monkeypatch, tmp_path)
+    with Stored(tmp_path) as stored:
+        disk.room = 0
+        stored.add(range(20), stored.reader(), size=100_000)
+        assert not stored.commit()
+        disk.room = None
+        assert not stored.commit()
+        stored.store.checkpoint()
+        assert stored.commit()
+    with Stored(tmp_path) as stored:
+        assert await drain(stored.reader()) == list(range(20))
+
+
 async def test_backlog_survives_a_damaged_database(tmp_path):
     with Stored(tmp_path) as stored:
         stored.add(range(10), stored.reader())
@@ -154,9 +189,9 @@ async def test_segment_that_cannot_be_written_is_written_by_the_next_checkpoint(
         for start in (0, 100):
             stored.add(range(start, start + 100), reader)
             changes = stored.log.take()
-            for _ in range(2):  # as after a sync that has failed
-                stored.log.entries.put_back(changes)
-                stored.commit()
+            stored.store.commit(None, SessionChanges(False, True, [], changes))
+            stored.log.entries.put_back(changes)  # as after a sync that has failed
+            stored.commit()
             with monkeypatch.context() as patch:
                 patch.setattr(segments, "_sync", fails(errno.ENOSPC))
                 with pytest.raises(StoreFailed, match=r"delivery log .* cannot be written"):

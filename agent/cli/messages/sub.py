@@ -98,8 +98,8 @@ async def sub(
             wanted.topic_filters, wanted.qos, as_published=wanted.as_published
         )
         if refused and stops_if_refused:
-            if refused.startswith("$past/"):
-                refused += "; past messages need `keep` in [store] of its device.toml"
+            if str(refused).startswith("$past/"):
+                refused = f"{refused}; past messages need `keep` in [store] of its device.toml"
             raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
         with suppress(TimeoutError):
             async with asyncio.timeout(wanted.seconds):

@@ -42,6 +42,8 @@ logger = logging.getLogger(__name__)
 MESSAGES_AT_ONCE: Final = 500
 """Moved to a queue in one turn, which takes 2 ms (guess): as many as one read from a client brings."""
 BYTES_AT_ONCE: Final = 256 * 1024
+PASTS_MAX: Final = 256
+"""Filters of one session that still get past messages. The log is read once for each. Guess."""
 WAITING_SHOWN_MAX: Final = 20
 """Readers that the statistics name, those with the most messages. More do not fit on a screen."""
 
@@ -90,15 +92,17 @@ class Backlogs:
             session.reader = None
         session.uses_log = False
 
-    def past_of(self, topic_filter: str, options: int) -> Past:
+    def past_of(self, session: Session, topic_filter: str, options: int) -> Past:
         """Return the past that a filter with `$past/` asks for.
 
         Raises:
-            ValueError: The filter is invalid, or nothing is kept.
+            ValueError: The filter is invalid, nothing is kept, or the session reads too many pasts.
         """
         seconds, reader = past_seconds(topic_filter), self._log.readers.get((Kind.PAST, ""))
         if reader is None:
             raise ValueError("this device keeps no past messages; set `keep` in [store]")
+        if len(session.pasts) >= PASTS_MAX:
+            raise ValueError(f"{PASTS_MAX} filters of this client still get past messages")
         self._log.follow_clock()
         since_ms = self._log.entries.clock.now_ms() - int(min(seconds, reader.keep_s) * 1000)
         return Past(live_filter(topic_filter), options, since_ms, self._log.entries.end)

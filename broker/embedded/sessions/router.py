@@ -516,7 +516,7 @@ class Router:
         past: Past | None = None
         if topic_filter.startswith(PAST_PREFIX):
             try:
-                past = self.backlogs.past_of(topic_filter, options)
+                past = self.backlogs.past_of(session, topic_filter, options)
             except ValueError as error:
                 self.counters.subscriptions_refused += 1
                 self._log_refusal(f"refusing the filter {topic_filter[:80]!r}: {error}")
