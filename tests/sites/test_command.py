@@ -58,7 +58,7 @@ def test_site_that_is_silent_is_away():
     }
     render(found, Console(file=out, width=200), now_ms=1_100_000)
     north, south, problem = out.getvalue().splitlines()[1:]
-    assert north.split() == ["north", "up", "4", "of", "5", "up", "n-3", "0"]
+    assert north.split() == ["north", "there", "4", "of", "5", "up", "n-3", "0"]
     assert "lost since" in south
     assert "forecaster 2 on 3" in south
     assert problem.strip() == "north: n-2: [x]"

@@ -78,7 +78,7 @@ def render(found: dict[str, Summary], console: Console, now_ms: int) -> None:
     """Print the sites as a table, and their problems below."""
     table = Table("site", "", "devices", "lost", "models", "objects", box=None, pad_edge=False)
     for name, summary in sorted(found.items()):
-        state = "[green]up[/green]"
+        state = "[green]there[/green]"  # scripts of earlier releases wait for this word
         if summary.is_away(now_ms):
             since = time.strftime("%Y-%m-%d %H:%M", time.localtime(summary.at_ms / 1000))
             state = f"[red]lost since {since}[/red]"
