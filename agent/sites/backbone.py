@@ -231,9 +231,11 @@ class Backbone:
         address = self._address
         if self._node.device in self._revoked():
             raise ConnectionRefusedError("this device's certificate is revoked")
+        client_id = f"flockmq-{self._site}_{self._node.device}"  # no id has "_", so it is unique
+        if self._at.by_certificate:  # else even a viewer could take it, and throw this gateway out
+            client_id += f"_{secrets.token_hex(8)}"
         packet = packets.encode_connect(
-            # Whoever could guess it could throw this gateway out, even a viewer.
-            f"flockmq-{self._site}_{self._node.device}_{secrets.token_hex(8)}",
+            client_id,
             KEEP_ALIVE_S,
             username=address.username,
             password=address.password,

@@ -107,6 +107,9 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
     "memory": {
         "model_mb": RatioTarget("memory of a device with a small TFLite model", 60),
     },
+    "writers": {
+        "most_mb": RatioTarget("what one device's program takes of another's memory", 16),
+    },
     "watched": {
         "page_core_percent": RatioTarget("processor time for an open page, 100 devices", 5),
         "pages_core_percent": RatioTarget("the same for twenty pages", 5),

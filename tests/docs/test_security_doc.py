@@ -24,7 +24,7 @@ THREATS = {
     "program or device fills a disk with model files, or sends wrong bytes": "models/test_upload_receiver",
     "device lies about a model version": "models/test_canary_selection models/test_rollout_fleet",
     "version that crashes, hangs, is slow or gives wrong results": "models/test_follow_swap",
-    "stolen device or operator key": "identity/test_tls identity/test_credentials models/test_acceptance",
+    "stolen device or operator key": "identity/test_tls identity/test_credentials models/test_acceptance signed/test_revoked_operators",
     "device or client uses another's name": "identity/test_tls node/test_dialler",
     "client takes over another's session": "identity/test_tls embedded/test_users",
     "wrong clock": "identity/test_1970 identity/test_tls identity/test_authority",
@@ -36,6 +36,10 @@ THREATS = {
     "client or device writes forbidden topics": (
         "rights/test_doors rights/test_backbone identity/test_tls topics/test_permissions identity/test_insiders "
         "mesh/test_origin_permissions"
+    ),
+    "viewer joins a shared subscription": "embedded/test_shared",  # not prevented
+    "program fills the memory of other devices": (
+        "world/test_writers mesh/test_heavy_streams mesh/test_retained_full bench/test_writers"
     ),
     "device lies about shared subscriptions or clients": "embedded/test_shared",  # mostly not prevented
     "page of another site, or injected scripts, use a browser against `[http]`": "http/test_server",

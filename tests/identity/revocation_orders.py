@@ -19,13 +19,18 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
 
+import msgspec
+
 from flockmq.agent.cli.ca.authority import catch_up, values_for
+from flockmq.agent.settings.setting import Setting
 from flockmq.agent.sites.gateway import Command, Enter
 from flockmq.broker.errors import AuthorityUnusable
 from flockmq.broker.identity.authority import Authority
 from flockmq.broker.identity.credentials import Credentials
 from flockmq.broker.identity.identity import Moment, Role
+from flockmq.broker.identity.revoked import RANDOM_BITS
 from flockmq.broker.identity.trust import Trust
+from flockmq.broker.signing.model_key import ModelKey
 from flockmq.broker.signing.strength import Strength
 from flockmq.broker.topic_names import topic_matcher
 from sim.sites import MESH_MS, Backbone, Member, Site
@@ -36,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from flockmq.broker.delivered import Delivered
+    from flockmq.broker.identity.authority_book import Issued
     from flockmq.broker.identity.identity import Certificate
     from flockmq.broker.node import Node
 
@@ -45,6 +51,7 @@ START_MS: Final = 1_900_000_000_000
 CONTACT_S: Final = 5.0
 SITES: Final = ("north", "south", "west")
 STEPS: Final = 14
+SETTING: Final = "flock/v1/north/setting/speed"
 
 
 class _Time:
@@ -156,6 +163,12 @@ class _Holder:
         self.name, self.role, self.site = name, role, site
         self.certificates: list[Certificate] = []
         self.is_revoked = False
+        self.setting = b""
+        """What an operator has signed."""
+
+    def has(self, issued: Issued) -> bool:
+        """Return whether a certificate is for this key."""
+        return int(issued.serial, 16) >> RANDOM_BITS == self.certificates[0].serial >> RANDOM_BITS
 
     @property
     def full_name(self) -> str:
@@ -194,13 +207,18 @@ class _Fleet:
             self.add("", role)
         shutil.copytree(self.ca, self.copy)
 
-    def add(self, site: str, role: Role = Role.DEVICE) -> None:
+    def add(self, site: str, role: Role = Role.DEVICE, name: str = "") -> None:
         """Add a member; a device of a site starts."""
         self._serial += 1
-        holder = _Holder(f"m-{self._serial}", role, site)
+        holder = _Holder(name or f"m-{self._serial}", role, site)
         folder, now_ms = self.directory / holder.name, self.time.now_ms
+        for earlier in (folder, folder.with_suffix(".copy")):
+            shutil.rmtree(earlier, ignore_errors=True)
         with self.open() as authority:
             authority.equip(folder, holder.name, role, now_ms, site=site)
+        if role is Role.OPERATOR:
+            setting = Setting("north", "speed", 1, now_ms, msgspec.Raw(b"1"))
+            holder.setting = ModelKey(folder, now_ms).sign(msgspec.json.encode(setting), "setting")
         self.holders.append(holder)
         self.note(holder, (folder / "own.pem").read_bytes())
         if site:
@@ -247,16 +265,13 @@ class _Fleet:
         there = [each for each in self.holders if each.name not in self.parts]
         holder = self.random.choice([each for each in there if not each.is_revoked])
         via = self.any_device(but=holder.name)
-        for attempt in range(2):
-            try:
-                with self.open() as authority:
-                    authority.revoke(holder.full_name, self.time.now_ms)
-                break
-            except AuthorityUnusable:
-                if attempt:
-                    self.log.append(f"{holder.full_name} is unknown to the older copy")
-                    return
-                await self.publish(via)
+        await self.publish(via)
+        with self.open() as authority:
+            members = authority.members(self.time.now_ms)
+            if not any(holder.has(each) for each in members if each.full_name == holder.full_name):
+                self.log.append(f"{holder.full_name} is unknown to the older copy and {via.name}")
+                return
+            authority.revoke(holder.full_name, self.time.now_ms)
         holder.is_revoked = True
         self.log.append(f"revoked {holder.full_name} through {via.name}")
         if holder.name in self.running:
@@ -266,13 +281,15 @@ class _Fleet:
     async def renew(self) -> None:
         """Renew somebody's certificate, and publish it or not."""
         holder = self.random.choice([each for each in self.holders if not each.is_revoked])
-        sites = [site for site in SITES if holder.role is Role.DEVICE and not holder.site]
+        is_spare = holder.role is Role.DEVICE and holder.name not in {*self.running, *self.parts}
+        sites = [site for site in SITES if is_spare]
         to = self.random.choice(["", *sites])
         with contextlib.suppress(AuthorityUnusable):  # an older copy does not know it
             with self.open() as authority:
-                pem = authority.renew(holder.full_name, self.time.now_ms, to).pem.encode()
+                renewed = authority.renew(holder.full_name, self.time.now_ms, to)
+            holder = next(each for each in self.holders if each.has(renewed))  # or its predecessor
             holder.site = to or holder.site
-            self.note(holder, pem)
+            self.note(holder, renewed.pem.encode())
             self.log.append(f"renewed {holder.full_name}")
             if self.random.random() < 0.5:
                 await self.publish(self.any_device())
@@ -297,6 +314,18 @@ class _Fleet:
     async def replace(self) -> None:
         """Let somebody new join."""
         self.add(self.random.choice(SITES))
+
+    async def succeed(self) -> None:
+        """Give the name of somebody who was revoked to a new member, and publish that."""
+        used = {each.name for each in self.holders if not each.is_revoked}
+        gone = [each for each in self.holders if each.name not in used]
+        if not gone:
+            return
+        before = self.random.choice(gone)
+        with contextlib.suppress(AuthorityUnusable):  # an older copy takes the name for used
+            self.add(before.site, before.role, before.name)
+            self.log.append(f"{before.full_name} has a successor")
+            await self.publish(self.any_device())
 
     async def stop(self) -> None:
         """Stop a device for some time; its identity folder may be restored from a copy."""
@@ -388,11 +417,9 @@ class _Fleet:
             for device in self.running.values():
                 if device.keeping.done():
                     found.append(f"{device.name} keeps its credentials no more")
-                refused = [
-                    not device.trust.standing(each).counts
-                    and device.seals.models.is_revoked(each.serial)
-                    for each in holder.certificates
-                ]
+                refused = [not device.trust.standing(each).counts for each in holder.certificates]
+                if holder.setting:
+                    refused.append(not device.seals.models.accepts(SETTING, holder.setting, 1))
                 if holder.is_revoked and not all(refused):
                     found.append(f"{device.name} accepts {holder.full_name}, who was revoked")
                 if not holder.is_revoked and any(refused):
@@ -413,6 +440,7 @@ async def _run(fleet: _Fleet) -> list[str]:
         fleet.restore,
         fleet.publish_again,
         fleet.replace,
+        fleet.succeed,
         fleet.stop,
         fleet.split,
         fleet.split,

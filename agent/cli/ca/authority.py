@@ -73,8 +73,8 @@ __all__ = [
 ]
 
 OPERATOR_LIFE: Final = timedelta(minutes=10)
-Tell: TypeAlias = "Callable[[Path, str], None]"
-"""Publishes what the authority in a folder has signed, through an address."""
+Tell: TypeAlias = "Callable[[Path, str], str]"
+"""Publishes what the authority in a folder has signed, through an address, and returns what to print."""
 KEEP_S: Final = 3_600.0
 """Time between runs. Each publishes everything again, for devices that lost their disk."""
 KEEP_RETRY_S: Final = 10.0
@@ -266,15 +266,17 @@ def rotate_key(directory: Path, via: str | None, tell: Tell | None = None) -> No
 
 def revoke(directory: Path, name: str, via: str | None, tell: Tell | None = None) -> None:
     """Revoke all certificates of a member, change the fleet key, and publish both; see `renew`."""
-    try:
-        count, has_sites = _revoke(directory, name)
-    except AuthorityUnusable:
-        if via is None:
-            raise
-        (tell or publish)(
-            directory, via
-        )  # an older copy of the folder may lack a member that devices know
-        count, has_sites = _revoke(directory, name)
+    now_ms = wall_ms()
+    with Authority.at(directory, now_ms) as authority:
+        has_sites = authority.names_sites
+        is_member = any(name in {each.name, each.full_name} for each in authority.members(now_ms))
+    if via is not None and (has_sites or not is_member):
+        # An older copy of the folder may lack the member, or take an earlier one of this name for it. Within a site
+        # that is mended afterwards, but other sites do not have its certificate.
+        with suppress(NoDevice):  # said when the revocation is published
+            (tell or publish)(directory, via)
+    with Authority.at(directory, wall_ms()) as authority:
+        count = authority.revoke(name, wall_ms())
     print_line(f"revoked {count_of(count, 'certificate')} of {name}, and changed the fleet key")
     if has_sites:
         print_line(
@@ -284,26 +286,20 @@ def revoke(directory: Path, name: str, via: str | None, tell: Tell | None = None
     _publish_or_explain(directory, via, tell)
 
 
-def _revoke(directory: Path, name: str) -> tuple[int, bool]:
-    """Return how many certificates were revoked, and whether the fleet has several sites."""
-    now_ms = wall_ms()
-    with Authority.at(directory, now_ms) as authority:
-        return authority.revoke(name, now_ms), authority.names_sites
-
-
-def publish(directory: Path, via: str) -> None:
-    """Publish the latest certificates, revocations and fleet key.
+def publish(directory: Path, via: str) -> str:
+    """Publish the latest certificates, revocations and fleet key. Return who has them now, for people.
 
     Raises:
         NoDevice: The device cannot be reached, or belongs to another fleet.
     """
     site, others = asyncio.run(_publish(directory, *parse_address(via, TLS_PORT)))
-    print_line(f"published to {f'site {site}' if others else 'the fleet'} through {via}")
-    if others:
-        print_line(
-            "other sites learn of revocations at the broker where they meet; new certificates and keys reach them with "
-            "`flockmq fleet publish --backbone --via BROKER`, or through one of their own devices"
-        )
+    if not others:
+        return f"published to the fleet through {via}"
+    return (
+        f"published to site {site} through {via}\nother sites learn of revocations at the broker where they meet; new "
+        "certificates and keys reach them with `flockmq fleet publish --backbone --via BROKER`, or through one of "
+        "their own devices"
+    )
 
 
 def keep(step: Callable[[], None]) -> None:
@@ -328,7 +324,7 @@ def _publish_or_explain(directory: Path, via: str | None, tell: Tell | None) -> 
             "not published yet: run `flockmq fleet publish --via HOST`, with the address of any running device"
         )
     else:
-        (tell or publish)(directory, via)
+        print_line((tell or publish)(directory, via))
 
 
 async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:

@@ -199,8 +199,8 @@ class Published:
         self._values.update(values)
 
 
-def publish_to_backbone(directory: Path, via: str, published: Published | None = None) -> None:
-    """Publish certificates, revocations and shared keys for all sites.
+def publish_to_backbone(directory: Path, via: str, published: Published | None = None) -> str:
+    """Publish certificates, revocations and shared keys for all sites. Return that in words.
 
     Args:
         directory: Folder of the authority.
@@ -211,7 +211,7 @@ def publish_to_backbone(directory: Path, via: str, published: Published | None =
         NoDevice: The broker cannot be reached.
     """
     asyncio.run(_publish(directory, *parse_address(via, TLS_PORT), published or Published()))
-    print_line(f"published to all sites through {via}")
+    return f"published to all sites through {via}"
 
 
 async def _publish(directory: Path, host: str, port: int, published: Published) -> None:

@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from flockmq.agent.cli.arguments import Json, host_of, number_option, path_option
+from flockmq.agent.cli.text import print_line
 from flockmq.agent.config.addresses import AddressInvalid, parse_address
 from flockmq.agent.config.paths import path_exists
 from flockmq.agent.config.typed_values import expanded
@@ -89,7 +90,7 @@ SiteOfDevice = Annotated[
 CA = Path("ca")
 
 
-def _teller(*, backbone: bool) -> Callable[[Path, str], None] | None:
+def _teller(*, backbone: bool) -> Callable[[Path, str], str] | None:
     """Return what publishes through the broker where sites meet; None: through a device."""
     if not backbone:
         return None
@@ -279,11 +280,11 @@ def publish(via: RequiredVia, backbone: ToBackbone = False, directory: Directory
     if backbone:
         from flockmq.agent.cli.ca.backbone import publish_to_backbone
 
-        publish_to_backbone(directory, via)
+        print_line(publish_to_backbone(directory, via))
         return
     from flockmq.agent.cli.ca import authority as ca
 
-    ca.publish(directory, via)
+    print_line(ca.publish(directory, via))
 
 
 @ca_app.command()
@@ -300,7 +301,7 @@ def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = 
 
     def step() -> None:
         ca.renew_members(directory)
-        publish_to_backbone(directory, via, published)
+        print_line(publish_to_backbone(directory, via, published))
 
     ca.keep(step)
 
