@@ -167,7 +167,9 @@ def _identity(report: DeviceReport) -> Iterator[Found]:
         what, _, do = notice.partition(": ")
         about = what.partition(" expire")[0]
         yield Found("certificate", what, do=do, level=NOTE, about=about)
-    if identity.standing not in {"", "good"} and not identity.expiring:
+    if identity.standing == "revoked" or (
+        identity.standing not in {"", "good"} and not identity.expiring
+    ):
         yield Found(
             "certificate", f"this device's certificate is {identity.standing}", "others may refuse it",
             "enrol the device again with `flockmq fleet enroll`",

@@ -247,7 +247,7 @@ class Credentials:
 
     def _warn(self) -> None:
         """Log which certificates expire soon: each at once, and again each day."""
-        today = self._trust.moment().now_ms // DAY_MS
+        today = self._trust.latest_ms() // DAY_MS
         notices = {(today, each.partition(" expire")[0]): each for each in self._trust.expiring()}
         for key in notices.keys() - self._warned:
             logger.warning("%s: %s", self._node.device, notices[key])

@@ -181,18 +181,22 @@ class Trust:
         """Return the time by which certificates are checked."""
         return certificate_time(self.clock(), self.signed_ms, self.neighbours_ms())
 
+    def latest_ms(self) -> int:
+        """Return the time by which people are warned. A clock that nothing synchronises may well be right."""
+        return max(self.moment().now_ms, self.clock().now_ms)
+
     def standing(self, certificate: Certificate) -> Standing:
         """Return whether the certificate of a member is valid now, and take note if it expires soon."""
         moment = self.moment()
         standing = judge(certificate, self._revocations.serials, moment)
         if standing.counts:
-            self.expiry.see(certificate, moment.now_ms)
+            self.expiry.see(certificate, self.latest_ms())
         return standing
 
     def statistics(self) -> TrustStatistics:
         """Return the state of the identity and the counters."""
         certificate = self.certificate
-        left_ms = certificate.not_after_ms - self.moment().now_ms
+        left_ms = certificate.not_after_ms - self.latest_ms()
         return TrustStatistics(
             *certificate.identity,
             standing=self.standing(certificate).value,
@@ -211,7 +215,7 @@ class Trust:
         return self.expiry.notices(
             self.certificate,
             authority_life(self.server),
-            moment.now_ms,
+            self.latest_ms(),
             lambda certificate: judge(certificate, revoked, moment).counts,
         )
 

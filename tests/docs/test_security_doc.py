@@ -24,7 +24,9 @@ THREATS = {
     "program or device fills a disk with model files, or sends wrong bytes": "models/test_upload_receiver",
     "device lies about a model version": "models/test_canary_selection models/test_rollout_fleet",
     "version that crashes, hangs, is slow or gives wrong results": "models/test_follow_swap",
-    "stolen device or operator key": "identity/test_tls identity/test_credentials models/test_acceptance signed/test_revoked_operators",
+    "stolen device or operator key": (
+        "identity/test_tls identity/test_credentials models/test_acceptance signed/test_revoked_operators"
+    ),
     "device or client uses another's name": "identity/test_tls node/test_dialler",
     "client takes over another's session": "identity/test_tls embedded/test_users",
     "wrong clock": "identity/test_1970 identity/test_tls identity/test_authority",

@@ -64,6 +64,13 @@ def test_short_certificate_is_announced_from_a_tenth_of_its_life_before(fleet):
     assert "expired 3 days ago" in notice
 
 
+def test_device_without_time_synchronisation_warns_by_its_own_clock(fleet):
+    """It would go on itself, but others refuse it."""
+    fleet.join("a", days=60)
+    (notice,) = fleet.trust("a", lambda: Moment(T_MS + 57 * DAY_MS, synchronised=False)).expiring()
+    assert "device a expires in 3 days" in notice
+
+
 def test_other_members_are_announced_once_they_connect(fleet):
     """Nobody looks at a program that only reads, and it is on another machine."""
     fleet.join("screen", Role.VIEWER, days=60)
