@@ -177,5 +177,4 @@ class _PacketReader:
                 raise Unanswered(_HANGS_UP)
             if not data or self._read_bytes > ANSWER_BYTES_MAX:
                 raise Unanswered("what listens there is no flockmq device")
-            self._parser.feed(data)
-            self._packets += [(kind, body) for kind, _, body in self._parser.packets()]
+            self._packets += [(kind, body) for kind, _, body in self._parser.packets(data)]
