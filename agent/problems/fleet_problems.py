@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq.agent.interfaces.sensor import silent_sensors
 from flockmq.agent.payloads.problem import NOTE
 from flockmq.agent.problems.found import Found
+from flockmq.broker.runtime.wall_clock import wall_ms
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -18,6 +19,8 @@ __all__ = ["fleet_problems"]
 
 UNHEARD_S: Final = 10.0
 """After the start: heartbeats come at least every three seconds."""
+ALERT_AGE_MAX_S: Final = 30 * 86_400
+"""If an alert seems older, one of the two clocks is probably wrong. Guess."""
 HOT_C: Final = 80.0
 """From here on a Raspberry Pi slows down. Source: raspberrypi.com/documentation, frequency management."""
 _MODEL_PROBLEMS: Final = frozenset({"failed", "held", "refused", "rolled-back"})
@@ -35,7 +38,7 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
     states = world.states(now_ns)
     for heard in world.alerts.values():
         if heard.message.state == "on":
-            yield _alert(heard.message, (now_ns - heard.heard_ns) / 1e9)
+            yield _alert(heard.message, _lasts_s(heard.message, (now_ns - heard.heard_ns) / 1e9))
     yield from _lost(world, states, now_ns)
     for device, about in world.resources.items():
         resources = about.message
@@ -82,6 +85,12 @@ def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[F
                 "device", "is lost", "it was up before this device started",
                 "start it, or use `flockmq fleet remove` if it will not return", device=name, after_s=UNHEARD_S,
             )  # fmt: skip
+
+
+def _lasts_s(alert: Alert, heard_s: float) -> float:
+    """Return for how long an alert is on. A device that has just started hears of old ones."""
+    by_clocks_s = (wall_ms() - alert.at_ms) / 1000
+    return by_clocks_s if heard_s < by_clocks_s < ALERT_AGE_MAX_S else heard_s
 
 
 def _alert(alert: Alert, for_s: float) -> Found:

@@ -233,3 +233,14 @@ def test_device_that_restarts_during_a_handshake_is_no_problem():
         explain(error): 1 for error in (TimeoutError(), ConnectionResetError(), SSLEOFError())
     }
     assert not found(Staged("", "", "", {"identity": {"refused": refused}}))["problems"]
+
+
+@pytest.mark.parametrize(("later_s", "for_s"), [(3_600, 3_800), (-3_600, 0), (10**9, 0)])
+def test_alert_from_before_the_start_has_its_age_unless_a_clock_is_wrong(
+    monkeypatch, later_s, for_s
+):
+    monkeypatch.setattr(
+        "flockmq.agent.problems.fleet_problems.wall_ms", lambda: WALL_MS + 1_000 * later_s
+    )
+    (problem,) = found(Staged("", "", "", heard=(alert(),)))["problems"]
+    assert problem.get("for_s", 0) == for_s
