@@ -90,11 +90,13 @@ def test_fleet_with_a_fault_a_rollout_and_a_script(address, page, tmp_path):
 
     page.locator("#mesh .about", has_text=f"{len(LINKS)} links").wait_for()
     rows.filter(has_text=" MB").nth(len(DEVICES) - 1).wait_for()
-    for number in range(4):
-        page.locator("#readings .star").nth(4 * number).click()
+    for row in (2, 6, 10, 11):
+        page.locator("#readings .star").nth(row).click()
     page.locator("#chosen b", has_text=re.compile(r"\d")).nth(3).wait_for()
     picture = PICTURE if os.environ.get("README_PICTURE") else tmp_path / "page.png"
-    page.evaluate("scrollTo(0, 0)")
+    page.evaluate(
+        "[window, document.querySelector('#readings .scroll')].forEach((each) => each.scrollTo(0, 0))"
+    )
     page.screenshot(path=picture)
     assert picture.stat().st_size <= PICTURE_BYTES_MAX
 
