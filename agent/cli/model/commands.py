@@ -357,7 +357,12 @@ def history(
 
 @model_app.command()
 def key(
-    identity: Annotated[Path, path_option("--identity", help="Identity folder of an operator.")],
+    identity: Annotated[
+        Path,
+        path_option(
+            "--identity", envvar="FLOCKMQ_IDENTITY", help="Identity folder of an operator."
+        ),
+    ],
     rotate: Annotated[
         bool, typer.Option("--rotate", help="Create a new key and sign with it from now on.")
     ] = False,
