@@ -46,7 +46,10 @@ def test_manual_is_short_and_the_readme_leads_to_each_page():
     readme = ROOT / "README.md"
     pages = [page for page in ROOT.glob("docs/*.md") if page.name != "reference.md"]
     assert len([readme, *pages]) <= 18
-    assert sum(len(page.read_text().split()) for page in (readme, *pages)) <= 25_000
+    assert (
+        sum(len(page.read_text().split()) for page in (readme, ROOT / "topics.md", *pages))
+        <= 25_000
+    )
     listed = readme.read_text().partition("## Documentation")[2]
     assert [page.name for page in pages if f"(docs/{page.name})" not in listed] == []
 
