@@ -334,7 +334,7 @@ def test_many_alerts_while_the_acting_device_dies_again_and_again():
     for number, place in enumerate(places):
         fleet.measure(20_000, *place)
         fleet.run(0.2, loses=loses)
-        for device in tuple(fleet.dead):
+        for device in sorted(fleet.dead):
             if random.random() < 0.02 or len(fleet.dead) == 3:
                 fleet.boot(device)
                 for earlier in places[: number + 1]:  # sensors report again and again
