@@ -38,6 +38,7 @@ from flockmq.broker.errors import StoreFailed
 from flockmq.broker.runtime.seconds import timeout_ms
 from flockmq.broker.runtime.startable import Startable, warn_not_started
 from flockmq.broker.store.store import Store
+from flockmq.broker.topics import READING_MS, classify
 from flockmq.link_watch import LinkWatch
 from flockmq.streams import Streams
 
@@ -361,6 +362,10 @@ class Device(Startable):
         ]
 
     def _deliver(self, batch: list[Delivered]) -> None:
-        outcomes = self.world.apply_batch(batch, time.monotonic_ns())
+        now_ns = time.monotonic_ns()
+        if batch[0].made_ns and now_ns - batch[0].made_ns > READING_MS * 1_000_000:
+            # Readings that were kept through an outage are for subscribers: no rule or model must take them for news.
+            batch = [message for message in batch if classify(message.topic).name != "sensor"]
+        outcomes = self.world.apply_batch(batch, now_ns)
         self._changes.notify()
         self._parts.deliver(batch, outcomes)

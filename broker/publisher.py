@@ -29,7 +29,7 @@ from flockmq.broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
 from flockmq.broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq.broker.permissions import needs_signature, refusal_of
 from flockmq.broker.retained_values import retained_values
-from flockmq.broker.topics import CALL_DEADLINE_MS, Priority, Route, parse, place
+from flockmq.broker.topics import CALL_DEADLINE_MS, Priority, Route, is_kept_reading, parse, place
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -107,6 +107,7 @@ class Publisher:
         """Publish a message: see `Node.publish_nowait`."""
         if qos not in {0, 1, 2}:
             raise ValueError(f"QoS is 0, 1 or 2, not {qos!r}")
+        is_kept = qos > 0
         qos, retained, route, priority, lifetime_ms, rank = place(topic, payload, qos, retained)
         if priority is _CONTROL or (retained and needs_signature(topic)):
             self._check_signed(topic, payload, rank)
@@ -114,6 +115,8 @@ class Publisher:
             self._shares.tell_division()
         if properties and not lifetime_ms:
             lifetime_ms = min(expiry_ms(properties), LIFETIME_MS_MAX)
+        elif properties and is_kept and is_kept_reading(topic, expiry_ms(properties)):
+            qos, lifetime_ms = 1, min(expiry_ms(properties), LIFETIME_MS_MAX)
         if retained:
             retained = self._has_room(topic, payload, properties, qos, via, local=route is _LOCAL)
         unicast = route is _UNICAST

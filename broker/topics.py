@@ -20,6 +20,7 @@ __all__ = [
     "CALL_DEADLINE_MS",
     "COUNTER_MAX",
     "INCARNATION_MAX",
+    "READING_MS",
     "REFUTATION_BITS",
     "TABLE",
     "TTL_MS_MAX",
@@ -31,6 +32,7 @@ __all__ = [
     "Route",
     "TopicClass",
     "classify",
+    "is_kept_reading",
     "parse",
     "place",
     "status_rank",
@@ -122,6 +124,9 @@ UNREADABLE_TTL_MS: Final = 10_000
 """For an obstacle event without a readable ttl: long enough to reach the readers, which count it as invalid, and short
 enough not to be stored for long."""
 
+READING_MS: Final = 3_000
+"""How long a reading is news."""
+
 CALL_DEADLINE_MS: Final = 10_000
 """For a call, reply or chunk without a deadline: MQTT clients cannot set one."""
 
@@ -167,7 +172,7 @@ _FLOCK_ROWS: Final[tuple[_Row, ...]] = (
     ("outdone/{kind}/{name}", 1, False, _TREE, _NORMAL, 0, _UNRANKED,
      "any device", "history, if an operator signed it"),
     ("resources/{device}", 0, False, _TREE, _TELEMETRY, 10_000, _UNRANKED, _DEVICE, "newest"),
-    ("sensor/{device}/{name}", 0, False, _TREE, _TELEMETRY, 3_000, _UNRANKED, _DEVICE, "newest"),
+    ("sensor/{device}/{name}", 0, False, _TREE, _TELEMETRY, READING_MS, _UNRANKED, _DEVICE, "newest"),
     ("inference/{device}/{name}", 0, False, _TREE, _TELEMETRY, 1_000, _UNRANKED,
      _DEVICE, "newest"),
     ("link/{device}/{neighbour}", 0, True, _TREE, _TELEMETRY, 0, _UNRANKED,
@@ -348,6 +353,11 @@ def place(topic: str, payload: bytes, qos: int, retained: bool) -> Placement:  #
     except (ValueError, RecursionError):
         pass  # msgspec's errors are ValueErrors, bad UTF-8 too; very deep nesting is a recursion
     return Placement(row.qos, row.retained, row.route, row.priority, 0, rank)
+
+
+def is_kept_reading(topic: str, expiry_ms: int) -> bool:
+    """Return whether a message at QoS 1 or 2 with this expiry is a reading that must not get lost."""
+    return expiry_ms > READING_MS and classify(topic).name == "sensor"
 
 
 def _checked(topic: str, *, deletes: bool) -> TopicClass:

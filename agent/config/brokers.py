@@ -14,6 +14,7 @@ import msgspec
 from msgspec import Meta
 
 from flockmq.agent.config.types import ConfigTable, FarPort, Id
+from flockmq.broker.durations import parse_duration
 from flockmq.broker.identity.identity import NO_SITES
 from flockmq.broker.identity.secret_file import (
     SECRET_BYTES_MAX,
@@ -21,7 +22,7 @@ from flockmq.broker.identity.secret_file import (
     read_private,
     read_secret,
 )
-from flockmq.broker.topic_names import TopicError, check_topic_filter
+from flockmq.broker.topic_names import check_topic_filter
 
 if TYPE_CHECKING:
     from flockmq.broker.bridge.bridge import BridgeAt
@@ -106,6 +107,13 @@ class CrossingConfig(ConfigTable, frozen=True):
     retain: bool = False
     """In `out`: whether the broker keeps the newest message on each topic for later subscribers, though the mesh does
     not."""
+    keep: str | None = None
+    """In `out`: how long messages of any QoS wait for the broker, such as "7d"; default: only those of QoS 1 wait."""
+
+    @property
+    def keep_s(self) -> float:
+        """`keep` in seconds; 0 without. Raises ValueError."""
+        return 0.0 if self.keep is None else parse_duration(self.keep)
 
 
 Crossings: TypeAlias = Annotated[tuple[CrossingConfig, ...], Meta(max_length=CROSSINGS_MAX)]
@@ -172,7 +180,7 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
         from flockmq.broker.bridge.bridge import BridgeAt, Filter
 
         inward, outward = (
-            tuple(Filter(entry.filter, entry.qos, entry.retain) for entry in entries)
+            tuple(Filter(entry.filter, entry.qos, entry.retain, entry.keep_s) for entry in entries)
             for entries in (self.inward, self.outward)
         )
         memory = None if state is None else state / f"bridge-{self.name}.json"
@@ -252,10 +260,14 @@ def _bridge_problem(bridges: tuple[BridgeConfig, ...]) -> str:
             return f'{where} has neither in nor out; add one, such as in = [{{ filter = "machines/#" }}]'
         if any(entry.retain for entry in bridge.inward):
             return f"{where}: retain is only for out; remove it from in"
+        if any(entry.keep is not None for entry in bridge.inward):
+            return f"{where}: keep is only for out; the broker decides how long messages wait for this device"
         for entry in (*bridge.inward, *bridge.outward):
             try:
                 check_topic_filter(entry.filter)
-            except TopicError as error:
+                if entry.keep_s and not entry.qos:
+                    return f"{where}, filter {entry.filter!r}: keep needs QoS 1; remove qos = 0"
+            except ValueError as error:
                 return f"{where}, filter {entry.filter!r}: {error}"
         if problem := _broker_problem(bridge):
             return f"{where} {problem}"

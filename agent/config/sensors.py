@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from flockmq.agent.config.types import ConfigTable
 from flockmq.agent.limits import SENSORS_MAX
+from flockmq.broker.durations import parse_duration
 
 __all__ = [
     "FACTORY_PATTERN",
@@ -37,6 +38,13 @@ class SensorConfig(ConfigTable, frozen=True):
     """Passed to the factory."""
     name: Annotated[str, Meta(pattern=SENSOR_NAME_PATTERN)] = ""
     """Begins the names of its readings and obstacles. `[sensor]` needs none."""
+    keep: str | None = None
+    """How long its readings must not get lost on their way, such as "7d"; default: they are fresh, or dropped."""
+
+    @property
+    def keep_s(self) -> float:
+        """`keep` in seconds; 0 without. Raises ValueError."""
+        return 0.0 if self.keep is None else parse_duration(self.keep)
 
 
 SensorsConfig: TypeAlias = (
@@ -45,7 +53,12 @@ SensorsConfig: TypeAlias = (
 
 
 def sensor_problem(sensors: SensorsConfig) -> str:
-    """Return why several sensors cannot be told apart; empty if they can."""
+    """Return what is wrong that types cannot express; empty if nothing is."""
+    for sensor in sensors if isinstance(sensors, tuple) else filter(None, [sensors]):
+        try:
+            _ = sensor.keep_s
+        except ValueError as error:
+            return f"keep of the sensor {sensor.name}".rstrip() + f": {error}"
     if not isinstance(sensors, tuple):
         return ""
     names = [sensor.name for sensor in sensors]

@@ -157,8 +157,9 @@ class _OneSensor:
             lambda: publisher.node.incarnation,
             others=lambda: device.in_sight_of_others(name),
         )
+        keep_s = next((each.keep_s for each in device.home.config.sensors if each.name == name), 0)
         self._observations = ObservationPublisher(
-            publisher, self.obstacles, self.runner.reject, name
+            publisher, self.obstacles, self.runner.reject, name, keep_s
         )
         self._loop_share = LoopShare(label)
         self.silence = SilenceWatch()

@@ -12,6 +12,7 @@ from flockmq.agent.messages import PayloadInvalid, encode, encode_reading
 from flockmq.agent.text.names import ID_CHARACTERS_MAX, shortened
 from flockmq.broker import topic_names
 from flockmq.broker.errors import Refused
+from flockmq.broker.mesh.wire.expiry import with_expiry
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -39,6 +40,7 @@ class ObservationPublisher:
         obstacles: Turns sightings into events.
         reject: Is called with the kind of a value that could not be published, and the reason.
         sensor: The sensor's name; empty if it has none.
+        keep_s: How long its readings must not get lost; 0: they may.
     """
 
     def __init__(
@@ -47,11 +49,13 @@ class ObservationPublisher:
         obstacles: ObstacleTracker,
         reject: Callable[[str, str], None],
         sensor: str = "",
+        keep_s: float = 0.0,
     ) -> None:
         self._publisher = publisher
         self._obstacles = obstacles
         self._reject = reject
         self._sensor = sensor
+        self._qos, self._properties = (1, with_expiry(keep_s)) if keep_s else (0, b"")
 
     def on_monotonic_clock(self, observation: Observation) -> Observation:
         """Return an observation with the present as its time if a sensor has used another clock, or seconds."""
@@ -133,7 +137,9 @@ class ObservationPublisher:
         publisher = self._publisher
         topic = topic_names.sensor_topic(site=publisher.site, device=publisher.device, name=name)
         try:
-            publisher.node.publish_nowait(topic, encode_reading(reading))
+            publisher.node.publish_nowait(
+                topic, encode_reading(reading), qos=self._qos, properties=self._properties
+            )
         except (Refused, PayloadInvalid) as error:
             self._reject("reading", f"{name}: {str(error).removeprefix('sensor: ')}")
 

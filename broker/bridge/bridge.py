@@ -12,9 +12,9 @@ There are no loops: what enters carries the bridge's mark through the mesh, and 
 sends it out again. Of these devices, one is active (broker/bridge/claims.py); the others stay connected and wait.
 
 A message that enters at QoS 1 is acknowledged once it is stored on this device, and not while the mesh accepts no more.
-One that leaves at QoS 1 is kept until its PUBACK (broker/bridge/send_queue.py). So delivery over a bridge is at least
-once; a message is repeated only if the connection breaks before its acknowledgement. The session at the foreign broker
-is persistent, so messages are queued there while this device is disconnected.
+One that leaves at QoS 1 is kept on disk until its PUBACK (broker/bridge/backlog.py). So delivery over a bridge is at
+least once; a message is repeated only if the connection breaks before its acknowledgement. The session at the foreign
+broker is persistent, so messages are queued there while this device is disconnected.
 
 Retained values are compared at the start of each connection (broker/bridge/retained_sync.py).
 
@@ -34,16 +34,19 @@ from functools import partial
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
+from flockmq.broker.bridge.backlog import Backlog
 from flockmq.broker.bridge.claim_topics import ClaimTopics
-from flockmq.broker.bridge.claims import Claims
+from flockmq.broker.bridge.claims import CLAIM_MS, Claims
 from flockmq.broker.bridge.dialler import BridgeDialler, MqttVersion, end_session
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
 from flockmq.broker.bridge.inward import Inward, InwardOwner
+from flockmq.broker.bridge.memory import pending_retained, sent_ranges
 from flockmq.broker.bridge.outward import Outward, OutwardOwner
-from flockmq.broker.bridge.pending_retained import PendingRetained
+from flockmq.broker.bridge.progress import Progress
 from flockmq.broker.bridge.retained_query import RetainedQuery
 from flockmq.broker.bridge.retained_sync import RetainedSync
 from flockmq.broker.errors import Refused
+from flockmq.broker.mesh.limits import MS
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.client.answers import read_puback, read_suback
 from flockmq.broker.mqtt.client.client import Backoff
@@ -59,6 +62,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from flockmq.broker.delivered import Delivered
+    from flockmq.broker.embedded.broker import EmbeddedBroker
     from flockmq.broker.mqtt.client.client import BrokerAddress, Client
 
 __all__ = ["Bridge", "BridgeAt", "BridgeStatistics", "Filter"]
@@ -70,7 +74,9 @@ ROLE_S: Final = 0.1
 LASTING_S_MIN: Final = 5.0
 """A connection that ends sooner counts as a failure."""
 STORE_S: Final = 1.0
-"""Interval at which `PendingRetained` is written; a power cut may lose younger changes."""
+"""Interval at which unsent retained values are noted; a power cut may lose younger changes."""
+STORE_SENT_S: Final = 600.0
+"""The same for what the gateways have sent, which changes all the time and only spares repetitions. Guess."""
 REJECTED_S: Final = 3600.0
 """When messages are sent again that are like those that the broker has rejected. Guess."""
 
@@ -85,7 +91,7 @@ class BridgeAt(NamedTuple):
     inward: tuple[Filter, ...]
     outward: tuple[Filter, ...]
     memory: Path | None = None
-    """File for `PendingRetained`; None: nothing is stored."""
+    """File for `pending_retained`; None: nothing is stored."""
 
 
 class BridgeStatistics(NamedTuple):
@@ -111,6 +117,10 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
 
     old_values: set[int] | None
     """See `Node.old_values`."""
+
+    @property
+    def clients(self) -> EmbeddedBroker:
+        """The broker, which has the delivery log."""
 
     def subscribe(self, callback: Callable[[list[Delivered]], None]) -> None:
         """Call back with every batch of messages that the mesh delivers."""
@@ -143,10 +153,14 @@ class Bridge:
         may_publish = partial(client_may_publish, device=device, client=None, secured=secured)
         filters = BridgeFilters(at.inward, at.outward, self._claim_topics.include)
         self._filters = filters
-        self._pending = PendingRetained(at.memory)
+        self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
+        self._progress = Progress(self._sent.value)
+        self._backlogs = _backlogs(at.name, filters, via, owner.clients, self._progress)
         self._outward = Outward(
-            filters, owner, via, self._on_sent, self._counters, self._pending.topics
+            filters, owner, via, self._on_sent, self._counters, self._pending.value, self._backlogs
         )
+        self._moved: tuple[list[int], int] = [], 0
+        """The positions of the backlogs, and since when they are these."""
         self._inward = Inward(filters, owner, self._outward, via, may_publish, self._note_old)
         self._dialler = BridgeDialler(f"flockmq-{device}-{at.name}", self._lookup, at.address)
         query_packet = partial(self._dialler.connect_packet, "-ask")
@@ -168,13 +182,19 @@ class Bridge:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._update_role_forever(), name=f"{self._device} bridge's role")
             group.create_task(self._store_forever(), name=f"{self._device} bridge's store")
+            for backlog in self._backlogs:
+                group.create_task(
+                    backlog.run(self._outward.flush), name=f"{self._device} bridge's backlog"
+                )
             await self._connect_forever()
 
     def leave(self) -> None:
         """Let another device take over, and disconnect. Call it before the node's last flush."""
-        self._publish_claim(self._claims.resign())
-        self._pending.topics = self._outward.unsent_topics()
+        self._publish_claim(self._claims.resign(self._progress.tell(everything=False)))
+        self._pending.value = self._outward.unsent_topics()
+        self._sent.value = self._progress.ranges()
         self._pending.write()
+        self._sent.write()
         self._deactivate()
         if self._client is not None:
             self._client.disconnect()
@@ -191,7 +211,7 @@ class Bridge:
         counters = self._counters + self._inward.counters
         counters.update(
             out=queue.acknowledged,
-            out_dropped=queue.dropped,
+            out_dropped=sum(backlog.reader.lost for backlog in self._backlogs),
             out_expired=queue.expired,
             out_refused=queue.rejected,
             claims_invalid=self._claims.invalid,
@@ -202,7 +222,7 @@ class Bridge:
             state=state if self._client is not None else "away",
             last_failure=self._last_failure or self._outward.last_rejected,
             knows_bridges=self._dialler.version is not MqttVersion.MQTT311,
-            waiting=len(queue),
+            waiting=self._outward.waiting,
             counters={name: count for name, count in sorted(counters.items()) if count},
             mqtt=self._dialler.version.value if self._client is not None else "",
         )
@@ -258,7 +278,7 @@ class Bridge:
             self._subscribed = None
         text = "%s: bridge %s is connected to %s with MQTT %s"
         logger.info(text, self._device, self._at.name, self._lookup, version.value)
-        self._publish_claim(self._claims.claim(connected=True))
+        self._claim()
 
     def _log_failure(self, reason: str) -> None:
         if reason != self._last_failure:
@@ -280,6 +300,8 @@ class Bridge:
                 self._outward.on_acknowledged(*read_puback(body))
             else:
                 self._outward.on_acknowledged(packets.parse_packet_id(body))
+            if self._progress.is_due:
+                self._claim()
         elif kind == packets.SUBACK:
             codes = read_suback(body, mqtt5=self._mqtt5)
             failures = [code for code in codes if code >= FAILURE]
@@ -312,21 +334,48 @@ class Bridge:
     async def _update_role_forever(self) -> None:
         while True:
             self._update_role()
-            if self._claims.is_due(time.monotonic_ns()):
-                self._publish_claim(self._claims.claim(connected=self._client is not None))
+            self._outward.flush()
+            now_ns = time.monotonic_ns()
+            if self._claims.is_due(
+                now_ns, asks=self._is_stuck(now_ns) or len(self._outward.queue) > 0
+            ):
+                self._claim()
             await asyncio.sleep(ROLE_S)
+
+    def _is_stuck(self, now_ns: int) -> bool:
+        """Return whether the oldest message of a backlog has been the same for a claim's lifetime."""
+        positions = [
+            backlog.reader.position for backlog in self._backlogs if backlog.reader.waiting
+        ]
+        if not set(positions) & set(self._moved[0]):
+            self._moved = positions, now_ns
+        return now_ns - self._moved[1] > CLAIM_MS * MS
+
+    def _claim(self) -> None:
+        has_all = bool(self._claims.others(time.monotonic_ns()))
+        claim = self._claims.claim(
+            connected=self._client is not None,
+            behind_ms=self._outward.behind_ms(),
+            sent=self._progress.tell(everything=has_all),
+            has_all=has_all,
+        )
+        self._publish_claim(claim)
 
     def _update_role(self) -> None:
         """Start or stop exchanging messages, depending on the claims."""
         now_ns = time.monotonic_ns()
         client = self._client
         has_changed = self._claims.update(now_ns, connected=client is not None)
-        others = self._claims.others(now_ns).values()
-        other_active = not self._claims.active and any(c.state == "active" for c in others)
-        self._outward.update_role(other_active=other_active)
-        if other_active:
+        others = () if self._claims.active else self._claims.others(now_ns).values()
+        active = next((claim for claim in others if claim.state == "active"), None)
+        if active is None and self._syncing is None:
+            self._outward.close()  # it may have sent what the active device had passed over
+        self._outward.update_role(active)
+        if active is not None:
             self._was_replaced = True
             self._sync.on_other_active()
+            if client is not None and not self._outward.is_open:
+                self._outward.open(client)
         if not has_changed or client is None:
             return
         if self._claims.active:
@@ -366,15 +415,18 @@ class Bridge:
     # Messages.
 
     async def _store_forever(self) -> None:
-        """Store which retained values are not sent yet, and retry rejected messages every REJECTED_S."""
+        """Store what is sent and what is not, and retry rejected messages every REJECTED_S."""
         loop = asyncio.get_running_loop()
-        retry_s = loop.time() + REJECTED_S
+        retry_s, store_sent_s = loop.time() + REJECTED_S, loop.time() + STORE_SENT_S
         while True:
             await asyncio.sleep(STORE_S)
-            self._pending.topics = self._outward.unsent_topics()
-            if self._pending.is_due:
-                with suppress(RuntimeError):  # no thread can be started now
-                    await asyncio.to_thread(self._pending.write)
+            self._pending.value = self._outward.unsent_topics()
+            if loop.time() >= store_sent_s:
+                self._sent.value, store_sent_s = self._progress.ranges(), loop.time() + STORE_SENT_S
+            for memory in (self._pending, self._sent):
+                if memory.is_due:
+                    with suppress(RuntimeError):  # no thread can be started now
+                        await asyncio.to_thread(memory.write)
             if loop.time() >= retry_s:
                 self._outward.forget_rejected()
                 retry_s = loop.time() + REJECTED_S
@@ -385,12 +437,36 @@ class Bridge:
             if not self._claim_topics.include(message.topic):
                 self._outward.on_delivered(message)
             elif not message.rebuild and message.origin == message.topic.split("/")[4]:
-                self._claims.on_claim(message.origin, message.payload, time.monotonic_ns())
+                claim = self._claims.on_claim(message.origin, message.payload, time.monotonic_ns())
+                if claim is not None:
+                    self._progress.on_claim(claim.sent)
                 self._update_role()
         self._outward.flush()
 
     def _on_sent(self, topic: str, payload: bytes) -> None:
         self._inward.on_sent(topic, payload)
+
+
+def _backlogs(
+    name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker, progress: Progress
+) -> list[Backlog]:
+    """Return the backlog of the filters without `keep`, and that of the others, so that a week of those delays none.
+
+    Both are always there, since messages may wait from before the filters were changed.
+    """
+
+    def backlog(reader_name: str, *, is_kept: bool) -> Backlog:
+        def wants(topic: str, qos: int, via: int) -> bool:
+            is_logged = via != mark and filters.is_logged(topic, qos)
+            return is_logged and (filters.keep_s(topic) > 0) is is_kept
+
+        own = [each for each in filters.outward if (each.keep_s > 0) is is_kept]
+        keep_s = max((each.keep_s for each in own), default=0.0)
+        reader = broker.log_reader(reader_name, [each.topic_filter for each in own], keep_s)
+        reader.wants = wants
+        return Backlog(reader, progress, is_kept=is_kept)
+
+    return [backlog(name, is_kept=False), backlog(f"{name} (keep)", is_kept=True)]
 
 
 def _mark(name: str) -> int:

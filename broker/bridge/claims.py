@@ -6,6 +6,8 @@ none is active, the connected device with the smallest id takes over. But if all
 active last has RETURN_MS to come back, since the broker has queued messages for it. A claim is valid for CLAIM_MS.
 Before it takes over, a device waits SETTLE_MS for claims that cross its own.
 
+A claim also says how far its device has sent the mesh's messages (`progress.py`).
+
 All devices of the mesh pass claims on. So a device that stands by alone says nothing while it hears the active one:
 only several have to agree on who takes over.
 
@@ -16,10 +18,11 @@ split, the smaller id remains active.
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import msgspec
 
+from flockmq.broker.bridge.sent_clocks import Ranges  # noqa: TC001 - msgspec reads the annotation
 from flockmq.broker.mesh.limits import MS
 
 __all__ = ["Claim", "Claims"]
@@ -38,11 +41,16 @@ CLAIMS_MAX: Final = 64
 """Devices attached to one foreign broker; more than two are unusual."""
 
 
-class Claim(msgspec.Struct, frozen=True):
+class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     """What an attached device publishes about itself."""
 
     state: Literal["active", "standby", "gone"]
     connected: bool
+    behind_ms: int | None = None
+    """How long the oldest message has waited that it has still to send; None from releases up to 0.3.0."""
+    sent: Ranges = {}
+    has_all: bool = False
+    """Whether `sent` has all streams, not only those that have moved on."""
 
 
 _decode: Final = msgspec.json.Decoder(Claim).decode
@@ -78,21 +86,22 @@ class Claims:
         self._last_active = ""
         """The device that was active last; empty if none is known."""
 
-    def on_claim(self, device: str, payload: bytes, now_ns: int) -> None:
-        """Handle a claim of an attached device; an invalid one is counted."""
+    def on_claim(self, device: str, payload: bytes, now_ns: int) -> Claim | None:
+        """Handle and return the claim of another attached device; an invalid one is counted."""
         if device == self._device:
-            return
+            return None
         try:
             claim = _decode(payload)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             self.invalid += 1
-            return
+            return None
         if claim.state == "active":
             self._last_active = device
         if claim.state == "gone":
             self._others.pop(device, None)
         elif device in self._others or len(self._others) < CLAIMS_MAX:
             self._others[device] = (claim, now_ns)
+        return claim
 
     def others(self, now_ns: int) -> dict[str, Claim]:
         """Return the valid claims of other devices."""
@@ -142,9 +151,12 @@ class Claims:
                 return True
         return any(claim.connected and device < self._device for device, claim in others.items())
 
-    def is_due(self, now_ns: int) -> bool:
-        """Return whether to publish this device's claim now; the next one is then due after CLAIM_EVERY_MS."""
-        if now_ns < self._next_claim_ns or self._may_be_silent(now_ns):
+    def is_due(self, now_ns: int, *, asks: bool = False) -> bool:
+        """Return whether to publish this device's claim now; the next one is then due after CLAIM_EVERY_MS.
+
+        A device that `asks` what the others have sent is not silent.
+        """
+        if now_ns < self._next_claim_ns or (not asks and self._may_be_silent(now_ns)):
             return False
         self._next_claim_ns = now_ns + CLAIM_EVERY_MS * MS
         return True
@@ -155,11 +167,11 @@ class Claims:
             return False
         return all(claim.state == "active" for claim in self.others(now_ns).values())
 
-    def claim(self, *, connected: bool) -> bytes:
-        """Return this device's claim."""
-        return _encode(Claim("active" if self.active else "standby", connected))
+    def claim(self, *, connected: bool, **progress: Any) -> bytes:
+        """Return this device's claim, with further fields of `Claim`."""
+        return _encode(Claim("active" if self.active else "standby", connected, **progress))
 
-    def resign(self) -> bytes:
+    def resign(self, sent: Ranges | None = None) -> bytes:
         """Return this device's last claim, after which another one takes over at once."""
         self.active = False
-        return _encode(Claim("gone", connected=False))
+        return _encode(Claim("gone", connected=False, sent=sent or {}))

@@ -31,6 +31,8 @@ class Filter(NamedTuple):
     """Highest QoS at which they cross: 0 or 1."""
     retain: bool = False
     """Whether the foreign broker keeps the newest one on each topic, though the mesh does not."""
+    keep_s: float = 0.0
+    """How long messages of any QoS wait for the foreign broker; 0: only those of QoS 1 do, as long as there is room."""
 
 
 class _Crossing(NamedTuple):
@@ -42,6 +44,8 @@ class _Crossing(NamedTuple):
     """See `Filter.retain`."""
     enters: bool
     """Whether it enters the mesh."""
+    keep_s: float = 0.0
+    """See `Filter.keep_s`."""
 
 
 class BridgeFilters:
@@ -70,9 +74,18 @@ class BridgeFilters:
         """Return the highest QoS at which a topic is sent to the broker, or None if it is not sent."""
         return self._look_up(topic).qos
 
-    def is_kept(self, topic: str) -> bool:
+    def is_retained_there(self, topic: str) -> bool:
         """Return whether the broker keeps the newest message on a topic, though the mesh does not."""
         return self._look_up(topic).retain
+
+    def keep_s(self, topic: str) -> float:
+        """Return how long messages of any QoS on a topic wait for the broker; 0 if no filter says so."""
+        return self._look_up(topic).keep_s
+
+    def is_logged(self, topic: str, qos: int) -> bool:
+        """Return whether a message waits in the delivery log until the broker has it."""
+        crossing = self._look_up(topic)
+        return bool(crossing.keep_s or (qos and crossing.qos))
 
     def is_two_way(self, topic: str) -> bool:
         """Return whether a topic crosses in both directions."""
@@ -98,7 +111,8 @@ class BridgeFilters:
         enters = any(matches(topic) for matches in self._enters)
         # One that enters, too, would come back as a retained value of the mesh.
         retain = not enters and any(each.retain for each in found)
-        return _Crossing(max((each.qos for each in found), default=None), retain, enters)
+        keep_s = max((each.keep_s for each in found), default=0.0)
+        return _Crossing(max((each.qos for each in found), default=None), retain, enters, keep_s)
 
 
 def without_covered(filters: Iterable[Filter]) -> list[Filter]:

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq.broker.bridge.echo import Echoes
 from flockmq.broker.bridge.filters import without_covered
-from flockmq.broker.bridge.properties import are_equal, without_expiry
+from flockmq.broker.bridge.properties import are_equal, without_times
 from flockmq.broker.errors import MalformedPacket, Refused, StoreFailed, TooLong
 from flockmq.broker.mesh.limits import MS
 from flockmq.broker.mesh.wire.expiry import reduce_expiry
@@ -389,7 +389,7 @@ class Inward:
         before = self._last_hashes.pop(topic, None)
         if len(self._last_hashes) >= HASHES_MAX:
             del self._last_hashes[next(iter(self._last_hashes))]
-        self._last_hashes[topic] = hash((payload, without_expiry(properties)))
+        self._last_hashes[topic] = hash((payload, without_times(properties)))
         return before == self._last_hashes[topic]
 
     async def _until_committed(self) -> None:

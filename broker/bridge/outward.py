@@ -1,20 +1,22 @@
 """The outward half of a bridge: sends messages of the mesh to a foreign broker.
 
 Messages on topics that match the configured filters are sent, except those that entered through a bridge of the same
-name, those on the devices' own topics, and those that the mesh replays after a restart. Every attached device queues
-QoS 1 messages until their PUBACK (`send_queue.py`), unless another device is active and sends them. QoS 0 messages are
-sent by the active device only, or dropped and counted while the broker does not read.
+name, those on the devices' own topics, and those that the mesh replays after a restart. Those at QoS 1, and all that a
+filter says to keep, wait in the delivery log of every attached device (`backlog.py`) until their PUBACK
+(`send_queue.py`). The active device sends them. One that stands by sends only what the active one has passed over,
+since it never got it. Other QoS 0 messages are sent by the active device at once, or dropped and counted while the
+broker does not read.
 
 Retained values are sent at QoS 1 and never given up: one that finds no room is sent later, with its value at that time.
-`has_newer` returns whether the mesh has a value that the broker has not received; the broker's value is then out of
-date.
+A message of the log whose value was replaced meanwhile is not retained at the broker. `has_newer` returns whether the
+mesh has a value that the broker has not received; the broker's value is then out of date.
 
 At a broker without QoS 1, the answer to a ping takes the place of PUBACKs. MQTT 5 brokers get the messages' properties.
 Others cannot expire a retained value, so it is deleted there in time. If the device was away or off at that time, it
 first finds out whether the broker has a newer value.
 
-If there is no room, the oldest messages are dropped and counted. A message that the broker rejects is removed, counted
-and logged. The caller reconnects, and decides which device is active.
+A message that the broker rejects is removed, counted and logged. The caller reconnects, and decides which device is
+active.
 """
 
 from __future__ import annotations
@@ -26,15 +28,17 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq.broker.bridge.send_queue import (
-    BYTES_MAX,
+    ANY_BYTES,
     IN_FLIGHT_MAX,
     Outgoing,
     PublishEncoder,
     SendQueue,
 )
+from flockmq.broker.mesh.clock import wall_ms_of
 from flockmq.broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
 from flockmq.broker.mesh.wire.expiry import expiry_ms
 from flockmq.broker.mqtt.client.packet_connection import UNSENT_HIGH_BYTES
+from flockmq.broker.mqtt.made_time import with_time
 from flockmq.broker.mqtt.reason_codes import (
     NOT_AUTHORIZED,
     PACKET_TOO_LARGE,
@@ -43,14 +47,18 @@ from flockmq.broker.mqtt.reason_codes import (
 )
 from flockmq.broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq.broker.runtime.tasks import start_task
+from flockmq.broker.runtime.wall_clock import wall_ms
 
 if TYPE_CHECKING:
     import asyncio
     from collections import Counter
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Sequence
 
+    from flockmq.broker.bridge.backlog import Backlog
+    from flockmq.broker.bridge.claims import Claim
     from flockmq.broker.bridge.filters import BridgeFilters
     from flockmq.broker.delivered import Delivered
+    from flockmq.broker.log.entry import Entry
     from flockmq.broker.mqtt.client.client import Client
 
 __all__ = ["Outward", "OutwardOwner"]
@@ -63,7 +71,11 @@ UPGRADE_S: Final = 60.0
 """If the broker disconnects twice within this time, it may be rejecting a QoS 0 message, for which there is no PUBACK.
 For the same time, these messages are then sent at QoS 1, so that the queue finds out which one it is. Guess."""
 UPGRADED_MESSAGES_MAX: Final = 1_000
-"""Meanwhile, a QoS 0 message is dropped if this many messages wait, so that it takes no room from QoS 1. Guess."""
+UPGRADED_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Meanwhile, a QoS 0 message is dropped if this much waits in memory. Guesses."""
+PASSED_OVER_MS: Final = 10_000
+"""A message that the active device has not reported, although all that wait there are younger by this much, has not
+reached it. Three lifetimes of a claim, so that a device that stands by has asked. Guess."""
 EXPIRED_MS: Final = 2_000
 """How long after its expiry a retained value is deleted at the broker. The mesh deletes it within a second."""
 EXPIRING_MAX: Final = 20_000
@@ -83,6 +95,9 @@ class OutwardOwner(Protocol):
 
     def retained_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
+
+    def retained_clock(self, topic: str) -> int:
+        """Return when a retained value was written; 0 if there never was one."""
 
     def awaits_value(self, topic: str) -> bool:
         """Return whether there is a large retained value that has not arrived here yet."""
@@ -108,6 +123,7 @@ class Outward:
         on_sent: Called with topic and payload of each message that is sent, since the broker may send it back.
         counters: Counts dropped messages.
         pending: Topics whose retained values the broker had not received when the device stopped.
+        backlogs: What waits in the delivery log.
     """
 
     def __init__(
@@ -118,6 +134,7 @@ class Outward:
         on_sent: Callable[[str, bytes], None],
         counters: Counter[str],
         pending: Iterable[str] = (),
+        backlogs: Sequence[Backlog] = (),
     ) -> None:
         self._filters = filters
         self._owner = owner
@@ -125,13 +142,14 @@ class Outward:
         self._on_sent = on_sent
         self._counters = counters
         self._client: Client | None = None
-        """None unless this device is active and connected."""
+        """None unless this device is connected, and it or another one is active."""
+        self._backlogs = backlogs
         self._pinging: asyncio.Task[None] | None = None
         """Acknowledges messages on this connection if the broker does not."""
-        self._other_active = False
-        """Whether another device is active, and sends the messages."""
-        self._pending: dict[str, None] = dict.fromkeys(pending)
-        """Topics whose retained values must be sent, with their values at that time."""
+        self._other_active: Claim | None = None
+        """The claim of another device that is active, and sends the messages."""
+        self._pending: dict[str, int] = {}
+        """Topics whose retained values are sent next, with their values at that time; only the keys count."""
         self._encoder = PublishEncoder()
         self._expiring: dict[str, _Expiring] = {}
         """By topic; empty if the broker supports MQTT 5."""
@@ -151,9 +169,27 @@ class Outward:
         self.queue = SendQueue()
         self.last_rejected = ""
         """Describes the last message that the broker rejected."""
+        for topic in pending:
+            self.send_retained(topic)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it may send."""
+        return self._client is not None
+
+    @property
+    def waiting(self) -> int:
+        """How many messages the broker has not acknowledged."""
+        logged = sum(backlog.reader.waiting for backlog in self._backlogs)
+        return logged + self.queue.count_without_ticket()
+
+    def behind_ms(self) -> int:
+        """Return how long the oldest message of the log has waited."""
+        readers = [backlog.reader for backlog in self._backlogs if backlog.reader.waiting]
+        return max([0, *(wall_ms() - reader.since_ms for reader in readers)])
 
     def open(self, client: Client) -> None:
-        """Start sending: this device is active, and the broker has answered."""
+        """Start sending: the broker has answered."""
         self._client = client
         self._pinging = None
         self._encoder = PublishEncoder(client.mqtt5, client.connack)
@@ -179,12 +215,16 @@ class Outward:
         self._client = None
         self._acknowledged = None
 
-    def update_role(self, *, other_active: bool) -> None:
-        """Queue messages, or leave them to the device that is active. Called ten times a second."""
+    def update_role(self, active: Claim | None) -> None:
+        """Send messages, or leave them to the other device whose claim this is. Called ten times a second."""
+        other_active = active is not None
         if other_active and not self._other_active:
             self.queue.clear()
             self._pending.clear()
-        self._other_active = other_active
+            for backlog in self._backlogs:
+                backlog.put_back()
+                backlog.retained.clear()
+        self._other_active = active
         now_s = time.monotonic()
         self._upgrades = now_s < self._upgrade_until_s or self.queue.sends_singly
         if self._recent_s:
@@ -194,8 +234,8 @@ class Outward:
                 if now_s - changed_s < RECENT_S
             }
             if not other_active:
-                # The other device may have stopped before it sent them.
-                self._pending.update(dict.fromkeys(recent_s))
+                for topic in recent_s:  # the other device may have stopped before it sent them
+                    self.send_retained(topic)
                 recent_s = {}
             self._recent_s = recent_s
         if self._expiring:
@@ -203,8 +243,7 @@ class Outward:
 
     def on_delivered(self, message: Delivered) -> None:
         """Send or queue a message of the mesh, if it matches the filters. Call `flush` after the last one."""
-        qos = self._filters.outward_qos(message.topic)
-        if qos is None:
+        if self._filters.outward_qos(message.topic) is None:
             return
         if message.retained and not self._encoder.mqtt5:
             self._note_expiry(message)
@@ -219,21 +258,25 @@ class Outward:
             if message.retained:
                 self._recent_s[message.topic] = time.monotonic()
             return
+        if self._filters.is_logged(message.topic, message.qos):
+            if message.retained:
+                self.send_retained(message.topic)  # unless the log brings it
+            return
         outgoing = self._outgoing(
             message.topic,
             message.payload,
             message.properties,
-            message.made_ns,
+            message.made_ns // MS,
             retained=message.retained,
         )
-        if not message.retained and self._filters.is_kept(message.topic):
-            outgoing = outgoing._replace(kept=True)
-        if (message.qos and qos) or (self._upgrades and len(self.queue) < UPGRADED_MESSAGES_MAX):
-            self._enqueue(outgoing)
+        queue = self.queue
+        has_room = len(queue) < UPGRADED_MESSAGES_MAX and queue.waiting_bytes < UPGRADED_BYTES_MAX
+        if self._upgrades and has_room:
+            queue.add(outgoing)
         elif message.retained:
             # At QoS 0 it could be lost with the connection, and the broker would keep the old value.
-            if client is not None and len(self.queue) < IN_FLIGHT_MAX:
-                self._enqueue(outgoing)
+            if client is not None and len(queue) < IN_FLIGHT_MAX:
+                queue.add(outgoing)
             else:
                 self.send_retained(message.topic)
         elif client is not None and not self._upgrades and client.unsent_bytes <= UNSENT_HIGH_BYTES:
@@ -242,13 +285,19 @@ class Outward:
             self._counters["out_fresh_dropped"] += 1
 
     def send_retained(self, topic: str) -> None:
-        """Send the retained value of a topic at the next `flush` that has room."""
-        self._pending[topic] = None
-        if len(self._pending) > PENDING_MAX:
-            for oldest in list(islice(self._pending, 2)):
-                del self._pending[oldest]
+        """Send the retained value of a topic as soon as there is room, after the older messages on that topic."""
+        is_kept = self._filters.keep_s(topic) > 0
+        backlog = next((each for each in self._backlogs if each.is_kept is is_kept), None)
+        if backlog is None:
+            self._pending[topic] = 0
+        else:
+            backlog.hold_retained(topic)
+        topics = self._pending if backlog is None else backlog.retained
+        if len(topics) > PENDING_MAX:
+            for oldest in list(islice(topics, 2)):
+                del topics[oldest]
                 if any(self._owner.retained_entries(oldest)):
-                    self._pending[oldest] = None
+                    topics[oldest] = topics[topic]
 
     def on_acknowledged(self, packet_id: int, code: int = SUCCESS) -> None:
         """Handle a PUBACK, with the reason code of MQTT 5."""
@@ -267,15 +316,14 @@ class Outward:
     def flush(self) -> None:
         """Send what waits, as long as the broker reads."""
         client = self._client
-        if client is None or client.unsent_bytes > UNSENT_HIGH_BYTES:
+        if client is not None and client.unsent_bytes > UNSENT_HIGH_BYTES:
+            client = None
+        if client is not None:
+            self._add_pending()
+        self._add_logged(may_send=client is not None)
+        if client is None:
             return
-        while self._pending and len(self.queue) < IN_FLIGHT_MAX:
-            # No more than can be sent now, so that none of it is dropped.
-            topic = next(iter(self._pending))
-            del self._pending[topic]
-            for _, payload, _ in self._owner.retained_entries(topic):
-                properties = self._owner.retained_properties(topic)
-                self._enqueue(self._outgoing(topic, payload, properties, retained=True))
+        self._add_pending()
         sent, data, too_long = self.queue.next_packets(_now_ms())
         for message in too_long:
             self._log_reason(message, PACKET_TOO_LARGE)
@@ -285,6 +333,68 @@ class Outward:
             client.write(data)
             if not client.connack.maximum_qos and (self._pinging is None or self._pinging.done()):
                 self._pinging = start_task(self._acknowledge_by_pings(client), "a bridge's pings")
+
+    def _add_pending(self) -> None:
+        """Queue retained values, as many as can be sent now."""
+        while self._pending and len(self.queue) < IN_FLIGHT_MAX:
+            topic = next(iter(self._pending))
+            del self._pending[topic]
+            for _, payload, _ in self._owner.retained_entries(topic):
+                properties = self._owner.retained_properties(topic)
+                self.queue.add(self._outgoing(topic, payload, properties, retained=True))
+
+    def _add_logged(self, *, may_send: bool) -> None:
+        """Queue messages of the backlogs in turns, as many as can be sent now, and skip those that are not needed."""
+        while any([self._add_next(each, may_send=may_send) for each in self._backlogs]):  # noqa: C419 - each has its turn
+            pass
+        for backlog in self._backlogs:
+            backlog.settle()
+            if may_send and backlog.retained:
+                self._pending.update(dict.fromkeys(backlog.due_retained(), 0))
+
+    def _add_next(self, backlog: Backlog, *, may_send: bool) -> bool:
+        """Queue or skip the next message of a backlog, and return whether that was possible."""
+        entry = backlog.peek()
+        if entry is None:
+            return False
+        if self._other_active and not _is_passed_over(entry, self._other_active):
+            return False
+        if self._is_skipped(entry, backlog):
+            backlog.take().finish(is_sent=False)
+            return True
+        if not may_send or len(self.queue) >= IN_FLIGHT_MAX:
+            return False
+        topic, properties, ticket = entry.topic, entry.properties, backlog.take()
+        is_present = entry.retained and self._owner.retained_clock(topic) == entry.clock
+        if is_present:
+            backlog.retained.pop(topic, None)
+        elif entry.retained and not self._other_active and topic not in backlog.retained:
+            backlog.hold_retained(topic)  # so that subscribers end with the present value
+        if backlog.is_kept:
+            properties = with_time(properties, wall_ms_of(entry.clock))
+        message = self._outgoing(
+            topic, entry.payload, properties, ticket.read_ms, retained=is_present
+        )
+        self.queue.add(message._replace(ticket=ticket))
+        return True
+
+    def _is_skipped(self, entry: Entry, backlog: Backlog) -> bool:
+        """Return whether a message of the log is not for the broker any more, and count it if it is too old."""
+        topic, filters = entry.topic, self._filters
+        if filters.outward_qos(topic) is None:  # the filters have changed
+            return True
+        if (active := self._other_active) and (
+            active.behind_ms is None or filters.is_two_way(topic)
+        ):
+            # An earlier release does not say what it has sent. What enters, too, would come back at the active device.
+            return True
+        keep_s = filters.keep_s(topic) if backlog.is_kept else 0.0
+        if entry.has_expired or 0 < keep_s * 1000 < wall_ms() - entry.at_ms:
+            self.queue.expired += 1
+            if entry.retained and not self._other_active:
+                self.send_retained(topic)  # the broker's value is outdated
+            return True
+        return False
 
     async def _acknowledge_by_pings(self, client: Client) -> None:
         """Acknowledge the messages that were sent before a ping which the broker has answered."""
@@ -324,7 +434,7 @@ class Outward:
         if expiring is None or expiring.value != hash(payload):
             return False
         del self._expiring[topic]
-        self._pending[topic] = None
+        self.send_retained(topic)
         self.flush()
         return True
 
@@ -333,6 +443,7 @@ class Outward:
         return (
             topic in self.queue.retained_topics
             or topic in self._pending
+            or any(topic in backlog.retained for backlog in self._backlogs)
             or (self._acknowledged is not None and topic in self._acknowledged)
         )
 
@@ -351,6 +462,7 @@ class Outward:
         if not self._filters.inward:
             return []
         topics = {*self._pending, *self.queue.retained_topics, *self.conflicts}
+        topics.update(*(backlog.retained for backlog in self._backlogs))
         if not self._other_active:
             topics.update(self._expired_topics(_now_ms()))
         return sorted(topic for topic in topics if self._filters.is_two_way(topic))
@@ -358,13 +470,14 @@ class Outward:
     # Inside.
 
     def _outgoing(
-        self, topic: str, payload: bytes, properties: bytes, made_ns: int = 0, *, retained: bool
+        self, topic: str, payload: bytes, properties: bytes, from_ms: int = 0, *, retained: bool
     ) -> Outgoing:
-        """Describe a message for the broker. `made_ns` is when it was published; 0 for now."""
+        """Describe a message for the broker. Its expiry counts from `from_ms` on the monotonic clock; 0 for now."""
         lifetime_ms, expires_ms = expiry_ms(properties), 0
         if lifetime_ms:
-            expires_ms = (made_ns // MS or _now_ms()) + lifetime_ms
-        return Outgoing(topic, payload, retained, properties, expires_ms)
+            expires_ms = (from_ms or _now_ms()) + lifetime_ms
+        is_retained_there = not retained and self._filters.is_retained_there(topic)
+        return Outgoing(topic, payload, retained, properties, expires_ms, is_retained_there)
 
     def _note_expiry(self, message: Delivered) -> None:
         """Remember when a retained value expires, even if another device sends it or it was sent before a restart."""
@@ -395,7 +508,7 @@ class Outward:
             topics = self._expired_topics(before_ms)
             for topic in topics:
                 del self._expiring[topic]
-                self._pending[topic] = None  # the mesh has deleted it
+                self.send_retained(topic)  # the mesh has deleted it
             if topics:
                 self.flush()
 
@@ -403,16 +516,11 @@ class Outward:
         """Send a message at QoS 0."""
         packet = self._encoder.encode(message, _now_ms())
         if packet is None:
-            self.queue.note_rejected(message.topic, BYTES_MAX)
+            self.queue.note_rejected(message.topic, ANY_BYTES)
             self._log_reason(message, PACKET_TOO_LARGE)
         else:
             self._on_sent(message.topic, message.payload)
             client.write(packet)
-
-    def _enqueue(self, message: Outgoing) -> None:
-        for dropped in self.queue.add(message):
-            if dropped.retained:
-                self.send_retained(dropped.topic)
 
     def _log_rejected(self, message: Outgoing) -> None:
         self.last_rejected = f"rejects {len(message.payload)} bytes on {message.topic!r}"
@@ -432,6 +540,13 @@ class Outward:
             self._rejected_log_s = now_s
             text = "the broker rejects a message of %d bytes on %r, so the message is dropped: %s"
             logger.warning(text, size_bytes, message.topic, reason)
+
+
+def _is_passed_over(entry: Entry, active: Claim) -> bool:
+    """Return whether the active device will not report a message any more."""
+    if active.behind_ms is None:
+        return True
+    return active.has_all and wall_ms() - entry.at_ms >= active.behind_ms + PASSED_OVER_MS
 
 
 def _now_ms() -> int:

@@ -1,6 +1,7 @@
 """Compares the MQTT 5 properties of a retained value in the mesh and at a foreign broker.
 
-The message expiry interval counts down on both sides, and brokers may send the properties in another order.
+The message expiry interval counts down on both sides, only the broker's value may have a time, and brokers may send the
+properties in another order.
 """
 
 from __future__ import annotations
@@ -8,19 +9,24 @@ from __future__ import annotations
 from typing import Final
 
 from flockmq.broker.mesh.wire.expiry import expiry_ms
+from flockmq.broker.mqtt.made_time import TIME_PROPERTY
 from flockmq.broker.mqtt.properties import MESSAGE_EXPIRY, split_properties
 
-__all__ = ["are_equal", "without_expiry"]
+__all__ = ["are_equal", "without_times"]
 
 EXPIRY_DIFFERENCE_MS: Final = 5_000
 """Values that expire within this time of each other count as equal. Guess."""
 
 
-def without_expiry(properties: bytes) -> bytes:
-    """Return the other properties, ordered by type."""
+def without_times(properties: bytes) -> bytes:
+    """Return the properties but for expiry and time, ordered by type."""
     if not properties:
         return b""
-    each = [one for one in split_properties(properties) if one[0] != MESSAGE_EXPIRY]
+    each = [
+        one
+        for one in split_properties(properties)
+        if one[0] != MESSAGE_EXPIRY and not one.startswith(TIME_PROPERTY)
+    ]
     each.sort(key=lambda one: one[0])
     return b"".join(each)
 
@@ -33,5 +39,5 @@ def are_equal(ours: bytes, theirs: bytes) -> bool:
     return (
         bool(ours_ms) == bool(theirs_ms)
         and abs(ours_ms - theirs_ms) <= EXPIRY_DIFFERENCE_MS
-        and without_expiry(ours) == without_expiry(theirs)
+        and without_times(ours) == without_times(theirs)
     )

@@ -1,9 +1,8 @@
 """The QoS 1 messages that a bridge sends to the foreign broker, in order and until they are acknowledged; no I/O.
 
-At most IN_FLIGHT_MAX messages are in flight. The others wait in a queue of limited length while the broker is away or
-slow. When it is full, the oldest is dropped and counted, as for an absent local subscriber, so that a broker never
-holds up a link. After a reconnect, the messages in flight are sent again, in order and marked as duplicates, before any
-new one.
+At most IN_FLIGHT_MAX messages are in flight. The caller adds more only when there is room: a backlog stays in the
+delivery log (`backlog.py`). After a reconnect, the messages in flight are sent again, in order and marked as
+duplicates, before any new one.
 
 With MQTT 5, a broker can reject a message in its PUBACK, and names the longest packet that it accepts. Longer ones are
 not sent. A broker without QoS 1 gets all messages at QoS 0; the caller then finds out when they have arrived. A message
@@ -32,15 +31,22 @@ from flockmq.broker.mqtt.properties import with_length
 if TYPE_CHECKING:
     from collections.abc import KeysView
 
-__all__ = ["IN_FLIGHT_MAX", "REJECTED_HANG_UPS", "Outgoing", "PublishEncoder", "SendQueue"]
+    from flockmq.broker.log.entry import Entry
+
+__all__ = [
+    "ANY_BYTES",
+    "IN_FLIGHT_MAX",
+    "REJECTED_HANG_UPS",
+    "Outgoing",
+    "PublishEncoder",
+    "SendQueue",
+    "Ticket",
+]
 
 IN_FLIGHT_MAX: Final = 20
 """Messages without a PUBACK: by default, Mosquitto accepts no more from a client."""
-MESSAGES_MAX: Final = 10_000
-BYTES_MAX: Final = 8 * 1024 * 1024
-"""Messages that wait for the broker: as many as for an absent local subscriber."""
-OVERHEAD_BYTES: Final = 200
-"""What Python needs for each message."""
+ANY_BYTES: Final = 1 << 30
+"""More than any payload."""
 SUSPECT_HANG_UPS: Final = 2
 """Disconnections with a message in flight before messages are sent one at a time; the first may be a restart."""
 REJECTED_HANG_UPS: Final = 5
@@ -50,6 +56,21 @@ TOO_LONG_BYTES: Final = 1024
 make it disconnect again. Guess."""
 REJECTED_TOPICS_MAX: Final = 1_000
 """Topics on which the broker has rejected a message; beyond that, the oldest is forgotten. Guess."""
+
+
+class Ticket:
+    """A message of the delivery log on its way to the broker. `read_ms` is on the monotonic clock."""
+
+    __slots__ = ("entry", "is_done", "is_sent", "read_ms")
+
+    def __init__(self, entry: Entry, read_ms: int) -> None:
+        self.entry = entry
+        self.read_ms = read_ms
+        self.is_done = self.is_sent = False
+
+    def finish(self, *, is_sent: bool = True) -> None:
+        """Note that it needs nothing more. `is_sent`: nor from other gateways, as the broker has or refuses it."""
+        self.is_done, self.is_sent = True, is_sent
 
 
 class Outgoing(NamedTuple):
@@ -62,13 +83,10 @@ class Outgoing(NamedTuple):
     """Its MQTT 5 properties."""
     expires_ms: int = 0
     """When it expires, on the monotonic clock; 0 if it does not."""
-    kept: bool = False
+    is_retained_there: bool = False
     """Whether the broker retains it although the mesh does not."""
-
-    @property
-    def size_bytes(self) -> int:
-        """How much it counts towards BYTES_MAX."""
-        return len(self.topic) + len(self.payload) + len(self.properties) + OVERHEAD_BYTES
+    ticket: Ticket | None = None
+    """Is finished when the message leaves the queue; None if it is not from the log."""
 
     def has_expired(self, now_ms: int) -> bool:
         """Return whether its message expiry interval has passed."""
@@ -96,7 +114,7 @@ class PublishEncoder(NamedTuple):
         if not self.limits.maximum_qos:
             packet_id, duplicate = 0, False
         flags = bool(packet_id) << 1 | duplicate << 3
-        flags |= (message.retained or message.kept) and self.limits.retain_available
+        flags |= (message.retained or message.is_retained_there) and self.limits.retain_available
         topic_field = packets.string_field(message.topic)
         if not self.mqtt5:
             return packets.publish_frame(flags, topic_field, message.payload, packet_id)
@@ -114,8 +132,6 @@ class SendQueue:
     """The QoS 1 messages for one broker."""
 
     def __init__(self) -> None:
-        self.dropped = 0
-        """Messages that found no room."""
         self.acknowledged = 0
         self.rejected = 0
         """Messages that were removed because the broker rejects them, or disconnects on them."""
@@ -123,7 +139,8 @@ class SendQueue:
         """Messages that were removed because they had expired."""
         self._encoder = PublishEncoder()
         self._waiting: deque[Outgoing] = deque()
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
+        """Payloads of the messages that are not in flight yet."""
         self._in_flight: dict[int, Outgoing] = {}
         """Messages that were sent and not acknowledged, by packet id."""
         self._sent_ids: dict[int, None] = {}
@@ -131,7 +148,7 @@ class SendQueue:
         self._hang_ups: Counter[int] = Counter()
         """How often the broker disconnected with a message in flight, by packet id."""
         self._rejected_bytes: dict[str, int] = {}
-        """Payload size of the last rejected message, by topic. BYTES_MAX if the broker rejected it without
+        """Payload size of the last rejected message, by topic. ANY_BYTES if the broker rejected it without
         disconnecting, so that later ones may be sent."""
         self._retained: Counter[str] = Counter()
         """Number of retained values that wait or are in flight, by topic."""
@@ -150,33 +167,30 @@ class SendQueue:
         """Topics with a retained value that the broker has not acknowledged."""
         return self._retained.keys()
 
+    def count_without_ticket(self) -> int:
+        """Return how many of its messages are not from the log."""
+        return sum(m.ticket is None for m in chain(self._waiting, self._in_flight.values()))
+
     def sent_ids(self) -> list[int]:
         """Return the packet ids of the messages that were sent on this connection and not acknowledged."""
         return list(self._sent_ids)
 
-    def is_rejected(self, topic: str, size_bytes: int = BYTES_MAX) -> bool:
+    def is_rejected(self, topic: str, size_bytes: int = ANY_BYTES) -> bool:
         """Return whether the broker has rejected a payload of this size, or a smaller one, on this topic."""
-        return size_bytes >= self._rejected_bytes.get(topic, BYTES_MAX + 1)
+        return size_bytes >= self._rejected_bytes.get(topic, ANY_BYTES + 1)
 
-    def add(self, message: Outgoing) -> list[Outgoing]:
-        """Queue a message, and return the oldest ones that were dropped for it."""
+    def add(self, message: Outgoing) -> None:
+        """Queue a message."""
         if self._rejected_bytes and self.is_rejected(message.topic, len(message.payload)):
             self.rejected += 1
+            _finish(message)
             if not message.retained or self._rejected_bytes[message.topic] < TOO_LONG_BYTES:
-                return []
+                return
             message = Outgoing(message.topic, b"", retained=True)
         self._waiting.append(message)
-        self._waiting_bytes += message.size_bytes
+        self.waiting_bytes += len(message.payload)
         if message.retained:
             self._retained[message.topic] += 1
-        dropped: list[Outgoing] = []
-        while len(self._waiting) > MESSAGES_MAX or self._waiting_bytes > BYTES_MAX:
-            oldest = self._waiting.popleft()
-            self._waiting_bytes -= oldest.size_bytes
-            self._forget_retained(oldest)
-            dropped.append(oldest)
-        self.dropped += len(dropped)
-        return dropped
 
     def on_connected(self, encoder: PublishEncoder) -> None:
         """Start a connection: messages in flight are sent again."""
@@ -211,9 +225,10 @@ class SendQueue:
                     parts.append(packet)
         while self._waiting and len(self._in_flight) < room:
             message = self._waiting.popleft()
-            self._waiting_bytes -= message.size_bytes
+            self.waiting_bytes -= len(message.payload)
             if message.has_expired(now_ms):
                 self.expired += 1
+                _finish(message)
                 if not message.retained:
                     continue
                 message = Outgoing(message.topic, b"", retained=True)
@@ -234,7 +249,7 @@ class SendQueue:
         message = self._remove(packet_id)
         if message is not None:
             self.acknowledged += 1
-            if message.payload and self._rejected_bytes.get(message.topic) == BYTES_MAX:
+            if message.payload and self._rejected_bytes.get(message.topic) == ANY_BYTES:
                 del self._rejected_bytes[message.topic]
         return message
 
@@ -248,7 +263,7 @@ class SendQueue:
         earlier = self._sent_before(packet_id)
         message = self._remove(packet_id)
         if message is not None:
-            self.note_rejected(message.topic, BYTES_MAX)
+            self.note_rejected(message.topic, ANY_BYTES)
             if not for_topic:
                 self._delete_outdated(message, earlier)
         return message
@@ -295,8 +310,8 @@ class SendQueue:
         waiting, self._waiting = self._waiting, deque()
         for message in waiting:
             if message.topic == topic and len(message.payload) >= size_bytes:
-                self._waiting_bytes -= message.size_bytes
-                self._forget_retained(message)
+                self.waiting_bytes -= len(message.payload)
+                self._on_removed(message)
                 self.rejected += 1
             else:
                 self._waiting.append(message)
@@ -314,13 +329,13 @@ class SendQueue:
         self._rejected_bytes.clear()
 
     def clear(self) -> None:
-        """Drop all messages: another device is active and sends them."""
+        """Drop all messages, and leave their tickets unfinished: another device is active and sends them."""
         self._waiting.clear()
         self._in_flight.clear()
         self._sent_ids.clear()
         self._hang_ups.clear()
         self._retained.clear()
-        self._waiting_bytes = 0
+        self.waiting_bytes = 0
 
     def _remove(self, packet_id: int) -> Outgoing | None:
         """Remove a message in flight, if there is one with this packet id."""
@@ -328,7 +343,7 @@ class SendQueue:
         if message is not None:
             self._sent_ids.pop(packet_id, None)
             self._hang_ups.pop(packet_id, None)
-            self._forget_retained(message)
+            self._on_removed(message)
         return message
 
     def _next_id(self) -> int:
@@ -338,9 +353,15 @@ class SendQueue:
             self._last_id = self._last_id % 65_535 + 1
         return self._last_id
 
-    def _forget_retained(self, message: Outgoing) -> None:
-        """Update `retained_topics` for a message that is removed."""
+    def _on_removed(self, message: Outgoing) -> None:
+        """Finish the ticket of a message that is removed, and update `retained_topics`."""
+        _finish(message)
         if message.retained:
             self._retained[message.topic] -= 1
             if not self._retained[message.topic]:
                 del self._retained[message.topic]
+
+
+def _finish(message: Outgoing) -> None:
+    if message.ticket is not None:
+        message.ticket.finish()

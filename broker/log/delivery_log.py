@@ -97,7 +97,8 @@ class DeliveryLog:
         entry.at_ms = now_ms = entries.clock.now_ms()
         if not entries.has_room:
             for reader in readers:
-                self.lose(reader.kind, reader.name, 1, (now_ms, now_ms), Cause.NOT_STORED)
+                if not reader.takes_unlogged(entry):
+                    self.lose(reader.kind, reader.name, 1, (now_ms, now_ms), Cause.NOT_STORED)
             return
         entry.position, size_bytes, slots = entries.end, entry.size_bytes, 0
         for reader in readers:
@@ -111,6 +112,8 @@ class DeliveryLog:
     ) -> None:
         """Note that a reader has lost messages from one time to another."""
         self.on_lost(kind, name, messages)
+        if (reader := self.readers.get((kind, name))) is not None:
+            reader.lost += messages
         (from_ms, to_ms), now_ms = times_ms, self.entries.clock.now_ms()
         for place, earlier in enumerate(self.losses):
             is_same = (earlier.kind, earlier.name, earlier.cause) == (kind, name, cause)

@@ -73,9 +73,15 @@ class Reader:
         self.is_used = False
         """Whether somebody has asked for it since the start."""
         self.stored_waiting = stored.waiting
+        self.lost = 0
+        """Messages that it has lost since the start."""
+        self.wants: Callable[[str, int, int], bool] = lambda *_: True
+        """Returns whether to log a message that matches its filters, by topic, QoS and the mark of a bridge."""
+        self.takes_unlogged: Callable[[Entry], bool] = lambda _: False
+        """Is offered a message that cannot be logged, and returns whether it keeps that itself."""
         self._entries = entries
         self._lose = lose
-        self._end = entries.end
+        self.end = entries.end
         """The position after its last entry, or a later one."""
         self._logged: asyncio.Event | None = None
 
@@ -103,7 +109,7 @@ class Reader:
 
     async def wait(self, position: int) -> None:
         """Return when there may be an entry at or after a position."""
-        while self._end <= position:
+        while self.end <= position:
             self._logged = self._logged or asyncio.Event()
             await self._logged.wait()
 
@@ -171,7 +177,7 @@ class Reader:
             self.position, self.since_ms = entry.position, entry.at_ms
         self.waiting += 1
         self.waiting_bytes += size_bytes
-        self._end = entry.position + 1
+        self.end = entry.position + 1
         if self._logged is not None:
             self._logged.set()
             self._logged = None

@@ -1,6 +1,7 @@
 """Sensors for tests of devices with several."""
 
 import asyncio
+import itertools
 import time
 
 from flockmq.agent.errors import SensorError
@@ -26,3 +27,17 @@ class Eye:
             yield Observation(time.monotonic_ns(), {"persons": len(seen)}, seen)
             yield Observation(time.monotonic_ns(), {"lux": 40}, name="light")
             await asyncio.sleep(0.02)
+
+
+class Meter:
+    """Counts up once a second."""
+
+    ttl_ms = 60_000
+
+    def __init__(self, device, options):
+        pass
+
+    async def observations(self):
+        for total in itertools.count():
+            yield Observation(time.monotonic_ns(), {"total": total})
+            await asyncio.sleep(1)

@@ -188,6 +188,7 @@ def test_standby_device_takes_over_when_the_active_one_crashes(tmp_path, kind):
                 await until(
                     lambda: len(copies(received, "both/x")) == COUNT, "all messages in the mesh"
                 )
+                await until(lambda: not b.statistics().bridges[0].waiting, "a's report")
                 await crash(a)
                 await until(lambda: state(b) == "active", "the takeover")
                 for number in range(COUNT, 2 * COUNT):

@@ -386,10 +386,10 @@ def test_waiting_values_are_stored_once_the_disk_can_be_written_again(
             bridged(tmp_path, server.sockets[0].getsockname()[1], memory=memory) as node,
         ):
             await node.publish("both/x", b"1", qos=1, retained=True)
-            await until(lambda: "cannot store" in caplog.text, "a failure")
+            await until(lambda: "cannot be written" in caplog.text, "a failure")
             memory.parent.mkdir()
             await until(memory.exists, "the file")
-            assert caplog.text.count("cannot store") == 1
+            assert caplog.text.count("cannot be written") == 1
 
     asyncio.run(scenario())
 

@@ -6,11 +6,12 @@ from types import SimpleNamespace
 
 from flockmq.broker.bridge import outward as bridge_outward
 from flockmq.broker.bridge import retained_sync
+from flockmq.broker.bridge.claims import Claim
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
+from flockmq.broker.bridge.memory import pending_retained
 from flockmq.broker.bridge.outward import RECENT_S, Outward
-from flockmq.broker.bridge.pending_retained import PendingRetained
 from flockmq.broker.bridge.retained_sync import RetainedSync
-from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX, MESSAGES_MAX
+from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
 from flockmq.broker.delivered import Delivered
 from flockmq.broker.mesh.limits import RETAINED_TOPICS_MAX
 from flockmq.broker.mqtt import packets
@@ -65,7 +66,7 @@ def delivered(topic, payload, *, qos=1, retained=True, via=0):
 
 
 def test_all_missing_retained_values_are_sent():
-    values = {f"home/{n}": b"%d" % n for n in range(MESSAGES_MAX + 2 * IN_FLIGHT_MAX)}
+    values = {f"home/{n}": b"%d" % n for n in range(RETAINED_TOPICS_MAX)}
     outward = outward_of(values)
     broker = Broker()
     for topic in values:
@@ -74,7 +75,6 @@ def test_all_missing_retained_values_are_sent():
     while broker.take(outward) and len(broker.taken) < 2 * len(values):
         pass
     assert sorted(broker.taken) == sorted(values.items())
-    assert outward.queue.dropped == 0
 
 
 def test_retained_value_is_sent_as_it_is_at_that_time():
@@ -99,15 +99,11 @@ def test_retained_values_that_find_no_room_are_sent_later():
     outward.on_delivered(delivered("first", b"1"))
     outward.on_delivered(delivered("fresh", b"2", qos=0))
     outward.on_delivered(delivered("event", b"3", qos=0, retained=False))
-    for number in range(MESSAGES_MAX):
-        outward.on_delivered(delivered("t", b"%d" % number, retained=False))
-    assert outward.queue.dropped == 1
     broker = Broker()
     outward.open(broker)
     while broker.take(outward):
         pass
-    assert sorted(broker.taken[-2:]) == [("first", b"1"), ("fresh", b"2")]
-    assert len(broker.taken) == MESSAGES_MAX + 2
+    assert broker.taken == [("first", b"1"), ("fresh", b"2")]
 
 
 def test_meshs_value_is_newer_until_the_broker_acknowledges_it():
@@ -151,7 +147,7 @@ def test_retained_value_at_qos_0_is_sent_again_if_its_connection_was_lost():
 def test_broker_keeps_the_newest_message_of_a_topic_where_the_filter_says_so():
     """So Home Assistant knows a door after its restart. One that enters as well would come back as a retained value."""
     filters = BridgeFilters(
-        (Filter("both/#", 1),), (Filter("#", 1), Filter("+/door", 1, retain=True))
+        (Filter("both/#", 1),), (Filter("#", 0), Filter("+/door", 0, retain=True))
     )
     outward = Outward(filters, Retained({}), 7, lambda *_: None, Counter())
     broker, sent = Broker(), {}
@@ -171,12 +167,12 @@ def test_standby_device_sends_the_latest_changes_when_it_takes_over(monkeypatch)
     monkeypatch.setattr("time.monotonic", lambda: now_s[0])
     values = {"old": b"1", "new": b"1"}
     outward = outward_of(values)
-    outward.update_role(other_active=True)
+    outward.update_role(Claim("active", connected=True))
     outward.on_delivered(delivered("old", b"1"))
     now_s[0] += RECENT_S
     outward.on_delivered(delivered("new", b"1"))
-    outward.update_role(other_active=True)
-    outward.update_role(other_active=False)
+    outward.update_role(Claim("active", connected=True))
+    outward.update_role(None)
     broker = Broker()
     outward.open(broker)
     while broker.take(outward):
@@ -187,7 +183,7 @@ def test_standby_device_sends_the_latest_changes_when_it_takes_over(monkeypatch)
 def test_rejected_qos_0_message_is_found():
     outward = outward_of({})
     for _ in range(20):
-        outward.update_role(other_active=False)
+        outward.update_role(None)
         broker = Broker()
         outward.open(broker)
         for topic in ("picture", "good"):
@@ -265,5 +261,5 @@ def test_topics_that_the_mesh_has_forgotten_do_not_wait_for_ever(monkeypatch):
 def test_file_of_an_earlier_release_opens(tmp_path):
     path = tmp_path / "bridge.json"
     path.write_bytes(b'["both/x","both/y"]')
-    outward = outward_of({}, (Filter("both/#", 1),), pending=PendingRetained(path).topics)
+    outward = outward_of({}, (Filter("both/#", 1),), pending=pending_retained(path).value)
     assert outward.unsent_topics() == ["both/x", "both/y"]

@@ -7,10 +7,9 @@ import pytest
 from flockmq.broker.bridge.claims import CLAIM_MS, LISTEN_MS, MS, RETURN_MS, SETTLE_MS, Claims
 from flockmq.broker.bridge.echo import ECHO_MS, ECHOES_MAX, Echoes
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
-from flockmq.broker.bridge.pending_retained import PendingRetained
+from flockmq.broker.bridge.memory import pending_retained
 from flockmq.broker.bridge.send_queue import (
     IN_FLIGHT_MAX,
-    MESSAGES_MAX,
     REJECTED_HANG_UPS,
     SUSPECT_HANG_UPS,
     TOO_LONG_BYTES,
@@ -303,18 +302,6 @@ def test_no_message_is_lost_when_the_broker_restarts_with_one_in_flight():
     assert queue.on_acknowledged(1) == Outgoing("t/0", b"0", retained=False)
 
 
-def test_oldest_messages_are_dropped_when_the_queue_is_full():
-    queue = SendQueue()
-    for number in range(MESSAGES_MAX + 5):
-        queue.add(Outgoing("t", b"%d" % number, retained=False))
-    assert len(queue) == MESSAGES_MAX
-    assert queue.dropped == 5
-    assert queue.next_packets(0)[0][0].payload == b"5"
-    for _ in range(100):
-        queue.add(Outgoing("t", bytes(200_000), retained=False))
-    assert len(queue) < 100
-
-
 def test_topics_on_which_brokers_disconnect_do_not_cross():
     filters = BridgeFilters((Filter("#", 1),), (Filter("#", 1),))
     for topic in ("a\tb", "a\x7f", "a\x85", "a\uffff", "$SYS/x", "local/x", "mesh/v1/a/b"):
@@ -379,9 +366,9 @@ def test_number_of_expected_echoes_is_limited():
 
 def test_topics_that_could_not_be_stored_are_written_next_time(tmp_path):
     path = tmp_path / "state" / "bridge.json"
-    pending = PendingRetained(path)
-    pending.topics = ["both/x"]
+    pending = pending_retained(path)
+    pending.value = ["both/x"]
     pending.write()
     path.parent.mkdir()
     pending.write()
-    assert PendingRetained(path).topics == ["both/x"]
+    assert pending_retained(path).value == ["both/x"]

@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 
 from flockmq.broker.bridge import inward as bridge_inward
+from flockmq.broker.bridge.claims import Claim
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
 from flockmq.broker.bridge.inward import Inward
 from flockmq.broker.bridge.outward import Outward
@@ -133,32 +134,31 @@ def value(topic, payload, clock, *, expiry_s=0, rebuild=False):
 def test_expired_value_is_deleted_at_an_older_broker_only_if_that_still_has_it(monkeypatch):
     now_ns = [10**12]
     monkeypatch.setattr("time.monotonic_ns", lambda: now_ns[0])
-    both = (Filter("#", 1),)
+    both = (Filter("#", 0),)  # so that no message waits in a log
     outward = Outward(BridgeFilters(both, both), NothingRetained(), 7, lambda *_: None, Counter())
     outward.on_delivered(value("old", b"2", 2, expiry_s=9, rebuild=True))
     outward.on_delivered(value("old", b"1", 1, rebuild=True))  # history in another order
-    outward.update_role(other_active=True)
+    outward.update_role(Claim("active", connected=True))
     for topic in ("sent", "changed", "replaced"):
         outward.on_delivered(value(topic, b"1", 3, expiry_s=9))
     outward.on_delivered(value("replaced", b"2", 4))
     now_ns[0] += 12 * 10**9
-    outward.update_role(
-        other_active=True
-    )  # the active device may have stopped before it deleted them
+    # The active device may have stopped before it deleted them.
+    outward.update_role(Claim("active", connected=True))
     outward._recent_s.clear()
-    outward.update_role(other_active=False)
+    outward.update_role(None)
     assert outward.unsent_topics() == ["changed", "old", "sent"]
     connection = Connection()
     connection.mqtt5, connection.unsent_bytes = False, 0
     outward.open(connection)
     outward.remember_acknowledged(enabled=True)
-    outward.update_role(other_active=False)
+    outward.update_role(None)
     assert connection.written == [], "newer values may arrive"
     assert not outward.check_expired("changed", b"2")
     outward.on_delivered(value("changed", b"2", 5))
     assert outward.check_expired("old", b"2") and outward.has_newer("old")
     outward.remember_acknowledged(enabled=False)
-    outward.update_role(other_active=False)
+    outward.update_role(None)
     parser = packets.PacketParser()
     parser.feed(b"".join(connection.written))
     found = [packets.parse_publish(flags, body) for _, flags, body in parser.packets()]

@@ -18,9 +18,9 @@ PAGE = (Path(__file__).parents[2] / "docs" / "bridges.md").read_text()
 BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 
 
-def toml(table):
-    """The device.toml with this table, whose broker is on this machine."""
-    (text,) = [text for kind, text in BLOCKS if kind == "toml" and table in text]
+def toml(words):
+    """The device.toml with these words, whose broker is on this machine."""
+    (text,) = [text for kind, text in BLOCKS if kind == "toml" and words in text]
     text, hosts = re.subn('^host = ".*"', 'host = "127.0.0.1"', text, flags=re.MULTILINE)
     assert hosts == 1
     return text
@@ -57,7 +57,7 @@ def test_example_of_a_bridge_works(tmp_path, monkeypatch):
     async def scenario():
         async with foreign("mosquitto", tmp_path) as broker:
             path = tmp_path / "device.toml"
-            text = toml("[[bridge]]").replace("[[bridge]]", f"[[bridge]]\nport = {broker.port}")
+            text = toml("machines/#").replace("[[bridge]]", f"[[bridge]]\nport = {broker.port}")
             path.write_text(text + "\n[broker]\nport = 0\n")
             device = Device(load(path))
             received = Listener(device.node)

@@ -111,7 +111,7 @@ def test_silent_link_is_closed():
     assert ("a", "b") not in network.up
 
 
-def test_messages_with_and_without_expiry_can_be_published_in_one_turn():
+def test_messages_with_and_without_times_can_be_published_in_one_turn():
     network = ring()
     mesh = network.devices["a"].mesh
     for number, lifetime_ms in enumerate([0, 1_000, 3_000, 0, 0, 10]):

@@ -187,7 +187,8 @@ class Router:
                 if isinstance(session, SharedSubscription):
                     flags = qos << 1 | retained | expires
                     self.shares.offer(session, flags, field, payload, properties, source)
-                elif classify(topic).route is not Route.UNICAST:  # calls are of no use later
+                elif session.wants(topic, qos, via) and classify(topic).route is not Route.UNICAST:
+                    # Calls are of no use later.
                     readers.append(session)
                 continue
             if session.is_removed:  # its last filters are being removed

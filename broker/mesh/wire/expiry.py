@@ -7,10 +7,15 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["expiry_ms", "reduce_expiry"]
+__all__ = ["expiry_ms", "reduce_expiry", "with_expiry"]
 
 _IDENTIFIER: Final = b"\x02"
 _END: Final = 5
+
+
+def with_expiry(seconds: float) -> bytes:
+    """Return properties that have this message expiry interval, of at least a second, and nothing else."""
+    return _IDENTIFIER + max(1, round(seconds)).to_bytes(4, "big")
 
 
 def expiry_ms(properties: bytes) -> int:

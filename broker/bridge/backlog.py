@@ -1,0 +1,159 @@
+"""The messages that wait for a foreign broker in the delivery log, and the few of them that are in memory.
+
+Every gateway of a bridge logs them, whether it is active or not. A message is done once the broker has answered, or
+another gateway has reported it (`progress.py`). The position in the log moves on past those that are done, so after a
+restart only those in flight are repeated.
+
+A retained value that could not be sent with its message must follow all older messages on its topic. So its topic waits
+here until the log is read up to where it ended then.
+
+Assumes: one event loop. On failure: the log names what it has lost. While it takes nothing, as on a full disk, new
+messages wait here, so a broker that is connected still gets them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from flockmq.broker.bridge.send_queue import Ticket
+from flockmq.broker.mesh.limits import MS
+from flockmq.broker.topics import classify
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq.broker.bridge.progress import Progress
+    from flockmq.broker.log.entry import Entry
+    from flockmq.broker.log.reader import Reader
+
+__all__ = ["Backlog"]
+
+READ_MESSAGES: Final = 500
+READ_BYTES: Final = 512 * 1024
+"""What is read at once, when less than half as much is left: a millisecond of work, and 25 round trips."""
+UNLOGGED_MAX: Final = 10_000
+UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
+"""What waits in memory while the log takes nothing: the bursts of a few seconds. Guesses."""
+
+
+class Backlog:
+    """The messages of one reader of the log.
+
+    Args:
+        reader: Where they are.
+        progress: What the gateways have sent.
+        is_kept: Whether they are those of filters with `keep`.
+    """
+
+    def __init__(self, reader: Reader, progress: Progress, *, is_kept: bool) -> None:
+        self.reader = reader
+        self.is_kept = is_kept
+        self.retained: dict[str, int] = {}
+        """Topics whose retained values must be sent, and from which position on; in that order."""
+        self._progress = progress
+        self._read_to = reader.position
+        self._head: deque[Ticket] = deque()
+        """Read, and not taken yet."""
+        self._head_bytes = 0
+        self._taken: deque[Ticket] = deque()
+        """From the oldest one that is not done."""
+        self._has_room = asyncio.Event()
+        reader.takes_unlogged = self._take_unlogged
+
+    async def run(self, on_read: Callable[[], None]) -> None:
+        """Read ahead until cancelled, and call back after each time."""
+        while True:
+            await self.reader.wait(self._read_to)
+            entries, self._read_to = await self.reader.read(
+                self._read_to, READ_MESSAGES, READ_BYTES
+            )
+            now_ms = time.monotonic_ns() // MS
+            self._head.extend(Ticket(entry, now_ms) for entry in entries)
+            self._head_bytes += sum(len(entry.payload) for entry in entries)
+            on_read()
+            await asyncio.sleep(0)
+            while self._is_full():
+                self._has_room.clear()
+                await self._has_room.wait()
+
+    def peek(self) -> Entry | None:
+        """Return the next message that nobody has sent; None if there is none now."""
+        while self._head:
+            entry = self._head[0].entry
+            is_lost = 0 < entry.position < self.reader.position
+            if not is_lost and not self._is_sent_by_another(entry):
+                return entry
+            self.take().finish(is_sent=False)
+        return None
+
+    def take(self) -> Ticket:
+        """Take the message that `peek` has returned. Its ticket must be finished, or put back."""
+        ticket = self._head.popleft()
+        self._head_bytes -= len(ticket.entry.payload)
+        self._taken.append(ticket)
+        if not self._is_full():
+            self._has_room.set()
+        return ticket
+
+    def put_back(self) -> None:
+        """Let the messages be taken again, from the oldest one that is not done."""
+        self.settle()
+        while self._taken:
+            ticket = self._taken.pop()
+            self._head.appendleft(Ticket(ticket.entry, ticket.read_ms))
+            self._head_bytes += len(ticket.entry.payload)
+
+    def settle(self) -> None:
+        """Move the position past the messages that are done."""
+        done: list[Entry] = []
+        while self._taken and self._taken[0].is_done:
+            ticket = self._taken.popleft()
+            if ticket.entry.position:
+                done.append(ticket.entry)
+            if ticket.is_sent:
+                self._progress.on_sent(self._stream_of(ticket.entry), ticket.entry.clock)
+        if done:
+            self.reader.advance(done)
+
+    def hold_retained(self, topic: str) -> None:
+        """Let the retained value of a topic follow all messages that wait now."""
+        self.retained.pop(topic, None)
+        self.retained[topic] = self.reader.end
+
+    def due_retained(self) -> list[str]:
+        """Remove and return the topics whose retained values need not wait any longer."""
+        taken_to = self._head[0].entry.position if self._head else self._read_to
+        due: list[str] = []
+        for topic, position in self.retained.items():
+            if position > taken_to:
+                break
+            due.append(topic)
+        for topic in due:
+            del self.retained[topic]
+        return due
+
+    def _take_unlogged(self, entry: Entry) -> bool:
+        """Let a message wait that has no position, unless it would overtake others, or too many wait."""
+        is_full = len(self._head) >= UNLOGGED_MAX or self._head_bytes >= UNLOGGED_BYTES_MAX
+        if is_full or self._read_to < self.reader.end:
+            return False
+        self._head.append(Ticket(entry, time.monotonic_ns() // MS))
+        self._head_bytes += len(entry.payload)
+        return True
+
+    def _is_full(self) -> bool:
+        return len(self._head) * 2 >= READ_MESSAGES or self._head_bytes * 2 >= READ_BYTES
+
+    def _is_sent_by_another(self, entry: Entry) -> bool:
+        progress = self._progress
+        return progress.has_others and progress.is_sent_by_another(
+            self._stream_of(entry), entry.clock
+        )
+
+    def _stream_of(self, entry: Entry) -> str:
+        """Return the name of the stream in which all gateways get a message in the same order."""
+        lane = classify(entry.topic).priority * 8 + self.is_kept * 4
+        return f"{entry.origin} {lane + entry.retained * 2 + (entry.qos > 0)}"
