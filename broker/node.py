@@ -384,6 +384,11 @@ class Node:
         neighbours = frozenset(filter(mesh.is_established, self.links.reachable()))
         return Progress(neighbours, mesh.positions(), mesh.retained.hash)
 
+    def has_values_of(self, neighbour: str) -> bool:
+        """Return whether this node is known to have a neighbour's retained values. If not, that is asked."""
+        self.request_flush()
+        return self._mesh.has_values_of(neighbour, time.monotonic_ns())
+
     def is_passed_on(self) -> bool:
         """Return whether a neighbour has all that this device has published. If that is not known, it is asked."""
         self.request_flush()

@@ -50,6 +50,8 @@ __all__ = ["Member", "join"]
 logger = logging.getLogger(__name__)
 
 LOOK_S: Final = 0.01
+VALUES_S: Final = 2.0
+"""How long `connect` waits for the retained values; in a busy fleet they never stand still. Guess."""
 CONFIRM_S: Final = 1.0
 """How often a device is asked whether it has what was published; as often as it reports that anyway."""
 LEAVE_S: Final = 5.0
@@ -195,6 +197,11 @@ async def _wait_for(node: broker_node.Node, neighbour: Neighbour, due_s: float) 
                 f"no link to {where}: {why}; if its fleet has identities, pass identity="
             )
         await asyncio.sleep(LOOK_S)
+    due_s = time.monotonic() + VALUES_S
+    while not node.has_values_of(neighbour.name):
+        if time.monotonic() > due_s:
+            return
+        await asyncio.sleep(5 * LOOK_S)
 
 
 async def _report(host: str, port: int, trust: Trust | None, due_s: float) -> dict[str, Any]:

@@ -109,12 +109,14 @@ class Streams:
     def _offer(self, batch: list[Delivered]) -> None:
         streams = list(self._open or ())
         for each in batch:
-            if each.rebuild:
-                continue  # stored before a restart, and delivered then
-            message = Message(
-                each.topic, each.payload, cast("QoS", each.qos), retained=False, origin=each.origin
-            )
             version = (each.rank, each.clock, each.origin) if each.retained else None
+            if each.rebuild:
+                # From before this node's start. The mesh delivers a retained value only if it is new here.
+                entry = self._node.retained_entry(each.topic)
+                if entry is None or entry.version != version or not each.payload:
+                    continue
+            qos = cast("QoS", each.qos)
+            message = Message(each.topic, each.payload, qos, each.rebuild, each.origin)
             for stream in streams:
                 stream.offer(message, version)
 

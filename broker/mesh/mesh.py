@@ -585,6 +585,15 @@ class Mesh:
         """Return the position in each kept stream."""
         return {stream: kept.position for stream, kept in self._state.kept.items()}
 
+    def has_values_of(self, name: str, now_ns: int) -> bool:
+        """Return whether a neighbour's last digest showed the same retained values. If not, it is asked again."""
+        peer = self._state.peers.get(name)
+        if peer is None or not peer.progress.digests_received:
+            return False
+        if peer.exchange.difference:
+            peer.request_digest(now_ns)
+        return not peer.exchange.difference
+
     def is_passed_on(self, now_ns: int) -> bool:
         """Return whether a neighbour has all that this device has published. Those that may have it are asked."""
         state = self._state

@@ -250,3 +250,12 @@ def test_stream_goes_on_after_a_cell_was_interrupted(kitchen):
             next(messages)
         fleet.publish("door", "open")
         assert next(messages).payload == b"open"
+
+
+def test_retained_values_from_before_are_there_at_once(kitchen, loop):
+    with connect(kitchen) as fleet:  # the kitchen has a history from now on
+        for number in range(50):
+            fleet.publish(f"config/{number}", number, qos=1, retain=True)
+    loop.run(until(lambda: not kitchen.joining, "a kitchen that has joined"))
+    with patch.object(member, "VALUES_S", DEADLINE_S), connect(kitchen) as fleet:
+        assert fleet._member.node.retained_count() >= 50

@@ -10,6 +10,7 @@ import pytest
 
 import flockmq
 from flockmq import messages as module
+from flockmq.testing import LocalFleet, run
 from tests.identity.fleet import Fleet
 from tests.program import DEADLINE_S, device_toml
 
@@ -372,3 +373,19 @@ def test_late_answer_is_a_timeout():
                 await calls.call("kitchen", "sleep", timeout=0.01)
 
     asyncio.run(story())
+
+
+def test_stream_from_before_the_first_link_gets_the_retained_values_of_the_fleet():
+    async def story():
+        async with LocalFleet("a", "b") as fleet:
+            await asyncio.sleep(5)
+            for speed in range(3):
+                await fleet["a"].publish("config/speed", speed, qos=1, retain=True)
+            await fleet["a"].publish("config/once", "gone", qos=1)
+            fleet.cut("a", "b")
+            stream = (await fleet.add("new")).messages("config/#")
+            await fleet.heal()
+            asyncio.get_running_loop().call_later(5, stream.close)
+            return [(each.topic, each.json(), each.retained) async for each in stream]
+
+    assert run(story()) == [("config/speed", 2, True)]
