@@ -13,6 +13,7 @@ from flockmq.broker.mqtt import packets
 from flockmq.broker.store.store import Store
 from flockmq.broker.topic_names import topic_matcher
 from tests.embedded.harness import Nowhere
+from tests.node.children import Child, ended
 from tests.node.faithful import Faithful
 from tests.node.fleet import start
 from tests.waiting import until
@@ -167,3 +168,26 @@ async def test_reader_of_a_bridge_gets_all_that_matches_with_its_origin(tmp_path
         ("t/own", b"1", 0, False, "a", clocks[0], 5),
         ("t/far", b"2", 1, True, "b", clocks[1], 0),
     ]
+
+
+@pytest.mark.slow
+async def test_kills_while_a_backlog_is_read_repeat_nothing_at_qos_2(tmp_path):
+    node, away = await start("a", tmp_path), Faithful("away")
+    await away.connect(node.port, ("t", 2))
+    await away.disconnect()
+    await until(lambda: not node.statistics().broker.connections, "the client to go")
+    router = node.clients._router
+    router.backlogs.reader_of(router.sessions["away"])  # as if its queue were full
+    sent = [b"%d" % number for number in range(8000)]
+    for payload in sent:
+        node.publish_nowait("t", payload, qos=2)
+    await node.stop()
+    device = Child("a", tmp_path / "a")
+    async with ended(device):
+        for enough in (1, 1500, 4000, len(sent)):
+            await device.boot()
+            await away.connect(device.port)
+            await until(lambda enough=enough: len(away.received) >= enough, "messages")
+            await device.kill()
+        await away.disconnect()
+    assert away.received == sent
