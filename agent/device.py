@@ -38,7 +38,6 @@ from flockmq.broker.errors import StoreFailed
 from flockmq.broker.runtime.seconds import timeout_ms
 from flockmq.broker.runtime.startable import Startable, warn_not_started
 from flockmq.broker.store.store import Store
-from flockmq.broker.topics import READING_MS, classify
 from flockmq.link_watch import LinkWatch
 from flockmq.streams import Streams
 
@@ -55,7 +54,6 @@ if TYPE_CHECKING:
     from flockmq.agent.publishing.device_reports import DeviceReports
     from flockmq.agent.shared_inference.shared_models import Answered
     from flockmq.agent.world.changes import ChangeKind, ChangeStream
-    from flockmq.broker.node import Delivered
     from flockmq.broker.payload import Payload
     from flockmq.messages import MessageStream, QoS
 
@@ -149,7 +147,6 @@ class Device(Startable):
                 )
             sensors[""] = sensor
         self.world = World(config.site, config.device)
-        self._changes = WorldChanges(self.world)
         store = Store(
             Path(config.state),
             relay_log_on_disk=config.store.relay_log == "disk",
@@ -168,14 +165,15 @@ class Device(Startable):
         config, tls = self._config, identity_from(self._config)
         self.node = node = make_node(config, store, tls, users_from(config))
         self._streams, self._link_watch = Streams(node), LinkWatch(node)
-        self._parts = parts = Parts(config.device)
+        self._changes = WorldChanges(self.world, node.subscribe)
+        self._parts = parts = Parts(self.world)
         publisher, calls = Publisher(node, config.site), Calls(node, config.site)
         self._home = Home(config, node, self.world, publisher, calls, tls, sensors, observer, parts)
         for name, where, is_needed in PARTS:
             if is_needed(self._home):
                 module, _, kind = where.partition(":")
                 parts.add(name, getattr(import_module(f"flockmq.agent.{module}"), kind)(self._home))
-        node.subscribe(self._deliver)
+        node.subscribe(parts.deliver)
         node.show_current(self._current_values)
 
     async def start(self) -> None:
@@ -360,12 +358,3 @@ class Device(Startable):
             *current_values(self.world.snapshot(), topic_filter, now_ns),
             *self._parts.current(topic_filter),
         ]
-
-    def _deliver(self, batch: list[Delivered]) -> None:
-        now_ns = time.monotonic_ns()
-        if batch[0].made_ns and now_ns - batch[0].made_ns > READING_MS * 1_000_000:
-            # Readings that were kept through an outage are for subscribers: no rule or model must take them for news.
-            batch = [message for message in batch if classify(message.topic).name != "sensor"]
-        outcomes = self.world.apply_batch(batch, now_ns)
-        self._changes.notify()
-        self._parts.deliver(batch, outcomes)

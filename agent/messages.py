@@ -365,7 +365,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
     if len(payload) > bytes_max:
         raise PayloadInvalid(f"{class_name}: {len(payload)} bytes; send at most {bytes_max}")
     if class_name == "sensor":
-        values = read_fields(payload, unless=_JUNCTION_FIELDS)
+        values = read_fields(payload, _JUNCTION_FIELDS)
         if values is not None:
             return SensorReading(MappingProxyType(values))
     try:
@@ -425,6 +425,8 @@ def read_fields(payload: bytes, unless: frozenset[str] = frozenset()) -> dict[st
         return None
     if not isinstance(values, dict) or (unless and values.keys() >= unless):
         return None
+    if len(payload) <= 2 * READING_LEVELS_MAX:  # each level takes two brackets
+        return values
     brackets = payload.count(b"{") + payload.count(b"[")
     if brackets > READING_LEVELS_MAX and is_deeper(values, READING_LEVELS_MAX):
         raise PayloadInvalid(f"sensor: nested deeper than {READING_LEVELS_MAX} levels")

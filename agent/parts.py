@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from flockmq.agent.part import Batch
 from flockmq.agent.problems.found import Found
 from flockmq.broker.runtime.hidden_secrets import reason_of, traceback_of
-from flockmq.broker.topics import TABLE, classify
+from flockmq.broker.topics import READING_MS, TABLE, classify
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from flockmq.agent.observer import Observer
     from flockmq.agent.part import Part
     from flockmq.agent.publishing.publisher import Publisher
-    from flockmq.agent.world.outcomes import Outcome
     from flockmq.agent.world.world import World
     from flockmq.broker.calls.calls import Calls
     from flockmq.broker.delivered import Delivered
@@ -132,11 +131,11 @@ class Parts:
     """The parts of one device. Most methods call those of the same name of all parts.
 
     Args:
-        device: Its id, for the log.
+        world: Its world, which gets each message before them.
     """
 
-    def __init__(self, device: str) -> None:
-        self._device = device
+    def __init__(self, world: World) -> None:
+        self._world = world
         self._guards: dict[str, _Guard] = {}
         self._listeners: dict[str | type, list[tuple[_Guard, Callable[..., None]]]] = {}
 
@@ -146,7 +145,7 @@ class Parts:
         Raises:
             ValueError: It listens to a topic class that does not exist.
         """
-        guard = self._guards[name] = _Guard(self._device, name, part, [])
+        guard = self._guards[name] = _Guard(self._world.device, name, part, [])
         for what, listener in part.listens().items():
             if isinstance(what, str) and all(row.name != what for row in TABLE):
                 raise ValueError(f"{name} listens to {what}, which is no class of topics.md")
@@ -185,9 +184,13 @@ class Parts:
             with guard as part:
                 await part.stop()
 
-    def deliver(self, batch: Sequence[Delivered], outcomes: Sequence[Outcome]) -> None:
-        """Pass on messages, and what the world did with each."""
-        listeners = self._listeners
+    def deliver(self, batch: Sequence[Delivered]) -> None:
+        """Apply messages to the world, and pass each on with what that did."""
+        now_ns = time.monotonic_ns()
+        if batch[0].made_ns and now_ns - batch[0].made_ns > READING_MS * 1_000_000:
+            # Readings that were kept through an outage are for subscribers: no rule or model must take them for news.
+            batch = [message for message in batch if classify(message.topic).name != "sensor"]
+        outcomes, listeners = self._world.apply_batch(batch, now_ns), self._listeners
         if Batch in listeners:
             self.tell(Batch(batch, outcomes))
         for message, outcome in zip(batch, outcomes, strict=True):

@@ -77,9 +77,9 @@ class Member:
         """Set until it is known that the device has all that was published."""
         self.world = World(site, node.device)
         self.calls = Calls(inner, site)
-        self._changes = WorldChanges(self.world)
+        self._changes = WorldChanges(self.world, inner.subscribe)
         self._publisher = Publisher(inner, site)
-        inner.subscribe(lambda batch: self._take(batch, time.monotonic_ns()))
+        inner.subscribe(self._take)
 
     @cached_property
     def _models(self) -> SharedModels:
@@ -143,9 +143,8 @@ class Member:
         if not self._inner.is_passed_on():
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 
-    def _take(self, batch: list[Delivered], now_ns: int) -> None:
-        self.world.apply_batch(batch, now_ns)
-        self._changes.notify()
+    def _take(self, batch: list[Delivered]) -> None:
+        self.world.apply_batch(batch, time.monotonic_ns())
 
 
 async def join(

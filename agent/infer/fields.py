@@ -26,15 +26,13 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from flockmq.agent.errors import ConfigError
-from flockmq.agent.infer.named_arrays import renamed, wrong_names
+from flockmq.agent.infer.named_arrays import checked, flat, renamed, wrong_names
 from flockmq.agent.infer.records import InputRefused
 from flockmq.agent.infer.windows import (
     VALUES_MAX,
     LastReadings,
     SpacedReadings,
     Window,
-    checked,
-    flat,
     message_of,
 )
 from flockmq.agent.world.value_paths import PathInvalid, ValuePath, near, parse_path
@@ -88,7 +86,10 @@ class ValueFields:
         self._oldest_ns = 0
         self.oldest = ""
         """Names the oldest value in `inputs`."""
+        self._fitted: Sequence[TensorInfo] | None = None
         self._tensors: dict[str, TensorInfo] = {}
+        self._texts: set[str] = set()
+        """The inputs that take text."""
 
     def note(self, observation: object, world: Snapshot) -> None:
         """Take in the world just before the model runs."""
@@ -101,11 +102,16 @@ class ValueFields:
         Raises:
             InputRefused: They have other names than in the settings.
         """
+        if tensors is self._fitted:
+            return
+        self._fitted = None
         self._inputs = renamed(self._inputs, tensors)
         wrong = wrong_names(self._inputs, tensors)
         if wrong:
             raise InputRefused(wrong)
         self._tensors = {tensor.name: tensor for tensor in tensors}
+        self._texts = {tensor.name for tensor in tensors if tensor.is_text}
+        self._fitted = tensors
 
     def inputs(self) -> dict[str, Any]:
         """Return the values of each input, of one row unless a window gives several.
@@ -144,16 +150,15 @@ class ValueFields:
 
     def _values(self, name: str, part: Part, now_ns: int, *, alone: bool = False) -> Any:
         """Return the values of a part. Raises InputRefused."""
-        tensor = self._tensors.get(name)
         if isinstance(part, Window):
-            values = part.values(tensor, alone=alone)
+            values = part.values(self._tensors.get(name), alone=alone)
             self._note_age(f"a reading in the window of {part.paths[0]}", part.age_ns(now_ns))
             return values
         if not isinstance(part, Newest):
             return [part]
         path = part.path
         found = None if self._world is None else next(path.find(self._world, now_ns), None)
-        place, is_text = f"inputs.{name}", tensor is not None and tensor.is_text
+        place, is_text = f"inputs.{name}", name in self._texts
         values = flat(place, path, None if found is None else found.value, part.names)
         if found is not None:
             self._note_age(str(path), found.age_ns or 0)

@@ -37,6 +37,7 @@ from flockmq.agent.infer.kinds import Kind
 from flockmq.agent.infer.limits import InferenceLimits
 from flockmq.agent.infer.named_arrays import NamedInputs, arrays_of, read_outputs
 from flockmq.agent.infer.records import (
+    Busy,
     ClientStatistics,
     InferenceResult,
     InputRefused,
@@ -46,7 +47,6 @@ from flockmq.agent.infer.records import (
 )
 from flockmq.agent.infer.runtimes.edgetpu import EdgeTpu
 from flockmq.agent.infer.worker import protocol as wire
-from flockmq.agent.infer.worker.bounded_lock import BoundedLock
 from flockmq.agent.infer.worker.process_end import KILLED, LATE
 from flockmq.agent.infer.worker.protocol import Verb
 from flockmq.agent.infer.worker.settings import WorkerSettings
@@ -112,7 +112,7 @@ class InferenceClient:
         self._supervision: asyncio.Task[None] | None = None
         self._stopping = asyncio.Lock()
         """Lets every caller of `stop` wait for the end."""
-        self._requests = BoundedLock(self._limits.callers_waiting_max)
+        self._requests = _BoundedLock(self._limits.callers_waiting_max)
         self._losses_in_row = 0
         self._model: ModelInfo | None = None
         self._model_file: BinaryIO | None = None
@@ -498,3 +498,33 @@ def _write(file: BinaryIO, model: bytes) -> None:
     """Write the whole model. Raises OSError."""
     if file.write(model) != len(model):  # the memory ran out
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+class _BoundedLock:
+    """A fair lock for `async with`. Too many callers get Busy, since their features would be outdated.
+
+    It is a class and not a decorated generator, which costs each inference 2 us (measured).
+
+    Args:
+        waiting_max: Number of callers that may wait.
+
+    Attributes:
+        unbounded: The lock itself, for callers that must not be refused.
+    """
+
+    def __init__(self, waiting_max: int) -> None:
+        self.unbounded = asyncio.Lock()
+        self._waiting = 0
+        self._waiting_max = waiting_max
+
+    async def __aenter__(self) -> None:
+        if self._waiting >= self._waiting_max:
+            raise Busy(f"{self._waiting} callers are already waiting")
+        self._waiting += 1
+        try:
+            await self.unbounded.acquire()
+        finally:
+            self._waiting -= 1
+
+    async def __aexit__(self, *_: object) -> None:
+        self.unbounded.release()

@@ -1,4 +1,4 @@
-"""Checks inputs that a caller gives by name, and the outputs of a worker."""
+"""Turns values into the inputs that a model takes by name, and checks the outputs of a worker."""
 
 from __future__ import annotations
 
@@ -12,17 +12,20 @@ from flockmq.agent.infer.backend import OutputNotFinite, is_finite
 from flockmq.agent.infer.limits import ROWS_MAX, TEXT_CHARACTERS_MAX
 from flockmq.agent.infer.records import InputRefused
 from flockmq.agent.infer.worker.shared_arrays import is_text_valid
+from flockmq.agent.text.written_values import value_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from flockmq.agent.infer.backend import Array, TensorInfo
     from flockmq.agent.infer.worker.shared_arrays import SharedArrays
+    from flockmq.agent.world.value_paths import ValuePath
 
-__all__ = ["NamedInputs", "arrays_of", "read_outputs", "renamed", "wrong_names"]
+__all__ = ["NamedInputs", "arrays_of", "checked", "flat", "read_outputs", "renamed", "wrong_names"]
 
 V = TypeVar("V")
 
+_SHOWN_MAX: Final = 40
 _NUMBERED: Final = re.compile(r"^(keras_tensor|input_layer|input)_\d+$|_\d+(_input)$")
 
 
@@ -36,6 +39,58 @@ class NamedInputs(dict[str, Any]):
     def __init__(self, tensors: Sequence[TensorInfo]) -> None:
         super().__init__()
         self.tensors = tensors
+
+
+def flat(place: str, path: ValuePath, value: Any, names: Sequence[str] = ()) -> list[Any]:
+    """Return a value, or those of an array. Numbers become floats; false and true become `names`, if there are any.
+
+    Raises:
+        InputRefused: There is none, or it is neither a number nor text.
+    """
+    if value is None:
+        raise InputRefused(
+            f"{place}: there is no value at {path}; publish one, or correct the path"
+        )
+    values = value if isinstance(value, list | tuple) else [value]
+    kinds: dict[type, str] = {type(None): "null", dict: "an object", list: "an array"}
+    for each in values:
+        if not isinstance(each, int | float | str):
+            kind = kinds.get(type(each), "an object")
+            raise InputRefused(f"{place}: {path} is {kind}; name a field with a number or text")
+    return [_plain(each, names) for each in values]
+
+
+def _plain(value: float | str, names: Sequence[str]) -> Any:
+    if isinstance(value, bool) and names:
+        return names[value]
+    return value if isinstance(value, bool | str) else float(value)
+
+
+def checked(place: str, path: ValuePath, value: Any, *, is_text: bool) -> Any:
+    """Return a value as the model takes it: a number in a text, or a whole number as text. Raises InputRefused."""
+    if isinstance(value, str) and not is_text:
+        meant = value_of(value)
+        value = value if meant is None else meant
+    if isinstance(value, str) is is_text:
+        return value if is_text else float(value)
+    if is_text and isinstance(value, bool):
+        raise InputRefused(
+            f"{place}: {path} is {str(value).lower()}, but the model takes text; name both, as in "
+            f'{{ of = "{path}", on = "open", off = "closed" }}'
+        )
+    if is_text:
+        if (
+            float(value).is_integer() and abs(value) < 1e15
+        ):  # with decimals it may have been 2.5 or 2.50
+            return f"{value:.0f}"
+        raise InputRefused(
+            f"{place}: {path} is the number {value:g}, but the model takes text; publish text, or name another field"
+        )
+    shown = value if len(value) <= _SHOWN_MAX else f"{value[:_SHOWN_MAX]}..."
+    raise InputRefused(
+        f'{place}: {path} is text, "{shown}", but the model takes numbers; publish a number such as 21.5, or name '
+        "another field"
+    )
 
 
 def arrays_of(

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import numpy as np
 
+from flockmq.agent.infer.named_arrays import checked, flat
 from flockmq.agent.infer.records import InputIncomplete, InputRefused
 from flockmq.agent.messages import PayloadInvalid, read_fields
-from flockmq.agent.text.written_values import value_of
 from flockmq.agent.world.value_paths import Entry
 
 if TYPE_CHECKING:
@@ -34,8 +34,6 @@ __all__ = [
     "SpacedReadings",
     "Window",
     "arranged",
-    "checked",
-    "flat",
     "message_of",
 ]
 
@@ -46,7 +44,6 @@ TEXT_CHARACTERS_MAX: Final = 64
 """Of a text in a window. Categories are shorter. Guess."""
 TOPICS: Final = "flock/v1/+/"
 """Stands before the names of messages, with any site."""
-_SHOWN_MAX: Final = 40
 
 
 class _Row(NamedTuple):
@@ -267,58 +264,6 @@ class SpacedReadings(Window):
 def message_of(path: ValuePath) -> str:
     """Return which message has a value: its topic after the site."""
     return path.topic_filter("+").removeprefix(TOPICS)
-
-
-def flat(place: str, path: ValuePath, value: Any, names: Sequence[str] = ()) -> list[Any]:
-    """Return a value, or those of an array. Numbers become floats; false and true become `names`, if there are any.
-
-    Raises:
-        InputRefused: There is none, or it is neither a number nor text.
-    """
-    if value is None:
-        raise InputRefused(
-            f"{place}: there is no value at {path}; publish one, or correct the path"
-        )
-    values = value if isinstance(value, list | tuple) else [value]
-    kinds: dict[type, str] = {type(None): "null", dict: "an object", list: "an array"}
-    for each in values:
-        if not isinstance(each, int | float | str):
-            kind = kinds.get(type(each), "an object")
-            raise InputRefused(f"{place}: {path} is {kind}; name a field with a number or text")
-    return [_plain(each, names) for each in values]
-
-
-def _plain(value: float | str, names: Sequence[str]) -> Any:
-    if isinstance(value, bool) and names:
-        return names[value]
-    return value if isinstance(value, bool | str) else float(value)
-
-
-def checked(place: str, path: ValuePath, value: Any, *, is_text: bool) -> Any:
-    """Return a value as the model takes it: a number in a text, or a whole number as text. Raises InputRefused."""
-    if isinstance(value, str) and not is_text:
-        meant = value_of(value)
-        value = value if meant is None else meant
-    if isinstance(value, str) is is_text:
-        return value if is_text else float(value)
-    if is_text and isinstance(value, bool):
-        raise InputRefused(
-            f"{place}: {path} is {str(value).lower()}, but the model takes text; name both, as in "
-            f'{{ of = "{path}", on = "open", off = "closed" }}'
-        )
-    if is_text:
-        if (
-            float(value).is_integer() and abs(value) < 1e15
-        ):  # with decimals it may have been 2.5 or 2.50
-            return f"{value:.0f}"
-        raise InputRefused(
-            f"{place}: {path} is the number {value:g}, but the model takes text; publish text, or name another field"
-        )
-    shown = value if len(value) <= _SHOWN_MAX else f"{value[:_SHOWN_MAX]}..."
-    raise InputRefused(
-        f'{place}: {path} is text, "{shown}", but the model takes numbers; publish a number such as 21.5, or name '
-        "another field"
-    )
 
 
 def arranged(place: str, rows: Array, tensor: TensorInfo) -> Array:

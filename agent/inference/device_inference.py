@@ -25,12 +25,11 @@ from flockmq.agent.part import Batch, Note, Observed, OffersChanged, Part
 from flockmq.agent.publishing.resources import rss_mb
 from flockmq.agent.signed.device_documents import DeviceDocuments
 from flockmq.agent.signed.kinds import MODEL
-from flockmq.agent.world.outcomes import Outcome
 from flockmq.broker import topic_names
 from flockmq.broker.identity.identity import Moment
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Awaitable, Callable, Collection, Mapping
 
     from flockmq.agent.config.config import Config
     from flockmq.agent.config.models import LearnConfig
@@ -85,17 +84,8 @@ class DeviceInference(Part):
         )
         if self._forecasting is not None:
             self._forecasting.attach(publisher, self.models)
-        paths = self._forecasting.paths if self._forecasting is not None else ()
         self.elsewhere = self._forecasting.elsewhere if self._forecasting is not None else ()
         """Topics of readings at other sites that the device's model uses."""
-        filters = dict.fromkeys(path.topic_filter(config.site) for path in paths)
-        self._followed = [topic_names.topic_matcher(each) for each in filters]
-        """Test topics for values that the own model uses."""
-        self._results = ""
-        """The topic of the own model's results."""
-        if config.model is not None:
-            own = {"site": config.site, "device": config.device, "name": config.model.name}
-            self._results = topic_names.inference_topic(**own)
         self.shared_inference: SharedInference | None = None
         if config.share is not None or config.ask is not None:
             self.shared_inference = self._share(config, world)
@@ -106,21 +96,24 @@ class DeviceInference(Part):
         return self._forecasting.learn(config, Path(self._config.state) / "lessons", self.models)
 
     def listens(self) -> Listeners:
+        own = self._forecasting
         return {
             "model": lambda message, _: self.models.on_manifest(message.topic),
             "outdone": lambda message, _: self.rivals.take(message.topic, message.payload),
             Observed: lambda observed: self.observe(observed.observation),
-            **({Batch: self._hear} if self._followed else {}),
+            **({Batch: own.hear} if own is not None and own.paths else {}),
         }
 
     async def start(self) -> None:
         self.rivals.start()
-        if self.shared_inference is not None:
-            self.shared_inference.start()
 
     def runs(self) -> Runs:
-        own = {} if self._forecasting is None else {"forecasting": self._forecasting.run}
-        return own if self._config.share is None else {**own, "offers": self._watch_offers}
+        runs: dict[str, Callable[[], Awaitable[None]]] = {}
+        if self._forecasting is not None:
+            runs["forecasting"] = self._forecasting.run
+        if self.shared_inference is not None:
+            runs |= self.shared_inference.runs | {"offers": self._watch_offers}
+        return runs
 
     async def stop(self) -> None:
         """Stop the workers, and stop fetching and serving files."""
@@ -162,26 +155,13 @@ class DeviceInference(Part):
             yield VERSIONS_TOPIC, msgspec.json.encode(self._documents.history.tried()), 1
 
     async def _watch_offers(self) -> None:
-        assert self.shared_inference is not None, "there is [share]"
+        assert self.shared_inference is not None, "only runs with one"
         before: frozenset[str] = frozenset()
         while True:
             await asyncio.sleep(OFFERS_S)
             if (offered := self.shared_inference.offered()) != before:
                 before = offered
                 self._tell(OffersChanged())
-
-    def _hear(self, batch: Batch) -> None:
-        """Run the own model if one of its values is in a batch that the world has applied."""
-        heard = [
-            message
-            for message, outcome in zip(*batch, strict=True)
-            if outcome is Outcome.APPLIED
-            and any(matches(message.topic) for matches in self._followed)
-        ]
-        if heard and self._forecasting is not None:
-            # A model that uses its own results must not run for ever.
-            runs = any(message.topic != self._results for message in heard)
-            self._forecasting.hear(heard, runs=runs)
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the device's own model."""

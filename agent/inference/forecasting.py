@@ -1,9 +1,8 @@
 """Runs a device's model: readings in, forecasts out.
 
 Connects features, inference loop, worker and model follower. If there is no runtime or the worker does not start, the
-device makes no forecasts, reports the reason and tries again later. If the loop or the follower ends because of a
-bug, the other ends too, and `flockmq status` shows it until the device is restarted. The rest of the device
-continues.
+device makes no forecasts, reports the reason and tries again later. If the loop or the follower fails because of a
+bug, the other ends too, and both begin anew as after a restart of the device (`parts.py`).
 """
 
 from __future__ import annotations
@@ -41,6 +40,7 @@ from flockmq.agent.interfaces.features import (
 from flockmq.agent.interfaces.sensor import Observation
 from flockmq.agent.messages import Inference
 from flockmq.agent.part import Decided, Judged
+from flockmq.agent.world.outcomes import Outcome
 from flockmq.broker import topic_names
 from flockmq.broker.runtime.completion import run_to_completion
 from flockmq.broker.runtime.hidden_secrets import reason_of, traceback_of
@@ -56,12 +56,12 @@ if TYPE_CHECKING:
     from flockmq.agent.learn.learner import Learner
     from flockmq.agent.models.adopt.follower import ModelFollower
     from flockmq.agent.models.device_models import DeviceModels
+    from flockmq.agent.part import Batch
     from flockmq.agent.publishing.publisher import Publisher
     from flockmq.agent.shared_inference.shared_client import SharedClient
     from flockmq.agent.shared_inference.shared_inference import SharedInference
     from flockmq.agent.world.value_paths import ValuePath
     from flockmq.agent.world.world import World
-    from flockmq.broker.delivered import Delivered
 
 __all__ = ["Forecasting"]
 
@@ -147,6 +147,10 @@ class Forecasting:
         self._left_out: list[str] = []
         """Names of outputs that are too large to be published."""
         self._publisher: Publisher | None = None
+        self._followed: list[Callable[[str], object]] = []
+        """Test topics for values that the model uses."""
+        self._results = ""
+        """The topic of its results."""
         self.follower: ModelFollower | None = None
         """Keeps the model up to date."""
         self._errors: VersionErrors | None = None
@@ -154,11 +158,16 @@ class Forecasting:
         self.learner: Learner | None = None
         """Knows labels, if people may teach them."""
         self._ended = ""
-        """The bug that ended inference; empty if none did."""
+        """The bug that has ended inference, until it begins anew."""
 
     def attach(self, publisher: Publisher, models: DeviceModels) -> None:
         """Set the publisher and the device's models; call it before `run`."""
         self._publisher = publisher
+        filters = dict.fromkeys(path.topic_filter(publisher.site) for path in self.paths)
+        self._followed = [topic_names.topic_matcher(each) for each in filters]
+        self._results = topic_names.inference_topic(
+            site=publisher.site, device=self._device, name=self._name
+        )
         self.follower = models.follow(
             self._client, self._name, describe_misfit=self._describe_misfit, main=True
         )
@@ -199,7 +208,7 @@ class Forecasting:
         return InferenceLoop(named, self._fill_named, self._on_decision, limits=self._limits)
 
     async def run(self) -> None:
-        """Follow the fleet's current model and make forecasts until cancelled, or until a bug ends it."""
+        """Follow the fleet's current model and make forecasts until cancelled."""
         assert self.follower is not None, "call attach() first"
         problem = ""
         while True:
@@ -211,6 +220,7 @@ class Forecasting:
                     logger.error("%s: no inference for now: %s", self._device, error)
                 problem = str(error)
                 await asyncio.sleep(START_AGAIN_S)
+        self._ended = ""
         try:
             async with asyncio.TaskGroup() as parts:
                 parts.create_task(self.follower.run())
@@ -220,12 +230,11 @@ class Forecasting:
                     parts.create_task(self._errors.run())
                 if self.learner is not None:
                     parts.create_task(self.learner.run())
-        except* Exception as defects:
-            first = defects.exceptions[0]
-            self._ended = reason_of(first)
-            logger.error("%s: inference has ended because of a bug", self._device, exc_info=defects)
+        except ExceptionGroup as defects:
+            self._ended = reason_of(defects.exceptions[0])
             self.follower.publish_stopped(f"inference has ended because of a bug: {self._ended}")
-        await run_to_completion(self._client.stop())
+            await run_to_completion(self._client.stop())
+            raise
 
     async def _warn_if_unpublished(self) -> None:
         """Log a warning if the fleet has no version of the model; packing one does not publish it."""
@@ -243,15 +252,25 @@ class Forecasting:
         """Stop the worker; cancel `run` first."""
         await self._client.stop()
 
-    def hear(self, messages: Sequence[Delivered], *, runs: bool) -> None:
-        """Take in messages with values at `paths`. The model `runs` unless they are its own results."""
+    def hear(self, batch: Batch) -> None:
+        """Run the model if one of the values at `paths` is in a batch that the world has applied."""
+        messages = [
+            message
+            for message, outcome in zip(*batch, strict=True)
+            if outcome is Outcome.APPLIED
+            and any(matches(message.topic) for matches in self._followed)
+        ]
+        if not messages:
+            return
+        # A model that uses its own results must not run for ever.
+        runs = any(message.topic != self._results for message in messages)
         if self._hears is not None:
             try:
                 runs = self._hears.hear(messages, self._world.snapshot()) and runs
             except Exception as error:  # noqa: BLE001 - users' features may raise anything
                 self._loop.refuse_nowait(self._features_failed(error))
                 return
-        if runs and self.follower is not None and self.follower.active is not None:
+        if runs and self._client.in_use is not None:
             self._loop.submit_nowait(_Noted(Observation(time.monotonic_ns(), None), None))
 
     def observe(self, observation: Observation) -> None:
@@ -277,7 +296,7 @@ class Forecasting:
                 self._tell(Judged(*judged))
             if self._errors is not None:
                 self._errors.came(_second(observation), outcome)
-        if self.follower is not None and self.follower.active is not None:
+        if self._client.in_use is not None:
             self._loop.submit_nowait(_Noted(observation, outcome))
 
     def _features_failed(self, error: Exception) -> str:
@@ -460,10 +479,7 @@ class Forecasting:
         )
         if label and not may_tell:
             self._world.own_labels[self._name] = message.at_ms, label
-        topic = topic_names.inference_topic(
-            site=self._publisher.site, device=self._device, name=self._name
-        )
-        self._publisher.publish(topic, message)
+        self._publisher.publish(self._results, message)
 
     def _add_forecast(self, decision: Decision[_Noted], now: Sequence[float]) -> None:
         """Keep a forecast until it can be compared with what is measured then; `now`: what was measured now."""

@@ -213,7 +213,7 @@ def _models(report: DeviceReport) -> Iterator[Found]:
     if report.worker.ended:
         yield Found(
             "model", "inference has ended because of a bug", report.worker.ended,
-            "restart the device, and report the traceback in its log", about="worker",
+            "report the traceback in its log; restart the device if it stays so", about="worker",
         )  # fmt: skip
     if report.hourly is not None and report.hourly.problem:
         yield Found(

@@ -9,6 +9,7 @@ camera would remove what another one sees. One that fails is restarted (`sensors
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -18,21 +19,15 @@ from flockmq.agent.errors import AgentError
 from flockmq.agent.interfaces.sensor import UNNAMED, KnowsName, Sensor
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_CHARACTERS_MAX
 from flockmq.agent.messages import Obstacle, PayloadInvalid, decode
-from flockmq.agent.part import Counted, Observed, ObstaclePublished, Part
-from flockmq.agent.publishing.counts import OBSTACLES_COUNT
+from flockmq.agent.part import Part
 from flockmq.agent.sensors.asks_others import AsksOthers
 from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
-from flockmq.agent.sensors.loop_share import LoopShare
-from flockmq.agent.sensors.observations import ObservationPublisher
-from flockmq.agent.sensors.obstacles import ObstacleTracker
-from flockmq.agent.sensors.runner import SensorRunner
-from flockmq.agent.sensors.silence import SilenceWatch
+from flockmq.agent.sensors.observations import PublishingSensor
 from flockmq.broker import topics
 from flockmq.broker.tracing.service import serve_traces
 
 if TYPE_CHECKING:
     from flockmq.agent.config.config import Config
-    from flockmq.agent.interfaces.sensor import Observation
     from flockmq.agent.messages import Resources
     from flockmq.agent.part import Listeners, Runs
     from flockmq.agent.parts import Home
@@ -65,8 +60,13 @@ class DeviceSensors(Part):
     """The sensors of one device."""
 
     def __init__(self, home: Home) -> None:
-        self.home = home
-        self._sensors = {name: _OneSensor(self, name, each) for name, each in home.sensors.items()}
+        self._device = home.config.device
+        self._sensors = {
+            name: PublishingSensor(
+                home, name, partial(self._in_sight_of_others, name), self._giver_of
+            )
+            for name in home.sensors
+        }
         self._givers: dict[str, str] = {}
         """By reading: the sensor that gives it, of those whose names begin alike."""
         hearing = [
@@ -88,7 +88,7 @@ class DeviceSensors(Part):
     def runs(self) -> Runs:
         return {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
 
-    def in_sight_of_others(self, name: str) -> int:
+    def _in_sight_of_others(self, name: str) -> int:
         """Return how many obstacles all sensors but one have in sight."""
         return sum(
             each.obstacles.in_sight for other, each in self._sensors.items() if other != name
@@ -96,7 +96,7 @@ class DeviceSensors(Part):
 
     def _resume(self, message: Delivered, _: object) -> None:
         """Resume an own obstacle from before a restart of the device; see `ObstacleTracker.remember`."""
-        if not message.rebuild or message.origin != self.home.node.device:
+        if not message.rebuild or message.origin != self._device:
             return
         try:
             event = decode("obstacle", message.payload)
@@ -108,13 +108,8 @@ class DeviceSensors(Part):
         if names:  # of door and door-2, the latter has seen door-2-seen-1
             self._sensors[max(names, key=len)].obstacles.remember(obstacle, event)
 
-    def giver_of(self, reading: str, sensor: str) -> str:
+    def _giver_of(self, reading: str, sensor: str) -> str:
         """Return whose reading this is if a sensor gives it: `door-2` may be that of door-2, or the 2 of door."""
-        if not any(
-            other.startswith(f"{sensor}-") or sensor.startswith(f"{other}-")
-            for other in self._sensors
-        ):
-            return sensor
         if len(self._givers) >= READINGS_PER_DEVICE_MAX:
             self._givers.clear()
         known = self._givers[reading] = max(self._givers.get(reading, ""), sensor, key=len)
@@ -137,58 +132,6 @@ class DeviceSensors(Part):
             reading: silence._asdict()
             for each in self._sensors.values()
             if each.runner.state == "delivering"  # or the sensor is the problem
-            for reading, silence in each.silence.silent(time.monotonic()).items()
+            for reading, silence in each.runner.silence.silent(time.monotonic()).items()
         }
         report |= {"silent_readings": silent} if silent else {}
-
-
-class _OneSensor:
-    """A sensor, what runs it, and the obstacles that it has seen."""
-
-    def __init__(self, device: DeviceSensors, name: str, sensor: Sensor) -> None:
-        self.sensor = sensor
-        self._device = device
-        self._name = name
-        publisher = device.home.publisher
-        label = f"{publisher.device} {name}".rstrip()
-        self.runner = SensorRunner(label, sensor, self._take, has_name=bool(name))
-        self.obstacles = ObstacleTracker(
-            sensor.ttl_ms,
-            lambda: publisher.node.incarnation,
-            others=lambda: device.in_sight_of_others(name),
-        )
-        keep_s = next((each.keep_s for each in device.home.config.sensors if each.name == name), 0)
-        self._observations = ObservationPublisher(
-            publisher, self.obstacles, self.runner.reject, name, keep_s
-        )
-        self._loop_share = LoopShare(label)
-        self.silence = SilenceWatch()
-
-    async def _take(self, observation: Observation) -> None:
-        """Publish an observation."""
-        device, obstacles = self._device, self.obstacles
-        observation = self._observations.with_topic_names(
-            self._observations.on_monotonic_clock(observation)
-        )
-        giver = device.giver_of(str(observation.name), self._name)
-        if giver != self._name and observation.reading is not None:
-            self.runner.reject(
-                "reading",
-                f"{observation.name} comes from the sensor {giver} already; give one of them another name",
-            )
-            observation = observation._replace(reading=None)
-        observation = self._observations.with_valid_counts(observation)
-        appeared, rejected = obstacles.appeared, self.runner.readings_rejected
-        published = self._observations.publish(observation)
-        if observation.reading is not None and self.runner.readings_rejected == rejected:
-            self.silence.hear(str(observation.name), time.monotonic())
-        appeared, parts = obstacles.appeared - appeared, device.home.parts
-        if appeared or observation.counts:
-            seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
-            parts.tell(Counted((*seen, *observation.counts)))
-        parts.tell(Observed(observation))
-        if published and parts.is_heard(ObstaclePublished):
-            await device.home.node.committed()
-            for key, published_ns in published:
-                parts.tell(ObstaclePublished(key, published_ns))
-        await self._loop_share.pause()

@@ -9,6 +9,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.interfaces.sensor import SENSOR_NAME
 from flockmq.agent.messages import PayloadInvalid, encode, encode_reading
+from flockmq.agent.part import Counted, Observed, ObstaclePublished
+from flockmq.agent.publishing.counts import OBSTACLES_COUNT
+from flockmq.agent.sensors.obstacles import ObstacleTracker
+from flockmq.agent.sensors.runner import SensorRunner
 from flockmq.agent.text.names import ID_CHARACTERS_MAX, shortened
 from flockmq.broker import topic_names
 from flockmq.broker.errors import Refused
@@ -19,10 +23,10 @@ if TYPE_CHECKING:
 
     from flockmq.agent.interfaces.sensor import Observation
     from flockmq.agent.messages import Obstacle
+    from flockmq.agent.parts import Home
     from flockmq.agent.publishing.publisher import Publisher
-    from flockmq.agent.sensors.obstacles import ObstacleTracker
 
-__all__ = ["ObservationPublisher"]
+__all__ = ["ObservationPublisher", "PublishingSensor"]
 
 EARLIEST_NS: Final = 10_000_000_000
 """Ten seconds after the machine was switched on, when no sensor runs yet. A smaller time is one in seconds."""
@@ -30,6 +34,66 @@ EARLY_NS: Final = 1_000_000_000
 """A sensor may give the time for which it had planned a reading, and timers end slightly early."""
 COUNT_AT_ONCE_MAX: Final = 1_000_000
 """So no sensor reaches the limit of a counter by mistake, after which it could count no more."""
+
+
+class PublishingSensor:
+    """A sensor, what runs it, and the obstacles that it has seen.
+
+    Args:
+        home: Its device.
+        name: Its name; empty if it has none.
+        others: Returns how many obstacles the device's other sensors have in sight.
+        giver_of: Returns which sensor gives a reading if this one does; asked if their names begin alike.
+    """
+
+    def __init__(
+        self, home: Home, name: str, others: Callable[[], int], giver_of: Callable[[str, str], str]
+    ) -> None:
+        self.sensor = sensor = home.sensors[name]
+        self._home = home
+        self._name = name
+        is_alike = any(
+            other.startswith(f"{name}-") or name.startswith(f"{other}-") for other in home.sensors
+        )
+        self._giver_of = giver_of if is_alike else None
+        publisher = home.publisher
+        label = f"{publisher.device} {name}".rstrip()
+        self.runner = SensorRunner(label, sensor, self._take, has_name=bool(name))
+        self.obstacles = ObstacleTracker(
+            sensor.ttl_ms, lambda: publisher.node.incarnation, others=others
+        )
+        keep_s = next((each.keep_s for each in home.config.sensors if each.name == name), 0)
+        self._observations = ObservationPublisher(
+            publisher, self.obstacles, self.runner.reject, name, keep_s
+        )
+
+    async def _take(self, observation: Observation) -> None:
+        """Publish an observation."""
+        obstacles = self.obstacles
+        observation = self._observations.with_topic_names(
+            self._observations.on_monotonic_clock(observation)
+        )
+        giver = self._giver_of(str(observation.name), self._name) if self._giver_of else self._name
+        if giver != self._name and observation.reading is not None:
+            self.runner.reject(
+                "reading",
+                f"{observation.name} comes from the sensor {giver} already; give one of them another name",
+            )
+            observation = observation._replace(reading=None)
+        observation = self._observations.with_valid_counts(observation)
+        appeared, rejected = obstacles.appeared, self.runner.readings_rejected
+        published = self._observations.publish(observation)
+        if observation.reading is not None and self.runner.readings_rejected == rejected:
+            self.runner.silence.hear(str(observation.name), time.monotonic())
+        appeared, parts = obstacles.appeared - appeared, self._home.parts
+        if appeared or observation.counts:
+            seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
+            parts.tell(Counted((*seen, *observation.counts)))
+        parts.tell(Observed(observation))
+        if published and parts.is_heard(ObstaclePublished):
+            await self._home.node.committed()
+            for key, published_ns in published:
+                parts.tell(ObstaclePublished(key, published_ns))
 
 
 class ObservationPublisher:

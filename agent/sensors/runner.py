@@ -1,4 +1,4 @@
-"""Runs a device's sensor and reports its state.
+"""Runs a device's sensor, and watches it: whether it fails, blocks the event loop, or a reading has stopped.
 
 A sensor that raises an exception is restarted after a pause, so that it continues when a serial port or a camera is
 back. The pause doubles while the sensor gives no observation. After `SensorError` it stays off. An observation whose
@@ -12,11 +12,11 @@ import logging
 import time
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq.agent.errors import SensorError
 from flockmq.agent.interfaces.sensor import Reporting, SensorReport
-from flockmq.agent.limits import REASON_CHARACTERS_MAX
+from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, REASON_CHARACTERS_MAX
 from flockmq.broker.runtime.hidden_secrets import reason_of, traceback_of, without_secrets
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from flockmq.agent.interfaces.sensor import Observation, Sensor
 
-__all__ = ["SensorRunner"]
+__all__ = ["LoopShare", "SensorRunner", "SilenceWatch"]
 
 logger = logging.getLogger(__name__)
 
@@ -36,6 +36,24 @@ QUIET_S: Final = 60.0
 """After this time without an observation, the report says so. Many sensors only report changes. Guess."""
 PROBLEMS_REMEMBERED: Final = 32
 """Several readings may be invalid at once, each for its own reason."""
+
+# Blocking
+HELD_S: Final = 0.05
+"""How long observations may follow each other without a pause: they may belong to one measurement. Guess."""
+HELD_PAUSE_S_MAX: Final = 1.0
+"""Enough to answer all that has waited."""
+
+# Silence
+INTERVALS: Final = 12
+"""So many must be alike. A motion detector that repeats itself while somebody walks by sends fewer. Guess."""
+ALIKE: Final = 3.0
+"""The longest may be so many times the shortest, as one message may be lost, and the next be early."""
+BURST_S: Final = 0.5
+"""Messages that follow each other faster count as one: some boards send each three times."""
+LONGER: Final = 5.0
+"""A silence is so many times longer than the longest interval. Guess."""
+SILENT_S: Final = 60.0
+"""No shorter silence counts: a board may restart, or look for its Wi-Fi. Guess."""
 
 
 class SensorRunner:
@@ -60,6 +78,8 @@ class SensorRunner:
         self._sensor = sensor
         self._take = take
         self._has_name = has_name
+        self._loop_share = LoopShare(device)
+        self.silence = SilenceWatch()
         self._state = ""
         self._heard = False
         """Whether it has given an observation."""
@@ -172,6 +192,7 @@ class SensorRunner:
                 await self._take(observation)
                 if self.readings_rejected > rejected:
                     self._rejected_s, (self._heard, self._heard_s) = self._heard_s, before
+                await self._loop_share.pause()
         finally:
             if isinstance(observations, AsyncGenerator):
                 # Close its files and ports now, not at garbage collection.
@@ -205,3 +226,93 @@ def _checked(report: SensorReport) -> dict[str, Any]:
     if not isinstance(counters, Mapping):
         raise TypeError(f"its counters are {counters!r:.80}; give a dict of names and numbers")
     return texts | {"counters": {str(name): int(number) for name, number in counters.items()}}
+
+
+class LoopShare:
+    """Shares the event loop between a sensor and the rest of its device.
+
+    Without it, a device whose sensor calls `time.sleep` serves no client, and not even Ctrl-C ends it. The sensor is
+    paused for as long as it has held up everything else.
+
+    Args:
+        device: The device's id, for the log.
+    """
+
+    def __init__(self, device: str) -> None:
+        self._device = device
+        self._others_ran = True
+        """Whether the event loop had a turn since `_since_s`."""
+        self._since_s = 0.0
+        """Monotonic time of the first observation after the last turn."""
+        self._has_warned = False
+
+    async def pause(self) -> None:
+        """Let others run if observations have kept them waiting; call it after each."""
+        if not self._others_ran:
+            held_s = time.monotonic() - self._since_s
+            if held_s < HELD_S:
+                return
+            if not self._has_warned:
+                self._has_warned = True
+                logger.warning(
+                    "%s: the sensor held up everything else for %.2f s; wait with `await asyncio.sleep`, not "
+                    "`time.sleep`, and call what blocks with `await asyncio.to_thread`",
+                    self._device,
+                    held_s,
+                )
+            await asyncio.sleep(min(held_s, HELD_PAUSE_S_MAX))
+        self._others_ran = False
+        asyncio.get_running_loop().call_soon(self._note_turn)
+        self._since_s = time.monotonic()
+
+    def _note_turn(self) -> None:
+        self._others_ran = True
+
+
+class Silence(NamedTuple):
+    """A reading that does not come any more."""
+
+    for_s: float
+    usual_s: float
+    """The usual interval."""
+
+
+class _Regular:
+    __slots__ = ("intervals", "last_s")
+
+    def __init__(self, now_s: float) -> None:
+        self.last_s = now_s
+        self.intervals: deque[float] = deque(maxlen=INTERVALS)
+
+
+class SilenceWatch:
+    """Notices that a regular reading has stopped, such as that of one board among several. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._readings: dict[str, _Regular] = {}
+        """The one that was silent for longest first."""
+
+    def hear(self, reading: str, now_s: float) -> None:
+        """Take note of a reading."""
+        known = self._readings.pop(reading, None) or _Regular(now_s)
+        interval_s = now_s - known.last_s
+        if interval_s >= BURST_S:
+            known.intervals.append(interval_s)
+        known.last_s = now_s
+        if len(self._readings) >= READINGS_PER_DEVICE_MAX:
+            del self._readings[next(iter(self._readings))]
+        self._readings[reading] = known
+
+    def silent(self, now_s: float) -> dict[str, Silence]:
+        """Return the readings that came regularly, and have stopped."""
+        found: dict[str, Silence] = {}
+        for name, known in self._readings.items():
+            for_s = now_s - known.last_s
+            if for_s < SILENT_S:
+                break  # the others came later
+            intervals = known.intervals
+            if len(intervals) < INTERVALS or max(intervals) > ALIKE * min(intervals):
+                continue
+            if for_s > LONGER * max(intervals):
+                found[name] = Silence(round(for_s), round(sum(intervals) / INTERVALS, 1))
+        return found

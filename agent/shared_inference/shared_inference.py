@@ -10,6 +10,7 @@ import asyncio
 import logging
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -36,7 +37,6 @@ from flockmq.agent.shared_inference.serving.served_model import ServedModel
 from flockmq.agent.shared_inference.shared_client import SharedClient
 from flockmq.agent.shared_inference.shared_models import SharedModels
 from flockmq.agent.shared_inference.wanted import Wanted, describe, wanted_by
-from flockmq.broker.runtime.tasks import start_task
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -96,9 +96,8 @@ class SharedInference:
         self._client: SharedClient | None = None
         """Runs this device's own model, or asks others."""
         self._clients: list[FailoverClient] = []
-        self._tasks: list[asyncio.Task[None]] = []
-        self._starting: list[tuple[FailoverClient, Callable[[], Awaitable[None]], str]] = []
-        """The workers of the served models, and what runs beside each."""
+        self.runs: dict[str, Callable[[], Awaitable[None]]] = {}
+        """By served model: starts its worker, and runs what belongs to it. Cancel them before `stop`."""
         self._served: list[ServedModel] = []
         if config.share is not None:
             self._serve_others(config.share)
@@ -117,17 +116,8 @@ class SharedInference:
         self.models = SharedModels(PublishedModels(publisher), self.runner)
         """For sensors and programs of this device."""
 
-    def start(self) -> None:
-        """Start the workers."""
-        for client, run, name in self._starting:
-            self._tasks.append(start_task(self._run(client, run), f"{self._device} {name}"))
-        self._starting.clear()
-
     async def stop(self) -> None:
         """Stop the workers."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
         await asyncio.gather(*(client.stop() for client in self._clients))
 
     def offered(self) -> frozenset[str]:
@@ -276,7 +266,7 @@ class SharedInference:
         )
         self._clients.append(client)
         self._served.append(served)
-        self._starting.append((client, run, served.name))
+        self.runs[f"serving {served.name}"] = partial(self._run, client, run)
 
     @staticmethod
     def _active(follower: ModelFollower | None) -> AcceptedManifest | None:
@@ -291,4 +281,8 @@ class SharedInference:
             except (InferenceError, OSError) as error:
                 logger.error("%s shares no inference for now: %s", self._device, error)
                 await asyncio.sleep(START_AGAIN_S)
-        await run()
+        try:
+            await run()
+        except Exception:
+            await client.stop()  # it begins anew
+            raise

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias
 from weakref import WeakSet
 
@@ -16,7 +17,7 @@ from flockmq.agent.world.newest_readings import fields_of
 from flockmq.agent.world.snapshot import Heard, Seen
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from flockmq.agent.world.snapshot import Snapshot
     from flockmq.agent.world.world import World
@@ -114,10 +115,12 @@ class WorldChanges:
 
     Args:
         world: The world.
+        subscribe: That of its node. Only called for the first stream: most devices have none.
     """
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, subscribe: Callable[[Callable[[Any], None]], None]) -> None:
         self._world = world
+        self._subscribe = cache(lambda: subscribe(self._notify))
         self._open: WeakSet[ChangeStream] = WeakSet()
         self._is_closed = False
 
@@ -128,13 +131,13 @@ class WorldChanges:
                 f"{unknown[0]!r} is no kind of change; choose from {', '.join(_FIELDS)}"
             )
         stream = ChangeStream(self._world, kinds or tuple(_FIELDS))
+        self._subscribe()
         self._open.add(stream)
         if self._is_closed:
             stream.close()
         return stream
 
-    def notify(self) -> None:
-        """Note that the world has news."""
+    def _notify(self, _: object) -> None:
         for stream in self._open:
             stream.notify()
 

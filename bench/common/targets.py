@@ -65,6 +65,10 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
         "calls": RatioTarget("the same: calls of flockmq's functions", 250),
     },
+    "reading": {
+        "files": RatioTarget("a reading until another device's model has it: files of agent/", 14),
+        "decode_us": RatioTarget("processor time to decode a user's own reading", 1.5),
+    },
     "chain": {
         "updates_per_s_vs_mosquitto": RatioTarget(
             "agents inside the devices: throughput over Mosquitto's with clients",

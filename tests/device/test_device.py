@@ -20,7 +20,7 @@ from flockmq.agent.config.config import (
 from flockmq.agent.device import Device
 from flockmq.agent.errors import ModelMissing
 from flockmq.agent.messages import ModelStatus, encode
-from flockmq.agent.sensors.loop_share import LoopShare
+from flockmq.agent.sensors.runner import LoopShare
 from tests.node.fleet import established
 from tests.waiting import until
 

@@ -11,6 +11,7 @@ from flockmq.agent.device import PARTS
 from flockmq.agent.messages import Hourly
 from flockmq.agent.part import Batch, LinkChanged, Note, Part
 from flockmq.agent.parts import Parts
+from flockmq.agent.world.world import World
 from tests.waiting import until
 
 HOOKS = ("report", "problems", "resources", "names", "current", "routes")
@@ -150,4 +151,4 @@ def test_misspelt_topic_class_is_refused():
     part = Part()
     part.listens = lambda: {"sensors": bug}
     with pytest.raises(ValueError, match="mine listens to sensors, which is no class"):
-        Parts("a").add("mine", part)
+        Parts(World("s", "a")).add("mine", part)

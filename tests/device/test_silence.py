@@ -1,6 +1,6 @@
 """Readings that came regularly and have stopped."""
 
-from flockmq.agent.sensors.silence import INTERVALS, SilenceWatch
+from flockmq.agent.sensors.runner import INTERVALS, SilenceWatch
 
 
 def silent(intervals_s, after_s):

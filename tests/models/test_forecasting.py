@@ -10,6 +10,7 @@ import pytest
 from rich.console import Console
 
 from flockmq.agent.cli.device.status import render
+from flockmq.agent.infer.failover_client import FailoverClient
 from flockmq.agent.infer.loop import InferenceLoop
 from flockmq.agent.infer.outputs import published_outputs
 from flockmq.agent.interfaces.sensor import Observation
@@ -32,11 +33,12 @@ def shown(each):
 
 
 @pytest.mark.parametrize("part", [InferenceLoop, ModelFollower])
-def test_bug_in_one_part_of_inference_ends_the_other_and_is_reported(
+def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_begin_anew(
     tmp_path, monkeypatch, caplog, part
 ):
     defect, going = asyncio.Event(), []
-    whole = part.run
+    whole, start, may_start = part.run, FailoverClient.start, asyncio.Event()
+    may_start.set()
     other = ModelFollower if part is InferenceLoop else InferenceLoop
     other_whole = other.run
 
@@ -53,6 +55,12 @@ def test_bug_in_one_part_of_inference_ends_the_other_and_is_reported(
         finally:
             going.append("ended")
 
+    async def start_when_allowed(self):
+        await may_start.wait()
+        await start(self)
+
+    monkeypatch.setattr(FailoverClient, "start", start_when_allowed)
+    monkeypatch.setattr("flockmq.agent.parts.PAUSE_S", 0.01)
     monkeypatch.setattr(part, "run", fails)
     monkeypatch.setattr(other, "run", goes_on)
     draft = good(tmp_path / "models")
@@ -63,6 +71,7 @@ def test_bug_in_one_part_of_inference_ends_the_other_and_is_reported(
             await until(running(each, "1"), "version 1")
             assert ended(each) == ""
             assert "has ended because of a bug" not in shown(each)
+            may_start.clear()
             defect.set()
             await until(lambda: ended(each), "that it is told")
             assert ended(each) == "RuntimeError: as the test says"
@@ -79,6 +88,19 @@ def test_bug_in_one_part_of_inference_ends_the_other_and_is_reported(
                 == "inference has ended because of a bug: RuntimeError: as the test says"
             )
             await each.node.publish("still", b"here", qos=1)
+            defect.clear()
+            may_start.set()
+            await until(running(each, "1"), "that it runs again")
+            assert ended(each) == ""
+            assert "inference" in {problem.get("about") for problem in each.report()["problems"]}
+            reading = JunctionReading(1.0, 0, (1,) * 4, (1,) * 4, (0.0,) * 4, 1)
+
+            def has_decided():
+                each._inference.observe(Observation(time.monotonic_ns(), reading))
+                return each.report()["worker"]["inferences"] > before
+
+            before = each.report()["worker"]["inferences"]
+            await until(has_decided, "a result")
 
     asyncio.run(story())
     assert "as the test says" in caplog.text

@@ -29,7 +29,7 @@ def heartbeats(others, *, releases=()):
         resources = Resources(0, 0, 0, None, 0, release=release)
         world._views["resources"].set(f"d{number}", Heard(resources, 0, 0))
     config = SimpleNamespace(rule=(), neighbour=())
-    home = Home(config, publisher.node, world, publisher, None, None, {}, None, Parts("a"))
+    home = Home(config, publisher.node, world, publisher, None, None, {}, None, Parts(world))
     periodic = PeriodicPublisher(home)
     for _ in range(12):
         periodic._publish_often()

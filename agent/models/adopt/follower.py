@@ -108,6 +108,7 @@ class ModelFollower:
         self._acceptance = acceptance
         self._topic_payload = b""
         self._checked = True
+        self._has_run = False
         self._changed = asyncio.Event()
         self._expired: PublishedManifest | None = None
         """The manifest on the topic, if it was refused as expired."""
@@ -173,7 +174,13 @@ class ModelFollower:
         self._reporter.publish_stopped(reason)
 
     async def run(self) -> None:
-        """Adopt each manifest that is published, until cancelled."""
+        """Adopt each manifest that is published, until cancelled. After a failure, stop the client and run it again."""
+        if self._has_run:  # as after a restart of the device
+            self._switcher = VersionSwitcher(self._client, self._on_proved, self._on_rolled_back)
+            self._pending = self._late_start = None
+            self._checked = not self._topic_payload
+            self._changed.set()
+        self._has_run = True
         beside = [
             start_task(self._reporter.keep_current(), "keeping the model's status current"),
             *(

@@ -106,7 +106,7 @@ class ModelStatusReporter:
             self._is_owed = self._context.publish_status(self.status)
 
     def publish_stopped(self, reason: str) -> None:
-        """Publish that no version runs until the device restarts. A running version no longer counts as healthy."""
+        """Publish that no version runs until inference begins anew. A running version no longer counts as healthy."""
         if self.status is not None:
             state = "rolled-back" if self.status.state in RUNNING else self.status.state
             reason = reason[:REASON_CHARACTERS_MAX]

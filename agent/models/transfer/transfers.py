@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from functools import cache
 from itertools import takewhile
 from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -137,7 +138,8 @@ class Transfers:
         self.uploaded: dict[str, int] = {}
         """Bytes sent to other devices, by file."""
         self._random = Random(node.device)  # noqa: S311 - selects devices to ask, not security
-        node.subscribe(self._on_messages)
+        self._listen = cache(lambda: node.subscribe(self._on_messages))
+        """Called before each fetch. Until the first one, no message concerns it."""
         node.watch_links(self._on_link)
         calls.serve(SERVICE, self._serve)
 
@@ -181,6 +183,7 @@ class Transfers:
         partial = await run_to_completion(asyncio.to_thread(store.open, content), store.release)
         now_ns = time.monotonic_ns()
         puller = Puller(content, partial.have, self._node.device, now_ns)
+        self._listen()
         pull = self._pulls[content.sha256] = _Pull(puller, partial)
         for peer in self._node.links.reachable():
             puller.link_up(peer, now_ns)

@@ -51,7 +51,7 @@ class SecondWorker:
     async def run(self) -> None:
         """Follow the version until cancelled."""
         loaded: LoadedVersion | None = None
-        late_tries = 0
+        self.running, late_tries = None, 0
         while True:
             wanted, before = self._main(), self.running
             pause_s = CHECK_S
