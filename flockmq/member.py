@@ -100,7 +100,8 @@ class Member:
             message = Delivered(
                 "", 0, 0, 0, topic, orjson.dumps(fields), retained=False, rebuild=False
             )
-            self._take([message], made_ns)
+            self.world.apply(message, made_ns)
+        self._changes.notify()
 
     async def snapshot(self) -> Snapshot:
         """Return what is known now."""

@@ -120,7 +120,7 @@ class WorldChanges:
 
     def __init__(self, world: World, subscribe: Callable[[Callable[[Any], None]], None]) -> None:
         self._world = world
-        self._subscribe = cache(lambda: subscribe(self._notify))
+        self._subscribe = cache(lambda: subscribe(lambda _: self.notify()))
         self._open: WeakSet[ChangeStream] = WeakSet()
         self._is_closed = False
 
@@ -137,7 +137,8 @@ class WorldChanges:
             stream.close()
         return stream
 
-    def _notify(self, _: object) -> None:
+    def notify(self) -> None:
+        """Note that the world has news."""
         for stream in self._open:
             stream.notify()
 

@@ -51,9 +51,11 @@ class SecondWorker:
     async def run(self) -> None:
         """Follow the version until cancelled."""
         loaded: LoadedVersion | None = None
-        self.running, late_tries = None, 0
+        late_tries = 0
+        self.running = None
         while True:
-            wanted, before = self._main(), self.running
+            wanted = self._main()
+            before: AcceptedManifest | None = self.running
             pause_s = CHECK_S
             if wanted is not None and (before is None or wanted.variant != before.variant):
                 try:
