@@ -63,7 +63,7 @@ class Part:
         """Close what it has opened; also called without `start`. The node and the parts before it still work."""
 
     def report(self, report: dict[str, Any]) -> None:
-        """Add its state to the report for `flockmq status`."""
+        """Add its state to the report for `flockmq status`: a struct of `reports/report_fields.py`, or plain values."""
 
     def problems(self) -> Iterable[Found]:
         """Return what is wrong now, and what to do."""

@@ -31,6 +31,7 @@ from flockmq.agent.history.limits import (
     WAITING_MAX,
 )
 from flockmq.agent.messages import Inference, PayloadInvalid, decode, read_fields
+from flockmq.agent.reports.report_fields import HistoryStatus
 from flockmq.agent.text.written_values import names_an_id, value_of
 from flockmq.agent.world.value_paths import leaves, results_of
 from flockmq.broker.regulars import crowd_of
@@ -179,14 +180,14 @@ class Recorder:
         """Return the values that have a place in the history."""
         return self._paths
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> HistoryStatus:
         """Return the state for `flockmq status`."""
-        return {
-            "values": len(self._paths),
-            "left_out": len(self._left_out),
-            "crowd": crowd_of(self._paths) if self._left_out else "",
-            "problem": self._problem,
-        }
+        return HistoryStatus(
+            values=len(self._paths),
+            left_out=len(self._left_out),
+            crowd=crowd_of(self._paths) if self._left_out else "",
+            problem=self._problem,
+        )
 
     # On the event loop.
 

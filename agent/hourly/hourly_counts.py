@@ -20,6 +20,7 @@ from flockmq.agent.messages import PayloadInvalid, read_fields
 from flockmq.agent.noise import noise
 from flockmq.agent.part import Counted, Part
 from flockmq.agent.payloads.counted import Hourly
+from flockmq.agent.reports.report_fields import HourlyStatus
 from flockmq.agent.world.value_paths import Entry, lacking, parse_path
 from flockmq.broker import topic_names
 from flockmq.broker.mesh.limits import CLOCK_SET_MS
@@ -106,11 +107,11 @@ class HourlyCounts(Part):
         problem, stored = self._ledger.problem, self._ledger.stored
         if not problem and not self._ledger.is_counting:
             problem = LEFT_OUT if self._publisher.now_ms() >= CLOCK_SET_MS else CLOCK_UNSET
-        report["hourly"] = {
-            "problem": problem,
-            "last_ms": stored[-1].hour * HOUR_MS if stored else None,
-            "values": dict(self._problems),
-        }
+        report["hourly"] = HourlyStatus(
+            problem=problem,
+            last_ms=stored[-1].hour * HOUR_MS if stored else None,
+            values=dict(self._problems),
+        )
 
     def _follow_clock(self) -> None:
         now_ms = self._publisher.now_ms()

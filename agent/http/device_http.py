@@ -69,7 +69,7 @@ class DeviceHttp(Part):
         await self._server.stop()
 
     def report(self, report: dict[str, Any]) -> None:
-        report["http"] = self._server.report() | {"refused_requests": {}}
+        report["http"] = self._server.report()
 
 
 def _operator(config: Config, trust: Trust | None) -> OperatorIdentity | None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from aiohttp import hdrs, web
 
@@ -24,6 +24,7 @@ from flockmq.agent.http.connections import HttpConnection, HttpConnections
 from flockmq.agent.http.limits import CHECK_S, STOP_S
 from flockmq.agent.http.port_opener import PortOpener
 from flockmq.agent.http.routes import HttpRoutes
+from flockmq.agent.reports.report_fields import HttpStatus
 from flockmq.broker.embedded.admission.logins import ConnectRefused
 from flockmq.broker.embedded.admission.tls_listener import TlsListener
 from flockmq.broker.embedded.streams.sockets import listen_on
@@ -116,16 +117,16 @@ class HttpServer:
         port: int = next(iter(self._listener.sockets)).getsockname()[1]
         return port
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> HttpStatus:
         """Return the state for `flockmq status`."""
         scheme = "http" if self._tls is None else "https"
         connections = self._connections
-        return {
-            "address": f"{scheme}://{Address(self._config.host, self.port or self._config.port)}",
-            "problem": self._port_opener.problem,
-            "connections": len(connections.open) if connections is not None else 0,
-            "refused": dict(connections.counters) if connections is not None else {},
-        }
+        return HttpStatus(
+            address=f"{scheme}://{Address(self._config.host, self.port or self._config.port)}",
+            problem=self._port_opener.problem,
+            connections=len(connections.open) if connections is not None else 0,
+            refused=dict(connections.counters) if connections is not None else {},
+        )
 
     async def _listen(self) -> None:
         """Open the port.
@@ -143,7 +144,7 @@ class HttpServer:
         else:
             loop = asyncio.get_running_loop()
             self._listener = await loop.create_server(new, sock=listen_on(host, port))
-        logger.info("%s: HTTP server on %s", self._node.device, self.report()["address"])
+        logger.info("%s: HTTP server on %s", self._node.device, self.report().address)
 
     async def _keep(self, connections: HttpConnections) -> None:
         """Listen as soon as the port is free, and disconnect clients that may no longer use the device."""

@@ -128,7 +128,7 @@ class DeviceInference(Part):
     def report(self, report: dict[str, Any]) -> None:
         if self._forecasting is not None:
             report |= self._forecasting.report()
-        report["content"] = self.models.report()
+        report["content"] = self.models.library.report()
         if self.shared_inference is not None:
             report["together"] = self.shared_inference.report()
             report["shares"] = self.shared_inference.shares

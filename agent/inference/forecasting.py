@@ -40,6 +40,7 @@ from flockmq.agent.interfaces.features import (
 from flockmq.agent.interfaces.sensor import Observation
 from flockmq.agent.messages import Inference
 from flockmq.agent.part import Decided, Judged
+from flockmq.agent.reports.report_fields import ModelState, WorkerStatus
 from flockmq.agent.world.outcomes import Outcome
 from flockmq.broker import topic_names
 from flockmq.broker.runtime.completion import run_to_completion
@@ -331,20 +332,20 @@ class Forecasting:
         missing = self._missing()
         uses_none = self._has_ignored and not self._has_noted
         ignored = "the features use none of this device's readings" if uses_none else ""
-        models: dict[str, Any] = {}
+        models: dict[str, ModelState] = {}
         follower = self.follower
         if follower is not None and (follower.status is not None or follower.refused):
             status, active = follower.status, None if self._ended else follower.active
-            models[self._name] = {
-                "version": active.manifest.version if active else None,
-                "sha256": active.variant.content.sha256 if active else None,
-                "state": status.state if status else "refused",
-                "about": status.version if status else None,
-                "reason": status.reason if status else follower.last_refused,
-                "refused": dict(follower.refused),
-                "last_refused": follower.last_refused,
-                "errors": self._errors.means() if self._errors is not None else {},
-            }
+            models[self._name] = ModelState(
+                version=active.manifest.version if active else None,
+                sha256=active.variant.content.sha256 if active else None,
+                state=status.state if status else "refused",
+                about=status.version if status else None,
+                reason=status.reason if status else follower.last_refused,
+                refused=dict(follower.refused),
+                last_refused=follower.last_refused,
+                errors=self._errors.means() if self._errors is not None else {},
+            )
         return {
             "follows": self._name,
             "models": models,
@@ -352,19 +353,19 @@ class Forecasting:
             "learning": self.learner.summary() if self.learner is not None else None,
             "runtime": self.runtime,
             "edge_tpu": self._client.reason,
-            "worker": {
-                "pid": client.worker_pid,
-                "inferences": client.inferences,
-                "superseded": loop.superseded,
-                "late": loop.late,
-                "deadline_ms": self._limits.deadline_ms,
-                "stale": loop.stale,
-                "state_age_max_ms": self._limits.state_age_max_ms,
-                "failed": loop.failed,
-                "last_failure": missing or loop.last_failure or self._features_problem or ignored,
-                "workers_lost": client.workers_lost,
-                "ended": self._ended,
-            },
+            "worker": WorkerStatus(
+                pid=client.worker_pid,
+                inferences=client.inferences,
+                superseded=loop.superseded,
+                late=loop.late,
+                deadline_ms=self._limits.deadline_ms,
+                stale=loop.stale,
+                state_age_max_ms=self._limits.state_age_max_ms,
+                failed=loop.failed,
+                last_failure=missing or loop.last_failure or self._features_problem or ignored,
+                workers_lost=client.workers_lost,
+                ended=self._ended,
+            ),
         }
 
     def _describe_misfit(self, info: ModelInfo) -> str:

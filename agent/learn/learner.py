@@ -34,6 +34,7 @@ from flockmq.agent.learn.votes import MAKER, OWN, Votes
 from flockmq.agent.local_topics import LABEL_TOPIC
 from flockmq.agent.models.errors import TransferError
 from flockmq.agent.payloads.lesson import EXAMPLES_MAX, LABELS_MAX, Lesson
+from flockmq.agent.reports.report_fields import LearningState
 from flockmq.broker import topic_names
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.runtime.completion import run_to_completion
@@ -237,9 +238,9 @@ class Learner:
         """Take in the lessons of other devices soon, since one has arrived."""
         self._changed.set()
 
-    def summary(self) -> dict[str, Any]:
+    def summary(self) -> LearningState:
         """Return the state for `flockmq status`."""
-        return {"labels": self._votes.count, "now": self._now, "problem": self._problem}
+        return LearningState(labels=self._votes.count, now=self._now, problem=self._problem)
 
     def report(self) -> dict[str, Any]:
         """Return all labels: who taught them, and how many of this device's examples are recognised."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -197,10 +197,6 @@ class DeviceModels:
                     "devices that run it go on, but others then refuse it",
                     "run `flockmq model publish` with its package again", NOTE, about=topic,
                 )  # fmt: skip
-
-    def report(self) -> dict[str, Any]:
-        """Describe the files that are being fetched."""
-        return self.library.report()
 
     async def close(self) -> None:
         """Stop fetching and serving files."""

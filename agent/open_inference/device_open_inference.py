@@ -8,6 +8,8 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from flockmq.agent.config.addresses import is_loopback
 from flockmq.agent.errors import ConfigError
 from flockmq.agent.open_inference.http_routes import InferenceRoutes
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
     from flockmq.agent.http.routes import HttpRoutes
     from flockmq.agent.open_inference.grpc_server import GrpcServer
     from flockmq.agent.parts import Home
+    from flockmq.agent.reports.report_fields import HttpStatus
 
 __all__ = ["DeviceOpenInference"]
 
@@ -48,10 +51,12 @@ class DeviceOpenInference(Part):
             await self._grpc.stop()
 
     def report(self, report: dict[str, Any]) -> None:
-        http = report["http"]
-        http["refused_requests"] = {why.name.lower(): n for why, n in self._service.refused.items()}
-        if self._grpc is not None:
-            http["problem"] = http["problem"] or self._grpc.problem
+        http: HttpStatus = report["http"]
+        report["http"] = msgspec.structs.replace(
+            http,
+            refused_requests={why.name.lower(): n for why, n in self._service.refused.items()},
+            problem=http.problem or (self._grpc.problem if self._grpc is not None else ""),
+        )
 
     def routes(self, routes: HttpRoutes) -> None:
         InferenceRoutes(self._service).add_to(routes)

@@ -45,8 +45,9 @@ class DeviceReports(Part):
         """Return the whole report."""
         home = self._home
         uptime_s = time.monotonic() - self._created_s
-        report = device_report(home.node.statistics(), home.world, uptime_s)
+        report: dict[str, Any] = device_report(home.node.statistics(), home.world, uptime_s)
         home.parts.report(report)
+        report = msgspec.to_builtins(report, enc_hook=str)
         report["disk_free"] = free_share(home.config.state)
         report["problems"] = msgspec.to_builtins(self.known.look(report, home.parts.problems()))
         return report

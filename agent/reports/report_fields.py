@@ -1,4 +1,6 @@
-"""The fields of a device's report (`agent/reports/report.py`) that `flockmq status` shows. Missing ones count as empty.
+"""The fields of a device's report, for the parts that write them and the commands that show them.
+
+Missing ones count as empty, since earlier releases have fewer.
 
 Annotations are not postponed, since msgspec would evaluate them at each start, for 3 ms (measured).
 """
@@ -11,16 +13,30 @@ from flockmq.broker.log.losses import LogStatistics
 __all__ = [
     "BridgeStatus",
     "ContentState",
+    "DeltaCounters",
     "DeviceReport",
+    "DiscoveryStatus",
+    "Download",
+    "HelperStatus",
+    "HistoryStatus",
     "HourlyStatus",
     "HttpStatus",
     "HubStatus",
     "IdentityState",
+    "KnownDeviceStatus",
+    "LearningState",
     "LinkStatus",
     "ModelState",
+    "RetainedShare",
     "RetainedUse",
+    "RuleStatus",
     "SensorState",
+    "ServedStatus",
+    "SilentReading",
+    "TagsState",
     "TogetherStatus",
+    "TopologyStatus",
+    "WantedStatus",
     "WorkerStatus",
 ]
 
@@ -66,6 +82,7 @@ class ModelState(msgspec.Struct, frozen=True):
     """The version of a model that a device runs."""
 
     version: str | None = None
+    sha256: str | None = None
     state: str = ""
     about: str | None = None
     """The version that `state` is about; null: that which runs."""
@@ -90,7 +107,7 @@ class Download(msgspec.Struct, frozen=True):
 
     chunks_there: int = 0
     chunks: int = 0
-    peers: tuple[str, ...] = ()
+    peers: list[str] = []
 
 
 class DeltaCounters(msgspec.Struct, frozen=True):
@@ -113,6 +130,7 @@ class ContentState(msgspec.Struct, frozen=True):
 class WorkerStatus(msgspec.Struct, frozen=True):
     """The inference worker."""
 
+    pid: int | None = None
     inferences: int = 0
     superseded: int = 0
     late: int = 0
@@ -185,6 +203,8 @@ class HttpStatus(msgspec.Struct, frozen=True):
     problem: str = ""
     connections: int = 0
     refused: dict[str, int] = {}
+    refused_requests: dict[str, int] = {}
+    """Those to infer, by reason."""
 
 
 class ServedStatus(msgspec.Struct, frozen=True):
@@ -193,7 +213,9 @@ class ServedStatus(msgspec.Struct, frozen=True):
     version: str | None = None
     why_not: str = ""
     """Why others do not get it; empty if they do."""
+    runtime: str = ""
     waiting: int = 0
+    served: int = 0
     refused: dict[str, int] = {}
 
 
@@ -209,6 +231,8 @@ class HelperStatus(msgspec.Struct, frozen=True):
     """How another device has answered."""
 
     answered: int = 0
+    wrong: int = 0
+    overhead_ms: dict[str, float] = {}
     left_alone_s: int = 0
     reason: str = ""
 

@@ -14,6 +14,7 @@ import msgspec
 
 from flockmq.agent.messages import Alert, PayloadInvalid, encode
 from flockmq.agent.part import Batch, Part
+from flockmq.agent.reports.report_fields import RuleStatus
 from flockmq.agent.rules.decisions import Act, Decisions
 from flockmq.agent.rules.memory import Memory
 from flockmq.agent.rules.rule import Rule
@@ -103,7 +104,7 @@ class DeviceRules(Part):
         known = self._decisions.remember(time.monotonic_ns())
         await self._memory.write(known, self._publisher.node.clock())
 
-    def _state(self, name: str, rule: Rule) -> dict[str, Any]:
+    def _state(self, name: str, rule: Rule) -> RuleStatus:
         values, on = self._decisions.counted(name)
         webhook = self._webhooks.get(name)
         problem = self._untuned.get(name, "") or self._decisions.problem(name)
@@ -111,13 +112,13 @@ class DeviceRules(Part):
             problem = problem or self._missing(rule)
         if webhook is not None and webhook.problem:
             problem = f"webhook: {webhook.problem}"
-        return {
-            "when": rule.condition,
-            "acts": self._decisions.acts(name),
-            "values": values,
-            "on": on,
-            "problem": problem,
-        }
+        return RuleStatus(
+            when=rule.condition,
+            acts=self._decisions.acts(name),
+            values=values,
+            on=on,
+            problem=problem,
+        )
 
     def _missing(self, rule: Rule) -> str:
         """Return why a rule has no value: the field may be misspelt, or nothing has come."""

@@ -129,7 +129,7 @@ class DeviceSensors(Part):
         report |= {"sensor": unnamed} if unnamed is not None else {}
         report |= {"sensors": reports} if reports else {}
         silent = {
-            reading: silence._asdict()
+            reading: silence
             for each in self._sensors.values()
             if each.runner.state == "delivering"  # or the sensor is the problem
             for reading, silence in each.runner.silence.silent(time.monotonic()).items()

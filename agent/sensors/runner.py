@@ -12,11 +12,12 @@ import logging
 import time
 from collections import Counter, deque
 from collections.abc import AsyncGenerator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.errors import SensorError
 from flockmq.agent.interfaces.sensor import Reporting, SensorReport
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, REASON_CHARACTERS_MAX
+from flockmq.agent.reports.report_fields import SilentReading
 from flockmq.broker.runtime.hidden_secrets import reason_of, traceback_of, without_secrets
 
 if TYPE_CHECKING:
@@ -269,14 +270,6 @@ class LoopShare:
         self._others_ran = True
 
 
-class Silence(NamedTuple):
-    """A reading that does not come any more."""
-
-    for_s: float
-    usual_s: float
-    """The usual interval."""
-
-
 class _Regular:
     __slots__ = ("intervals", "last_s")
 
@@ -303,9 +296,9 @@ class SilenceWatch:
             del self._readings[next(iter(self._readings))]
         self._readings[reading] = known
 
-    def silent(self, now_s: float) -> dict[str, Silence]:
+    def silent(self, now_s: float) -> dict[str, SilentReading]:
         """Return the readings that came regularly, and have stopped."""
-        found: dict[str, Silence] = {}
+        found: dict[str, SilentReading] = {}
         for name, known in self._readings.items():
             for_s = now_s - known.last_s
             if for_s < SILENT_S:
@@ -314,5 +307,5 @@ class SilenceWatch:
             if len(intervals) < INTERVALS or max(intervals) > ALIKE * min(intervals):
                 continue
             if for_s > LONGER * max(intervals):
-                found[name] = Silence(round(for_s), round(sum(intervals) / INTERVALS, 1))
+                found[name] = SilentReading(round(for_s), round(sum(intervals) / INTERVALS, 1))
         return found

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.agent.limits import SERVED_MAX
+from flockmq.agent.reports.report_fields import HelperStatus
 from flockmq.agent.shared_inference.limits import (
     BAN_FIRST_S,
     BAN_MAX_S,
@@ -204,18 +205,18 @@ class Helpers:
         known.banned_until_s = max(known.banned_until_s, now_s + pause_s)
         known.reason = "its answer differed from that of the others"
 
-    def report(self, now_s: float) -> dict[str, dict[str, object]]:
+    def report(self, now_s: float) -> dict[str, HelperStatus]:
         """Return how each device has answered, and why some are not asked."""
         return {
-            device: {
-                "answered": known.answered,
-                "wrong": known.wrong,
-                "overhead_ms": {
+            device: HelperStatus(
+                answered=known.answered,
+                wrong=known.wrong,
+                overhead_ms={
                     name: round(usual.ms(now_s), 2) for name, usual in known.overhead.items()
                 },
-                "left_alone_s": max(0, math.ceil(known.banned_until_s - now_s)),
-                "reason": known.reason if now_s < known.banned_until_s else "",
-            }
+                left_alone_s=max(0, math.ceil(known.banned_until_s - now_s)),
+                reason=known.reason if now_s < known.banned_until_s else "",
+            )
             for device, known in self._known.items()
         }
 

@@ -23,6 +23,7 @@ from flockmq.agent.infer.runtimes.edgetpu import EdgeTpu
 from flockmq.agent.infer.runtimes.onnx import GPU
 from flockmq.agent.interfaces.features import KnowsDoubt
 from flockmq.agent.publishing.resources import battery_percent, memory_free_mb
+from flockmq.agent.reports.report_fields import ServedStatus, TogetherStatus, WantedStatus
 from flockmq.agent.shared_inference.helpers import Helpers, Penalties
 from flockmq.agent.shared_inference.plans.experts import Experts
 from flockmq.agent.shared_inference.plans.in_stages import InStages
@@ -178,7 +179,7 @@ class SharedInference:
             serves=offers,
         )
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> TogetherStatus:
         """Return who helps whom, and why not."""
         own_ms = self._client.own_ms if self._client is not None else 0.0
         wanted = [Wanted(name, name, dtype=self._dtype(name)) for name in self.models.asked]
@@ -186,23 +187,23 @@ class SharedInference:
             active = self._active(self._main)
             manifest = active.manifest if active is not None else None
             wanted += wanted_by(self._ask, manifest, own_ms)
-        return {
-            "serves": {
-                served.name: {
-                    "version": served.manifest.version if served.manifest is not None else None,
-                    "why_not": served.why_not,
-                    "runtime": served.runtime,
-                    "waiting": served.waiting,
-                    "served": served.served,
-                    "refused": served.refused,
-                }
+        return TogetherStatus(
+            serves={
+                served.name: ServedStatus(
+                    version=served.manifest.version if served.manifest is not None else None,
+                    why_not=served.why_not,
+                    runtime=served.runtime,
+                    waiting=served.waiting,
+                    served=served.served,
+                    refused={str(why): times for why, times in served.refused.items()},
+                )
                 for served in self._served
             },
-            "helped": self.runner.helped,
-            "asks": {each.name: self._describe(each) for each in wanted},
-            "helpers": self.helpers.report(time.monotonic()),
-            "privacy_left": self._privacy.budget.left if self._privacy is not None else None,
-        }
+            helped=self.runner.helped,
+            asks={each.name: self._describe(each) for each in wanted},
+            helpers=self.helpers.report(time.monotonic()),
+            privacy_left=self._privacy.budget.left if self._privacy is not None else None,
+        )
 
     # Internal.
 
@@ -216,10 +217,12 @@ class SharedInference:
         manifest = self.models.manifest(name)
         return manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
 
-    def _describe(self, wanted: Wanted) -> dict[str, object]:
+    def _describe(self, wanted: Wanted) -> WantedStatus:
         """Return who could help with something, and why nobody does."""
         why_not = self._privacy.why_not(wanted.dtype) if self._privacy is not None else ""
-        return {"devices": {}, "why_not": why_not} if why_not else describe(wanted, self._ranked)
+        return (
+            WantedStatus(devices={}, why_not=why_not) if why_not else describe(wanted, self._ranked)
+        )
 
     def _ranked(self, wanted: str) -> list[Helper]:
         return self.runner.ranked(wanted, 0)

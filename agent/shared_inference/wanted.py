@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, NamedTuple
 
 from flockmq.agent.models.package.manifest import NOT_SHARED, status_name
+from flockmq.agent.reports.report_fields import WantedStatus
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -71,7 +72,7 @@ def wanted_by(ask: AskConfig, manifest: Manifest | None, own_ms: float) -> list[
     return [Wanted(manifest.name, version, own_ms=own_ms, dtype=dtype)]
 
 
-def describe(wanted: Wanted, ranked: Callable[[str], list[Helper]]) -> dict[str, object]:
+def describe(wanted: Wanted, ranked: Callable[[str], list[Helper]]) -> WantedStatus:
     """Return which devices could help, in how many milliseconds, and why they do not.
 
     Args:
@@ -79,7 +80,7 @@ def describe(wanted: Wanted, ranked: Callable[[str], list[Helper]]) -> dict[str,
         ranked: Returns the devices that offer an id or a name, soonest answer first.
     """
     if wanted.why_not:
-        return {"devices": {}, "why_not": wanted.why_not}
+        return WantedStatus(devices={}, why_not=wanted.why_not)
     helpers = ranked(wanted.id)
     why_not = ""
     if len(helpers) < wanted.devices:
@@ -94,4 +95,4 @@ def describe(wanted: Wanted, ranked: Callable[[str], list[Helper]]) -> dict[str,
         first = helpers[0]
         why_not = f"this device needs {wanted.own_ms:.1f} ms, and {first.device} {first.expected_ms:.1f} ms"
     devices = {helper.device: round(helper.expected_ms, 2) for helper in helpers}
-    return {"devices": devices, "why_not": why_not}
+    return WantedStatus(devices=devices, why_not=why_not)

@@ -92,7 +92,7 @@ class FetchingDevice(NodeRole):
 
     async def deltas(self) -> dict[str, Any]:
         """Return the outcome of deltas."""
-        return self._fetcher.report()
+        return msgspec.structs.asdict(self._fetcher.report())
 
     async def close(self) -> None:
         """Stop."""

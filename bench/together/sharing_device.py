@@ -265,7 +265,7 @@ class SharingDevice(BenchRole):
 
     async def report(self) -> dict[str, Any]:
         """Return what the device says about the others."""
-        return self._together.report()
+        return dict(msgspec.to_builtins(self._together.report()))
 
     async def close(self) -> None:
         """Stop."""

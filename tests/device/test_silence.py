@@ -1,5 +1,6 @@
 """Readings that came regularly and have stopped."""
 
+from flockmq.agent.reports.report_fields import SilentReading
 from flockmq.agent.sensors.runner import INTERVALS, SilenceWatch
 
 
@@ -15,7 +16,7 @@ def silent(intervals_s, after_s):
 
 def test_board_that_stops_is_silent_after_a_while():
     assert not silent([10] * INTERVALS, 55)
-    assert silent([10] * INTERVALS, 65)["cellar"]._asdict() == {"for_s": 65, "usual_s": 10}
+    assert silent([10] * INTERVALS, 65)["cellar"] == SilentReading(for_s=65, usual_s=10)
 
 
 def test_board_that_sends_each_message_three_times_is_regular():

@@ -10,6 +10,7 @@ import pytest
 from flockmq.agent import messages
 from flockmq.agent.history.limits import SILENT_HOURS, VALUES_MAX
 from flockmq.agent.history.recorder import FILE, Recorder
+from flockmq.agent.reports.report_fields import HistoryStatus
 from flockmq.agent.world.world import World
 from flockmq.broker import topic_names
 from flockmq.broker.delivered import Delivered
@@ -86,9 +87,7 @@ def test_every_reading_counts(tmp_path):
             "sensor/a/gas/alarm": [(1, 0.0, 1 / 3, 1.0)],
             "sensor/a/gas/deep.celsius": [(1, 20.5, 20.5, 20.5)],
         }
-        assert here.recorder.report() == {
-            "values": 3, "left_out": 0, "crowd": "", "problem": "",
-        }  # fmt: skip
+        assert here.recorder.report() == HistoryStatus(values=3, left_out=0, crowd="", problem="")
 
     run(story, tmp_path)
 
@@ -100,11 +99,11 @@ def test_numbers_in_short_lists_are_values_until_half_of_the_places_are_taken(tm
         path = "sensor/a/gas/"
         found = await here.read(f"{path}speeds.0", f"{path}speeds.1", f"{path}people.0.x")
         assert [points[0][3] for points in found.values()] == [1.0, 2.5, 3.0]
-        assert here.recorder.report()["values"] == 3
+        assert here.recorder.report().values == 3
         for number in range(VALUES_MAX // 16):
             here.send(name=f"n-{number}", all=[1] * 16)
         here.send(ppm=1)
-        assert here.recorder.report()["values"] == VALUES_MAX // 2 + 1
+        assert here.recorder.report().values == VALUES_MAX // 2 + 1
 
     run(story, tmp_path)
 
@@ -148,8 +147,8 @@ def test_invented_names_and_odd_numbers_harm_nobody(tmp_path):
             here.send(name=f"n-{number}", **{f"v{n}": 10**18 if n else 1e308 for n in range(201)})
         await here.pass_time()
         report = here.recorder.report()
-        assert report["values"] == VALUES_MAX
-        assert report["left_out"]
+        assert report.values == VALUES_MAX
+        assert report.left_out
         here.send(ppm=3)
         await here.pass_time()
         assert len((await here.read("sensor/a/gas/ppm"))["sensor/a/gas/ppm"]) == 2
@@ -170,7 +169,7 @@ def test_new_sensor_gets_a_place_once_others_were_silent_for_a_day(tmp_path):
         here.send(ppm=3)
         await here.pass_time()
         assert len((await here.read("sensor/a/gas/ppm"))["sensor/a/gas/ppm"]) >= 1
-        assert here.recorder.report()["left_out"] == 0
+        assert here.recorder.report().left_out == 0
 
     run(story, tmp_path)
 
@@ -181,12 +180,12 @@ def test_a_disk_that_cannot_be_written_delays_the_minutes(tmp_path):
         for ppm in (1, 2):
             here.send(ppm=ppm)
             await here.pass_time()
-        assert here.recorder.report()["problem"]
+        assert here.recorder.report().problem
         assert await here.read("sensor/a/gas/ppm") == {}
         folder.mkdir()
         here.send(ppm=3)
         await here.pass_time()
-        assert not here.recorder.report()["problem"]
+        assert not here.recorder.report().problem
         assert len((await here.read("sensor/a/gas/ppm"))["sensor/a/gas/ppm"]) == 3
 
     run(story, tmp_path / "missing")
@@ -209,7 +208,7 @@ def test_a_file_that_is_damaged_while_it_is_open_is_replaced(tmp_path, how):
             await here.pass_time()
         points = (await here.read("sensor/a/gas/ppm"))["sensor/a/gas/ppm"]
         assert points[-1] == (1, 4.0, 4.0, 4.0)
-        assert not here.recorder.report()["problem"]
+        assert not here.recorder.report().problem
 
     run(story, tmp_path)
 
@@ -255,13 +254,13 @@ def test_a_history_is_shown_while_its_disk_is_read_only(tmp_path, monkeypatch):
         assert (await here.read(path))[path] == [(1, 1.0, 1.0, 1.0)]
         here.send(ppm=2)
         await here.pass_time()
-        assert here.recorder.report()["problem"] == "Read-only file system"
+        assert here.recorder.report().problem == "Read-only file system"
         assert (await here.read(path))[path] == [(2, 1.0, 1.0, 1.0)]
         patch.undo()
         here.recorder._retry_s = 0.0
         here.recorder.tick()
         await here.recorder._writing
-        assert not here.recorder.report()["problem"]
+        assert not here.recorder.report().problem
         assert (await here.read(path))[path] == [(2, 1.0, 1.0, 1.0), (1, 2.0, 2.0, 2.0)]
 
     def refused(path, *_):

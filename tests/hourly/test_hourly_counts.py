@@ -130,7 +130,7 @@ def test_clock_that_was_ahead_stops_nothing(tmp_path, quiet):
     here.look()
     here.hour -= 80_000
     here.see(4)  # its hour has a value
-    assert "the present hour is left out" in here.report()["problem"]
+    assert "the present hour is left out" in here.report().problem
     here.hour += 1
     here.see(8)
     here.look()
@@ -144,11 +144,11 @@ def test_clock_that_is_not_set_counts_nothing(tmp_path):
     here.hour = 5
     here.see(1)
     here.look()
-    assert "clock is not set" in here.report()["problem"]
+    assert "clock is not set" in here.report().problem
     here.hour = START
     here.look()
     assert here.sent == []
-    assert here.report()["problem"] == ""
+    assert here.report().problem == ""
 
 
 def test_no_hour_has_two_values_and_no_sighting_counts_twice(tmp_path, quiet):
@@ -201,11 +201,11 @@ def test_nothing_is_published_until_it_can_be_written(tmp_path, monkeypatch, qui
             here.look()
             here.see(2)
         assert here.sent == []
-        assert "No space left on device" in here.report()["problem"]
+        assert "No space left on device" in here.report().problem
         assert len(caplog.messages) == 1
     here.look()
     assert here.sent == [("visitors", START, 1), *(("visitors", START + n, 2) for n in (1, 2))]
-    assert here.report()["problem"] == ""
+    assert here.report().problem == ""
 
 
 @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ def test_values_that_are_no_counts_are_reported_and_change_nothing(tmp_path, qui
     here = Here(tmp_path, VISITORS, HourlyConfig(name="other", count="sensor/+/door/missing"))
 
     def problem():
-        return here.report()["values"]["visitors"]
+        return here.report().values["visitors"]
 
     assert problem() == "there is no value sensor/+/door/passed yet"
     here.see(b'{"Passed": 2}')

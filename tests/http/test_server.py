@@ -157,7 +157,7 @@ def test_slow_client_is_disconnected(tmp_path, monkeypatch, limit, half, status,
         answer = await read_answer(reader)
         assert (answer and answer.status) == status
         writer.close()
-        assert server.report()["refused"] == refused
+        assert server.report().refused == refused
 
     run(story, tmp_path)
 
@@ -179,7 +179,7 @@ def test_client_that_reads_nothing_is_disconnected(tmp_path, monkeypatch):
         _, writer = await asyncio.open_connection("127.0.0.1", server.port, limit=1024)
         writer.write(request_bytes("/stream"))
         await until(lambda: ended, "the end of the stream")
-        assert server.report()["refused"] == {"answers left unread": 1}
+        assert server.report().refused == {"answers left unread": 1}
         writer.close()
 
     run(story, tmp_path, lambda routes: routes.add("GET", "/stream", stream))
@@ -243,7 +243,7 @@ def test_malformed_requests_are_refused_and_not_logged(tmp_path, caplog, request
         writer.write(request_)
         assert (await read_answer(reader)).status == 400
         writer.close()
-        assert server.report()["refused"] == {"malformed requests": 1}
+        assert server.report().refused == {"malformed requests": 1}
 
     run(story, tmp_path)
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
@@ -264,7 +264,7 @@ def test_body_unlike_its_encoding_is_refused_and_not_logged(tmp_path, caplog, he
         answer = await ask(server, "/size", "POST", headers=packed, body=b"{}")
         assert answer.status == status
         assert status != 400 or b"not 'gzip' as its Content-Encoding says" in answer.body
-        await until(lambda: server.report()["refused"] == {"malformed requests": 1}, "a count")
+        await until(lambda: server.report().refused == {"malformed requests": 1}, "a count")
 
     run(story, tmp_path)
     assert not [record for record in caplog.records if record.levelname == "ERROR"]
@@ -386,10 +386,10 @@ def test_taken_port_is_reported_and_tried_again(tmp_path, monkeypatch):
     port = other.getsockname()[1]
 
     async def story(server):
-        assert "another program uses it" in server.report()["problem"]
+        assert "another program uses it" in server.report().problem
         other.close()
         await until(lambda: server.port == port, "the port")
-        assert not server.report()["problem"]
+        assert not server.report().problem
         assert (await ask(server, "/who")).status == 200
 
     run(story, tmp_path, port=port)

@@ -51,9 +51,9 @@ def test_only_the_delta_is_fetched_if_the_base_is_present(tmp_path):
                 fleet[name].store.add(BASE)
             for name in "bc":
                 reported = await fetch_by(fleet, offer(), at=name)
-                assert reported["applied"] == 1
-                assert reported["saved_bytes"] == len(TARGET) - len(DELTA)
-                assert reported["failed"] == {}
+                assert reported.applied == 1
+                assert reported.saved_bytes == len(TARGET) - len(DELTA)
+                assert reported.failed == {}
             for name in "ab":
                 assert uploaded(fleet[name], TARGET) == 0
                 assert uploaded(fleet[name], DELTA) == len(DELTA) < 0.1 * len(TARGET)
@@ -67,7 +67,7 @@ def test_full_file_is_fetched_without_the_base(tmp_path):
             for data in (TARGET, DELTA):
                 fleet["a"].store.add(data)
             reported = await fetch_by(fleet, offer())
-            assert (reported["applied"], reported["failed"]) == (0, {"no base": 1})
+            assert (reported.applied, reported.failed) == (0, {"no base": 1})
             assert uploaded(fleet["a"], DELTA) == 0
 
     asyncio.run(story())
@@ -100,8 +100,8 @@ def test_full_file_is_fetched_after_a_failed_delta(tmp_path, monkeypatch, how, r
             if how == "base-decayed":
                 (tmp_path / "models-b" / base).write_bytes(bytes(len(BASE)))
             reported = await fetch_by(fleet, offer(delta, base))
-            assert (reported["applied"], reported["failed"]) == (0, {reason: 1})
-            assert content_of(BASE).sha256[:12] in reported["last_failure"]
+            assert (reported.applied, reported.failed) == (0, {reason: 1})
+            assert content_of(BASE).sha256[:12] in reported.last_failure
             assert uploaded(fleet["a"], TARGET) >= len(TARGET)
 
     asyncio.run(story())
@@ -154,7 +154,7 @@ def test_delta_for_another_file_is_ignored(tmp_path):
             fleet["b"].store.add(BASE)
             other = Delta(base=content_of(BASE).sha256, target="0" * 64, content=content_of(DELTA))
             reported = await fetch_by(fleet, other)
-            assert (reported["applied"], reported["failed"]) == (0, {})
+            assert (reported.applied, reported.failed) == (0, {})
 
     asyncio.run(story())
 
@@ -175,10 +175,10 @@ def test_full_file_is_fetched_if_the_deltas_result_has_another_size(tmp_path):
             fetcher = DeltaFetcher(fleet["b"].transfers, fleet["b"].store)
             named = Delta(base=base, target=contradictory.sha256, content=content_of(delta))
             fetching = asyncio.create_task(fetcher.fetch(contradictory, [named]))
-            await until(lambda: fetcher.report()["failed"] or fetching.done(), "a verdict")
+            await until(lambda: fetcher.report().failed or fetching.done(), "a verdict")
             fetching.cancel()
             await asyncio.gather(fetching, return_exceptions=True)
             assert fetching.cancelled()
-            assert fetcher.report()["failed"] == {"delta": 1}
+            assert fetcher.report().failed == {"delta": 1}
 
     asyncio.run(story())

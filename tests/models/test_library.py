@@ -170,8 +170,8 @@ def test_deltas_and_bases_in_package_folders_are_used_between_neighbours(tmp_pat
             other = ModelLibrary(PackageFolder(str(tmp_path / "b")), b.store, b.transfers)
             async with asyncio.timeout(DEADLINE_S):
                 assert await other.read(content, made.deltas) == NEW
-            assert other.report()["deltas"]["applied"] == 1
-            assert other.report()["fetching"] == {}
+            assert other.report().deltas.applied == 1
+            assert other.report().fetching == {}
             assert content.sha256 not in a.transfers.uploaded
             assert b.store.holds(content_of(OLD).sha256)
             for each in (a, b):

@@ -85,7 +85,7 @@ def test_device_with_a_wrong_answer_is_left_alone_for_longer():
     helpers.update([("a", resources(10)), ("b", resources(20))])
     helpers.on_wrong_answer("a", 0.0)
     assert ranked(helpers, SUSPECT_FIRST_S - 1) == ["b"]
-    assert helpers.report(1.0)["a"]["reason"]
+    assert helpers.report(1.0)["a"].reason
     assert ranked(helpers, SUSPECT_FIRST_S + 1) == ["a", "b"]
 
 
@@ -128,7 +128,7 @@ def test_device_that_renames_its_offers_takes_a_limited_amount_of_memory():
     helpers = Helpers(NO_PENALTIES)
     for number in range(1_000):
         helpers.on_answer("a", f"model-{number}", 1.0, 0, 0.0)
-    assert len(helpers.report(0.0)["a"]["overhead_ms"]) == SERVED_MAX
+    assert len(helpers.report(0.0)["a"].overhead_ms) == SERVED_MAX
 
 
 def test_device_that_answered_slowly_for_a_while_is_tried_again():

@@ -8,6 +8,7 @@ from flockmq.agent.config.sharing import AskConfig
 from flockmq.agent.messages import Offer
 from flockmq.agent.models.package.manifest import NOT_SHARED
 from flockmq.agent.models.package.package_folder import PackageFolder
+from flockmq.agent.reports.report_fields import WantedStatus
 from flockmq.agent.shared_inference.helpers import Helper
 from flockmq.agent.shared_inference.wanted import describe, wanted_by
 
@@ -35,7 +36,7 @@ def helpers(offers):
 )
 def test_reason_is_given(ask, offers, why_not):
     (wanted,) = wanted_by(ask, DRAFT, own_ms=5.0)
-    assert describe(wanted, helpers(offers))["why_not"] == why_not
+    assert describe(wanted, helpers(offers)).why_not == why_not
 
 
 @pytest.mark.parametrize(
@@ -50,13 +51,13 @@ def test_reason_is_given(ask, offers, why_not):
 def test_model_that_others_can_never_help_with_is_explained(stages, changes, why_not):
     known = {"name": "forecaster", "plain": True, "inputs": DRAFT.inputs, "stages": DRAFT.stages}
     (wanted,) = wanted_by(AskConfig(stages=stages), SimpleNamespace(**known | changes), 5.0)
-    assert describe(wanted, helpers({"": "a"})) == {"devices": {}, "why_not": why_not}
+    assert describe(wanted, helpers({"": "a"})) == WantedStatus(devices={}, why_not=why_not)
 
 
 def test_quicker_device_is_not_helped():
     (wanted,) = wanted_by(AskConfig(), DRAFT, own_ms=2.0)
     said = describe(wanted, helpers({WHOLE: "a"}))
-    assert said == {"devices": {"a": 3.0}, "why_not": "this device needs 2.0 ms, and a 3.0 ms"}
+    assert said == WantedStatus({"a": 3.0}, "this device needs 2.0 ms, and a 3.0 ms")
 
 
 def test_stages_that_run_elsewhere_are_wanted():

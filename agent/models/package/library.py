@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.errors import ModelMissing
 from flockmq.agent.models.errors import ContentDamaged, TransferError
 from flockmq.agent.models.transfer.delta_fetcher import DeltaFetcher
+from flockmq.agent.reports.report_fields import ContentState, Download
 from flockmq.broker.runtime.completion import run_to_completion
 
 if TYPE_CHECKING:
@@ -151,19 +152,19 @@ class ModelLibrary:
         except TransferError as error:
             logger.warning("which model runs is not stored: %s", error)
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> ContentState:
         """Describe the files being fetched, and the results of deltas."""
-        return {
-            "fetching": {
-                name: {
-                    "chunks_there": progress.chunks_there,
-                    "chunks": progress.chunks,
-                    "peers": list(progress.peers),
-                }
+        return ContentState(
+            fetching={
+                name: Download(
+                    chunks_there=progress.chunks_there,
+                    chunks=progress.chunks,
+                    peers=list(progress.peers),
+                )
                 for name, progress in self._transfers.progress().items()
             },
-            "deltas": self._fetcher.report(),
-        }
+            deltas=self._fetcher.report(),
+        )
 
     async def close(self) -> None:
         """Stop fetching and serving."""

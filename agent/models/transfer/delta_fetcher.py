@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.models.errors import DeltaRefused, TransferError
 from flockmq.agent.models.limits import STALE_S
 from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.models.transfer.delta import apply_delta
+from flockmq.agent.reports.report_fields import DeltaCounters
 from flockmq.broker.runtime.completion import run_to_completion, run_while_progressing
 
 if TYPE_CHECKING:
@@ -79,14 +80,14 @@ class DeltaFetcher:
             progress[each.sha256].chunks_there for each in contents if each.sha256 in progress
         )
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> DeltaCounters:
         """Describe the results of deltas so far."""
-        return {
-            "applied": self._applied,
-            "saved_bytes": self._saved_bytes,
-            "failed": dict(self._failed),
-            "last_failure": self._last_failure,
-        }
+        return DeltaCounters(
+            applied=self._applied,
+            saved_bytes=self._saved_bytes,
+            failed=dict(self._failed),
+            last_failure=self._last_failure,
+        )
 
     async def _by_delta(self, content: Content, delta: Delta) -> bool:
         """Try one delta. Return whether the file is now in the store."""
