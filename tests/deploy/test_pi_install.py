@@ -46,7 +46,7 @@ def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     told = done(machine.install(make_wheel(tmp_path, "1")))
     assert "apex" in done(machine.shell("id -nG flockmq"))
     assert "flockmq 1" in told  # doctor
-    assert "flockmq enroll CODE" in told
+    assert "flockmq fleet enroll CODE" in told
     assert "systemctl restart flockmq" not in machine.calls()
     done(machine.shell(WRITE_CONFIG))
     machine.set_service("active")
