@@ -169,6 +169,10 @@ class Authority:
         }
         return [issued for _, issued in sorted(found.items())]
 
+    def known_by_name(self, now_ms: int) -> list[Issued]:
+        """See `Book.known_by_name`."""
+        return self._book.known_by_name(now_ms)
+
     def revocation_list(self, now_ms: int, site: str = "") -> bytes:
         """Return a signed list of all revoked certificates, as PEM.
 
@@ -217,7 +221,8 @@ class Authority:
         members = [
             each for each in self.members(now_ms) if each.site == site or not (each.site and site)
         ]
-        check_site_is_no_device(site, members)
+        if not any(each.site == site for each in members):  # it is a new site
+            check_site_is_no_device(site, self.known_by_name(now_ms))
         taken = next((member for member in members if member.name == name), None)
         if taken is not None:
             raise AuthorityUnusable(
@@ -361,6 +366,8 @@ class Authority:
             else issued
             for issued in self._book.issued
         ]
+        if not others:  # it is a new site
+            check_site_is_no_device(site, self.known_by_name(now_ms))
         self._keys.forget_notices()
 
     def revoke(self, name: str, now_ms: int) -> int:

@@ -108,6 +108,14 @@ class Book(msgspec.Struct):
             and (not site or issued.moved or issued.site in {"", site})
         ]
 
+    def known_by_name(self, now_ms: int) -> list[Issued]:
+        """Return the valid certificates that may name no site: the broker between sites may take the name for one."""
+        return [
+            each
+            for each in self.issued
+            if each.revoked_ms is None and each.acceptable(now_ms) and (each.moved or not each.site)
+        ]
+
     def forget_old_certificates(self) -> None:
         """Keep the text of the newest certificate of each member only; the serial number is enough to revoke others."""
         newest = {(issued.site, issued.name): issued.serial for issued in self.issued}
@@ -201,10 +209,16 @@ def check_site_name(site: str) -> None:
     check_name(site, "a site")
 
 
-def check_site_is_no_device(site: str, members: Iterable[Issued]) -> None:
-    """Check that no device without a site is called like a site. The broker where sites meet would mistake it."""
-    if any((each.name, each.role, each.site) == (site, Role.DEVICE, "") for each in members):
-        raise AuthorityUnusable(
-            f"the device {site} has no site, and is called like one; give it one first with `flockmq fleet renew "
-            f"{site} --site SITE`"
-        )
+def check_site_is_no_device(site: str, earlier: Iterable[Issued]) -> None:
+    """Check that no device elsewhere has a certificate that the broker where sites meet would take for the site's.
+
+    Args:
+        site: The site.
+        earlier: What `Book.known_by_name` returns.
+    """
+    for each in earlier:
+        if (each.name, each.role) == (site, Role.DEVICE) and each.site != site:
+            raise AuthorityUnusable(
+                f"the device {site} has no site in one of its certificates, and would count as this site; choose "
+                f"another name for the site, or run `flockmq fleet revoke {each.full_name}` and let it join again"
+            )

@@ -47,6 +47,7 @@ __all__ = [
     "Issuer",
     "Key",
     "PublicKey",
+    "common_name",
     "host_names",
     "is_renewed_authority",
     "issue",
@@ -296,6 +297,14 @@ def public_key_of(pem: bytes) -> tuple[PublicKey, Names]:
     if not isinstance(key, ec.EllipticCurvePublicKey):
         raise CertificateInvalid("its key is not of elliptic curve P-256")
     return key, names
+
+
+def common_name(pem: bytes) -> str:
+    """Return by which name other brokers know the holder of a certificate."""
+    (name,) = x509.load_pem_x509_certificate(pem).subject.get_attributes_for_oid(
+        NameOID.COMMON_NAME
+    )
+    return str(name.value)
 
 
 def dns_names(pem: bytes) -> frozenset[str]:

@@ -46,6 +46,13 @@ def test_site_cannot_have_the_name_of_a_device_without_a_site(fleet):
         fleet.equip("till-1", "north")
     with fleet.open() as authority:
         authority.renew("north", T_MS, "south")
+    fleet.equip("till-2")
+    with pytest.raises(AuthorityUnusable, match="fleet revoke south/north"):
+        fleet.equip("till-1", "north")  # it still has the certificate from before
+    with fleet.open() as authority, pytest.raises(AuthorityUnusable, match="the device north"):
+        authority.renew("till-2", T_MS, "north")
+    with fleet.open() as authority:
+        authority.revoke("north", T_MS)
     fleet.equip("till-1", "north")
 
 

@@ -17,11 +17,12 @@ MEMBERS = {
     "desk": (Client.OPERATOR, ""),
     "eve": (Client.VIEWER, ""),
     "west": (Client.VIEWER, ""),  # a device without a site only reads, whatever its name
+    "early": (Client.VIEWER, ""),  # also one from before there were sites
 }
 """By folder: the kind of a member, and its site."""
 OF_SITE = ("summary", "sensor/till-1/gas", "alert/gas/till-1/x", "revocation/shops")
 SIGNED = ("model/x", "fleet-key/shops")
-PLACES = ("north", "south", "west", "viewer", "device")
+PLACES = ("north", "south", "west", "early", "viewer", "device")
 """Sites, and what other members are called there."""
 ALL = [
     *(f"flock/v1/north/{name}" for name in (*OF_SITE, *SIGNED, "lamp")),
@@ -53,7 +54,7 @@ def login(folder):
 )
 def test_members_publish_where_sites_meet_what_the_table_allows(tmp_path, monkeypatch, call, kind):
     monkeypatch.chdir(tmp_path)
-    issue(call, {"north": ["till-1"], "south": ["till-1"]}, nats=int(kind == "nats"))
+    issue(call, {"": ["early"], "north": ["till-1"], "south": ["till-1"]}, nats=int(kind == "nats"))
     for name, role in (("desk", "operator"), ("eve", "viewer"), ("west", "device")):
         assert call("ca", "issue", name, "--role", role, "--out", name)[0] == 0
 

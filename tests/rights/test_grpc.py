@@ -9,12 +9,15 @@ from flockmq.broker.identity.authority import Authority
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.identity.trust import NotAdmitted
 from flockmq.broker.rights import RIGHTS, Client, Right
+from tests.http.servers import login
 from tests.identity.fleet import T_MS, Fleet
+from tests.identity.nodes import run
+from tests.rights.doors import PASSWORD, WAYS, Doors
 
 pytest.importorskip("grpc", reason="needs grpcio, from flockmq[grpc]")
 
 from flockmq.agent.open_inference.errors import InferenceRefused, Reason
-from flockmq.agent.open_inference.grpc_access import MemberAccess
+from flockmq.agent.open_inference.grpc_access import MemberAccess, ProgramAccess
 
 MEMBERS = {
     "till-1": (Role.DEVICE, "south", Client.PROGRAM),
@@ -53,3 +56,23 @@ def test_member_has_the_rights_of_the_table_and_is_let_in_as_elsewhere(tmp_path,
         assert refusal(infers=False) is None
         expected = None if Right.INFER in RIGHTS[kind] else Reason.FORBIDDEN
         assert refusal(infers=True) is expected
+
+
+@pytest.mark.parametrize("way", [way for way in WAYS if not way.certificate], ids=str)
+def test_program_or_user_has_the_rights_of_the_table(tmp_path, quick_hashes, way):
+    doors = Doors(tmp_path, secured=way.kind is not Client.ALONE)
+    headers = login(way.user, PASSWORD) if way.user else {}
+    metadata = [(name.lower(), value) for name, value in headers.items()]
+    call = SimpleNamespace(invocation_metadata=lambda: metadata)
+
+    async def story():
+        async with doors.open():
+            access = ProgramAccess(doors.node)
+            await access.check(call, infers=False)
+            try:
+                await access.check(call, infers=True)
+            except InferenceRefused as error:
+                return error.reason
+        return None
+
+    assert run(story()) is (None if Right.INFER in RIGHTS[way.kind] else Reason.FORBIDDEN)

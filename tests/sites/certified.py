@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from pathlib import Path
 
 from flockmq.agent.config.config import BrokerConfig, Config, NeighbourConfig, TlsConfig
 from flockmq.agent.device import Device
@@ -20,8 +19,8 @@ def issue(call, sites, *, nats=0):
     assert call("ca", "init", "shops")[0] == 0
     for site, devices in sites.items():
         for name in devices:
-            assert call("ca", "issue", name, "--site", site)[0] == 0
-            Path(f"identity-{site}-{name}").rename(f"{site}-{name}")
+            where = ("--site", site, "--out", f"{site}-{name}") if site else ("--out", name)
+            assert call("ca", "issue", name, *where)[0] == 0
     if nats:
         assert call("ca", "backbone", "--nats", *NODES[:nats])[0] == 0
         return

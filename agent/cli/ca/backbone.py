@@ -38,6 +38,7 @@ from flockmq.agent.signed.backbone import (
 )
 from flockmq.broker.errors import AuthorityUnusable
 from flockmq.broker.identity.authority import Authority
+from flockmq.broker.identity.certificates import common_name
 from flockmq.broker.identity.folder import hide_from_git, write_identity
 from flockmq.broker.identity.identity import Moment, Role
 from flockmq.broker.identity.limits import DAY_MS, LIFE_DAYS
@@ -48,6 +49,8 @@ from flockmq.broker.runtime.wall_clock import wall_ms
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
+
+    from flockmq.broker.identity.authority import Issued
 
 __all__ = ["prepare", "publish_to_backbone"]
 
@@ -100,7 +103,8 @@ def prepare(
     with Authority.at(directory, now_ms) as authority:
         certificate, key = authority.broker_credentials(hosts, now_ms, timedelta(days=LIFE_DAYS))
         revoked, pem, fleet = authority.revocation_list(now_ms), authority.pem, authority.fleet
-        members = authority.members(now_ms)
+        members, by_name = authority.members(now_ms), authority.known_by_name(now_ms)
+    sites = sorted({each.site for each in members if each.site})
     try:
         out.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
@@ -108,11 +112,10 @@ def prepare(
     hide_from_git(out)
     files = {"ca.pem": pem, "broker.pem": certificate}
     if nats:
-        sites = sorted({each.site for each in members if each.site})
         files |= nats_files(fleet, hosts, sites, out, folder or str(out.resolve()))
     else:
         files["revoked.pem"] = revoked
-        files["acl"] = mosquitto_rules().encode()
+        files["acl"] = mosquitto_rules({each.name for each in by_name} - {*sites}).encode()
         files["mosquitto.conf"] = _configuration(fleet, out, folder).encode()
     files |= _with_edits(out, files)
     some = [NewFile(out / name, content, name in SECRETS) for name, content in files.items()]
@@ -125,6 +128,7 @@ def prepare(
         print_line(
             f"the broker's files are in {out}; {copied}start it with `mosquitto -c {configuration}`"
         )
+        _name_lookalikes(by_name, sites)
     show_doubtful_date()
     nameless = [each.name for each in members if each.role is Role.DEVICE and not each.site]
     if nameless:
@@ -132,6 +136,18 @@ def prepare(
             f"{', '.join(nameless[:10])}{' and others' if nameless[10:] else ''}: their certificates name no site, so "
             "the broker refuses them; run `flockmq fleet renew NAME --site SITE`"
         )
+
+
+def _name_lookalikes(certificates: Sequence[Issued], sites: Sequence[str]) -> None:
+    """Name the members that Mosquitto cannot tell from operators or a site. Releases up to 0.2.0 made such."""
+    for each in certificates:
+        name = each.name
+        is_other = name in sites or (name == Role.OPERATOR and each.role is not Role.OPERATOR)
+        if is_other and each.pem and not each.site and common_name(each.pem.encode()) == name:
+            print_line(
+                f"Mosquitto gives {each.role} {name} the rights of that name: run `flockmq fleet revoke {name}`, and "
+                "let it join again"
+            )
 
 
 def _show_nats(hosts: Sequence[str], sites: Sequence[str], out: Path, folder: str) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.identity.identity import Role
+from flockmq.broker.identity.identity import NO_SITES, Role
 from flockmq.broker.permissions import classes_for
 from flockmq.broker.rights import RIGHTS, Client, Right
 
@@ -45,14 +45,19 @@ def _of_site(site: str) -> list[str]:
     return [*(f"flock/v1/{site}/{name}" for name in classes), f"flock/v1/+/wanted-by/{site}/+"]
 
 
-def mosquitto_rules() -> str:
-    """Return the file with access rules. It is the same for all sites."""
+def mosquitto_rules(names: Iterable[str]) -> str:
+    """Return the file with access rules. It is the same for all sites.
+
+    Args:
+        names: Of members whose certificates may have that as the common name, since there were no sites yet.
+    """
     lines = ["# %u is the site of a device. Members without a site have their role as the name."]
-    for role, client in _MEMBERS.items():
+    others = dict.fromkeys(sorted(set(names) - NO_SITES), Client.VIEWER)
+    for role, client in (*_MEMBERS.items(), *others.items()):
         lines.append(f"user {role}")
         if Right.SITES in RIGHTS[client]:
             lines.append(f"topic readwrite {_EVERYTHING}")
-        else:  # the patterns would take the role for a site
+        else:  # the patterns would take it for a site
             lines += [f"topic deny flock/v1/{role}/#", f"topic deny flock/v1/+/wanted-by/{role}/+"]
     lines.append(f"pattern read {_EVERYTHING}")
     lines += [f"pattern write {each}" for each in _of_site("%u")]
