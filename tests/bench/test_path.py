@@ -2,9 +2,12 @@
 
 import asyncio
 
+import pytest
+
 from bench.benchmarks import path
 
 
+@pytest.mark.interpreted  # the profiler does not see functions in machine code
 def test_counts_the_way_of_a_message():
     found = asyncio.run(path.run(quick=True)).json()
     assert found["problems"] == []
