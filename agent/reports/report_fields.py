@@ -82,7 +82,6 @@ class ModelState(msgspec.Struct, frozen=True):
     """The version of a model that a device runs."""
 
     version: str | None = None
-    sha256: str | None = None
     state: str = ""
     about: str | None = None
     """The version that `state` is about; null: that which runs."""
@@ -91,6 +90,7 @@ class ModelState(msgspec.Struct, frozen=True):
     last_refused: str = ""
     errors: dict[str, float] = {}
     """Mean error of the forecasts of each version."""
+    sha256: str | None = None
 
 
 class LearningState(msgspec.Struct, frozen=True):
