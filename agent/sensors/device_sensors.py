@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -23,6 +24,7 @@ from flockmq.agent.part import Part
 from flockmq.agent.sensors.asks_others import AsksOthers
 from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
 from flockmq.agent.sensors.observations import PublishingSensor
+from flockmq.agent.sensors.regular_readings import RegularReadings
 from flockmq.broker import topics
 from flockmq.broker.tracing.service import serve_traces
 
@@ -69,6 +71,8 @@ class DeviceSensors(Part):
         }
         self._givers: dict[str, str] = {}
         """By reading: the sensor that gives it, of those whose names begin alike."""
+        watches = {name: each.runner.silence for name, each in self._sensors.items()}
+        self._regular = RegularReadings(Path(home.config.state), repr(home.config.sensors), watches)
         hearing = [
             (each.sensor, each.runner.reject)
             for each in self._sensors.values()
@@ -86,7 +90,11 @@ class DeviceSensors(Part):
         return {"obstacle": self._resume} if self._sensors else {}
 
     def runs(self) -> Runs:
-        return {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
+        runs = {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
+        return runs | {"regular readings": self._regular.run} if runs else runs
+
+    async def stop(self) -> None:
+        await self._regular.write()
 
     def _in_sight_of_others(self, name: str) -> int:
         """Return how many obstacles all sensors but one have in sight."""

@@ -55,6 +55,8 @@ LONGER: Final = 5.0
 """A silence is so many times longer than the longest interval. Guess."""
 SILENT_S: Final = 60.0
 """No shorter silence counts: a board may restart, or look for its Wi-Fi. Guess."""
+EXPECTED_S: Final = 86_400.0
+"""A reading that is silent for longer is not expected after a restart: its board was taken away. Guess."""
 
 
 class SensorRunner:
@@ -271,11 +273,18 @@ class LoopShare:
 
 
 class _Regular:
-    __slots__ = ("intervals", "last_s")
+    __slots__ = ("intervals", "is_heard", "last_s")
 
     def __init__(self, now_s: float) -> None:
         self.last_s = now_s
+        self.is_heard = False
+        """Whether it has come since the start."""
         self.intervals: deque[float] = deque(maxlen=INTERVALS)
+
+    @property
+    def is_regular(self) -> bool:
+        intervals = self.intervals
+        return len(intervals) == INTERVALS and max(intervals) <= ALIKE * min(intervals)
 
 
 class SilenceWatch:
@@ -289,12 +298,27 @@ class SilenceWatch:
         """Take note of a reading."""
         known = self._readings.pop(reading, None) or _Regular(now_s)
         interval_s = now_s - known.last_s
-        if interval_s >= BURST_S:
+        if interval_s >= BURST_S and known.is_heard:
             known.intervals.append(interval_s)
-        known.last_s = now_s
+        known.last_s, known.is_heard = now_s, True
         if len(self._readings) >= READINGS_PER_DEVICE_MAX:
-            del self._readings[next(iter(self._readings))]
+            passing = (name for name, each in self._readings.items() if not each.is_regular)
+            del self._readings[next(passing, next(iter(self._readings)))]
         self._readings[reading] = known
+
+    def expect(self, reading: str, interval_s: float, now_s: float) -> None:
+        """Take note of a reading that was regular before the start; call it before `hear`."""
+        if len(self._readings) < READINGS_PER_DEVICE_MAX:
+            known = self._readings[reading] = _Regular(now_s)
+            known.intervals.extend([interval_s] * INTERVALS)
+
+    def regular(self, now_s: float) -> dict[str, float]:
+        """Return the readings to expect after a restart, with the usual interval of each."""
+        return {
+            name: sum(each.intervals) / INTERVALS
+            for name, each in self._readings.items()
+            if each.is_regular and now_s - each.last_s < EXPECTED_S
+        }
 
     def silent(self, now_s: float) -> dict[str, SilentReading]:
         """Return the readings that came regularly, and have stopped."""
@@ -303,9 +327,8 @@ class SilenceWatch:
             for_s = now_s - known.last_s
             if for_s < SILENT_S:
                 break  # the others came later
-            intervals = known.intervals
-            if len(intervals) < INTERVALS or max(intervals) > ALIKE * min(intervals):
-                continue
-            if for_s > LONGER * max(intervals):
-                found[name] = SilentReading(round(for_s), round(sum(intervals) / INTERVALS, 1))
+            if known.is_regular and for_s > LONGER * max(known.intervals):
+                found[name] = SilentReading(
+                    round(for_s), round(sum(known.intervals) / INTERVALS, 1)
+                )
         return found
