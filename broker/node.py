@@ -256,10 +256,14 @@ class Node:
         """Whether `stop` was called."""
         return self._turn.closed
 
-    def end_turn(self) -> None:
-        """Send and store what this turn has changed now, since the program may block the event loop next."""
-        if not self.has_stopped:
-            self._turn.flush()
+    def report_jobs(self) -> None:
+        """Store which jobs of work queues are done, and tell each neighbour. Now: the program may block or die next."""
+        if self.has_stopped:
+            return
+        if self.has_neighbours():
+            self._mesh.push_to_all()
+            self._broker.report_shared_messages()
+        self._turn.flush()
 
     def publish_nowait(
         self,

@@ -115,7 +115,7 @@ class WorkStream(MessageStream):
             worker = None if job.worker is None else job.worker()
             if worker is None or worker is task or worker.done():
                 self._end(job, is_done=worker is None or not _has_failed(worker))
-                self._send_and_store()
+                self._node.report_jobs()
         self._asking += 1
         try:
             self._ask()
@@ -156,7 +156,7 @@ class WorkStream(MessageStream):
         job.held_stream = None
         if self.has_in_hand(job):
             self._end(job, is_done=is_done)
-            self._send_and_store()
+            self._node.report_jobs()
             if self._closed:
                 self.abandon()
 
@@ -201,11 +201,6 @@ class WorkStream(MessageStream):
     def _end(self, job: Job, *, is_done: bool) -> None:
         del self._in_hand[id(job)]
         job.end(is_done)
-
-    def _send_and_store(self) -> None:
-        if self._node.has_neighbours():
-            self._node.clients.shares.report()
-        self._node.end_turn()
 
 
 def call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:

@@ -585,6 +585,10 @@ class Mesh:
         """Return the position in each kept stream."""
         return {stream: kept.position for stream, kept in self._state.kept.items()}
 
+    def push_to_all(self) -> None:
+        """Send this device's next bundles to each neighbour itself, so that none depends on a relay that may fail."""
+        self._tree.push_to_all(self._state.device)
+
     def has_values_of(self, name: str, now_ns: int) -> bool:
         """Return whether a neighbour's last digest showed the same retained values. If not, it is asked again."""
         peer = self._state.peers.get(name)

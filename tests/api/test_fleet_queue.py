@@ -5,6 +5,7 @@ import contextlib
 import os
 from collections import Counter
 from functools import partial
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -176,5 +177,44 @@ def test_jobs_that_fail_on_one_robot_go_to_another():
             await asyncio.sleep(2)
             await robots.publish("a", 30)
             assert await robots.finish(30, timeout=6) == set()
+
+    run(story())
+
+
+def test_robot_waits_until_it_knows_all_among_whom_jobs_are_divided():
+    """The desk hears of the near robot before that one hears of the far one."""
+    chain = ["near", "desk", "relay-1", "relay-2", "relay-3", "far"]
+
+    async def story():
+        async with LocalFleet(*chain, links=pairwise(chain)) as fleet:
+            robots = Robots(fleet, lambda: 0.001)
+            fleet.cut("near")
+            await robots.start("near", "far")
+            await asyncio.sleep(10)
+            healing = asyncio.create_task(fleet.heal())
+            for number in range(40):
+                await fleet["desk"].publish(f"tasks/{number}", "paint", qos=1)
+                await asyncio.sleep(0.0005)
+            await healing
+            assert await robots.finish(40) == set()
+
+    run(story())
+
+
+@pytest.mark.interpreted
+def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_has_failed():
+    async def story():
+        async with LocalFleet("a", "relay", "c") as fleet:
+            robots = Robots(fleet, lambda: 0.01)
+            await robots.start("a", "c")
+            await asyncio.sleep(2)
+            await robots.publish("c", 40)
+            await until(lambda: robots.done_by("a"))
+            fleet["a"]._mesh._tree._lazy["a"] = {"c"}  # as if the relay had once been faster
+            fleet.cut("relay")
+            await asyncio.sleep(0.05)
+            in_hand = robots.in_hand["a"]
+            await fleet.kill("a")
+            assert await robots.finish(40) <= {in_hand}
 
     run(story())

@@ -208,7 +208,8 @@ class SharedSubscription:
         if early is not None:
             message.claimed, message.responsible = early
         settles_s = 0.0 if self._divisions.of(message_id) else self.settles_s
-        if late or early is not None or now_s < settles_s:
+        waits = now_s < settles_s or self._divisions.waits(message_id, now_s)
+        if late or early is not None or waits:
             self._check_at(message, max(settles_s, now_s + LATE_S * late))
         else:
             self._assign(message)
@@ -518,6 +519,9 @@ class SharedSubscription:
             message.claimed = message.attempt = 0
         elif now_s < self.settles_s:
             self._check_at(message, self.settles_s)
+            return
+        elif self._divisions.waits(message.message_id, now_s):
+            self._check_at(message, now_s + TAKE_OVER_S)
             return
         elif message.responsible not in {"", WAITS}:
             message.attempt += 1

@@ -393,10 +393,15 @@ class SharedSubscriptions:
         """Handle a notice of a device; this one receives its own, too."""
         if device == self._device:
             return
-        if notice.among is not None:
-            self._divisions.note(device, notice.clock, frozenset(notice.among))
         if notice.members is not None:
             self._set_members(device, notice.members, time.monotonic() + LOST_S)
+            if _counts(notice.members):
+                self._divisions.heard(device)
+        if notice.among is not None:
+            among = frozenset(notice.among)
+            if self._divisions.note(device, notice.clock, among):
+                unknown = among - self._known_devices() - {self._device}
+                self._divisions.await_members(unknown, time.monotonic(), ANSWER_S)
         for group, message_id in self._reported(notice.done):
             group.on_done(message_id)
         for group, message_id in self._reported(notice.taken):

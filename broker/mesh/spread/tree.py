@@ -98,6 +98,10 @@ class Tree:
                 peer.queue_ihave(stored.stream, hops, ready_ns, ready_ns + alone_ms * MS)
                 self._state.timers_changed = True
 
+    def push_to_all(self, origin: str) -> None:
+        """Make all neighbours eager for an origin, until duplicates prune them again."""
+        self._lazy.pop(origin, None)
+
     def _announce_ms(self, name: str, lane: int) -> int:
         """Return how long to batch announcements to a neighbour.
 
