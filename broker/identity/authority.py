@@ -322,6 +322,7 @@ class Authority:
 
         Raises:
             AuthorityUnusable: The member has no certificate, or only revoked ones, or its name is taken at the site.
+                One that has expired long ago can be renewed, unless another member has its name.
         """
         return self.renew_all([name], now_ms, site, days)[0]
 
@@ -332,7 +333,10 @@ class Authority:
 
         `days` is how long their certificates are valid from now on; 0: as before.
         """
-        members = find_members(self.members(now_ms), names)
+        current = self.members(now_ms)
+        taken = {each.name for each in current}
+        lapsed = [each for each in self.members(0) if each.name not in taken and each.pem]
+        members = find_members([*current, *lapsed], names)
         longer = next((each for each in members if each.outlives(now_ms, days)), None)
         if longer is not None:
             raise AuthorityUnusable(

@@ -24,6 +24,7 @@ from flockmq.broker.identity.certificates import (
 from flockmq.broker.identity.identity import CertificateInvalid, Role
 from flockmq.broker.identity.limits import DAY_MS, LIFE_DAYS
 from flockmq.broker.identity.revocations import split_lists
+from flockmq.broker.identity.revoked import Revoked
 from flockmq.broker.signing.fleet_key import numbers_in_notice
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ def take_over(book: Book, authority: bytes, found: Sequence[bytes], now_ms: int)
     Returns:
         The number of the devices' newest shared key if the record is an older copy, otherwise 0.
     """
+    own = {each.serial for each in book.issued}
     _add_certificates(book, authority, found, now_ms)
     signer, _ = public_key_of(authority)
     newest_list = newest_notice = 0
@@ -64,7 +66,7 @@ def take_over(book: Book, authority: bytes, found: Sequence[bytes], now_ms: int)
     is_older = (
         newest_list > book.revocations or newest_notice > book.notices or not revoked <= known
     )
-    _revoke(book, revoked, now_ms)
+    _revoke(book, Revoked(revoked), own, now_ms)
     if not is_older:
         return 0
     book.revocations = max(newest_list, book.revocations) + 1
@@ -100,20 +102,30 @@ def _read(pem: str, authority: bytes) -> Certificate:
     return verify_member(ssl.PEM_cert_to_DER_cert(pem), authority)[0]
 
 
-def _revoke(book: Book, serials: set[int], now_ms: int) -> None:
-    """Enter revocations in a record. If it lacks the certificates, nobody knows whose they were, and when they end."""
+def _revoke(book: Book, serials: Revoked, own: set[str], now_ms: int) -> None:
+    """Enter revocations in a record. If it lacks the certificates, nobody knows whose they were, and when they end.
+
+    Whoever is revoked also loses the certificates among the record's `own` that the lists do not know: this copy may
+    have renewed one. A certificate that only the devices had may be that of a successor.
+    """
     missing = serials - {int(each.serial, 16) for each in book.issued}
-    ended: dict[tuple[str, str], int] = {}
+    ended = {
+        (each.site, each.name)
+        for each in book.issued
+        if each.revoked_ms is None and int(each.serial, 16) in serials and each.serial in own
+    }
     issued = []
     for each in reversed(book.issued):
-        member = each.site, each.name
-        if each.revoked_ms is not None or int(each.serial, 16) in serials:
-            ended.setdefault(member, each.revoked_ms or now_ms)
-        # Whoever is revoked loses all certificates, also earlier ones that the list does not know.
-        revoked_ms = ended.get(member) if each.revoked_ms is None else each.revoked_ms
-        issued.append(msgspec.structs.replace(each, revoked_ms=revoked_ms))
+        member, is_listed = (each.site, each.name), int(each.serial, 16) in serials
+        ends = each.revoked_ms is None and (is_listed or (each.serial in own and member in ended))
+        if ends:
+            ended.add(member)
+        issued.append(msgspec.structs.replace(each, revoked_ms=now_ms) if ends else each)
+    issued.reverse()
+    if ended:  # the last certificate of a name is that of its member
+        issued.sort(key=lambda each: each.revoked_ms is None)
     unknown_ms = now_ms + LIFE_DAYS * DAY_MS
     book.issued = [
-        *reversed(issued),
+        *issued,
         *(Issued("", Role.VIEWER, f"{each:x}", unknown_ms, "", now_ms) for each in sorted(missing)),
     ]

@@ -155,6 +155,15 @@ def test_name_is_free_again_after_the_grace_period(fleet):
         issue(authority, "lot-1", end_ms + 1)
 
 
+def test_member_whose_certificate_ended_long_ago_can_be_renewed_by_name(fleet):
+    """That is what its commands advise, and how a fleet returns that has died of short certificates."""
+    with Authority.at(fleet.authority, T_MS) as authority:
+        issue(authority, "lot-1", days=60)
+        assert not authority.members(T_MS + YEAR_MS)
+        renewed = authority.renew("lot-1", T_MS + YEAR_MS)
+        assert authority.members(T_MS + YEAR_MS) == [renewed]
+
+
 def test_renewal_keeps_key_role_and_hosts(fleet):
     with Authority.at(fleet.authority, T_MS) as authority:
         first = issue(authority, "lot-1", hosts=["192.0.2.7", "lot.example"])

@@ -3,6 +3,9 @@
 import json
 import shutil
 
+import pytest
+
+from flockmq.broker.identity import certificates
 from flockmq.broker.identity.authority import Authority
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.signing.strength import Strength
@@ -50,6 +53,33 @@ def test_what_it_signs_counts_again(tmp_path):
     key = seals.statistics().fleet_key
     assert seals.adopt_key(notice)
     assert seals.statistics().fleet_key > key
+
+
+@pytest.mark.parametrize("is_of_0_3_0", [False, True])
+def test_older_copy_renews_a_revoked_member_in_vain_and_keeps_its_successor(
+    tmp_path, monkeypatch, is_of_0_3_0
+):
+    fleet = Fleet(tmp_path)
+    with monkeypatch.context() as patch:
+        if is_of_0_3_0:  # its serial numbers say nothing about the key
+            patch.setattr(certificates, "_serial_of", lambda _: 2**150 + 7)
+        fleet.join("a").rename(tmp_path / "stolen")
+    copy = shutil.copytree(fleet.authority, tmp_path / "copy")
+    fleet.revoke("a")
+    successor = (fleet.join("a", at_ms=T_MS + 1_000) / "own.pem").read_bytes()
+    last = [*published(fleet), successor]
+
+    shutil.rmtree(fleet.authority)
+    shutil.copytree(copy, fleet.authority)
+    renewed = fleet.renew("a", T_MS + 9_000)
+    for _ in range(2):
+        catch_up(fleet, last)
+    trust = fleet.trust("a")
+    trust.adopt_revocations(published(fleet)[0])
+    assert trust.standing(trust.verify_member(renewed)) == "revoked"
+    assert trust.standing(trust.certificate) == "good"
+    with Authority.at(fleet.authority, T_MS) as authority:
+        assert [each.pem.encode() for each in authority.members(T_MS)] == [successor]
 
 
 def test_device_is_revoked_with_an_older_copy(tmp_path):
