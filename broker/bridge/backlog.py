@@ -19,6 +19,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq.broker.bridge.send_queue import Ticket
+from flockmq.broker.log.losses import Cause
 from flockmq.broker.mesh.limits import MS
 from flockmq.broker.topics import classify
 
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from flockmq.broker.bridge.progress import Progress
+    from flockmq.broker.log.delivery_log import DeliveryLog
     from flockmq.broker.log.entry import Entry
     from flockmq.broker.log.reader import Reader
 
@@ -34,6 +36,8 @@ __all__ = ["Backlog"]
 READ_MESSAGES: Final = 500
 READ_BYTES: Final = 512 * 1024
 """What is read at once, when less than half as much is left: a millisecond of work, and 25 round trips."""
+TAKEN_MAX: Final = 1_000
+"""Messages that stay in memory behind one that the broker has not answered; it must answer in order. Two reads."""
 UNLOGGED_MAX: Final = 10_000
 UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
 """What waits in memory while the log takes nothing: the bursts of a few seconds. Guesses."""
@@ -43,16 +47,20 @@ class Backlog:
     """The messages of one reader of the log.
 
     Args:
-        reader: Where they are.
+        log: Where they are.
+        reader: Which they are.
         progress: What the gateways have sent.
         is_kept: Whether they are those of filters with `keep`.
     """
 
-    def __init__(self, reader: Reader, progress: Progress, *, is_kept: bool) -> None:
+    def __init__(
+        self, log: DeliveryLog, reader: Reader, progress: Progress, *, is_kept: bool
+    ) -> None:
         self.reader = reader
         self.is_kept = is_kept
         self.retained: dict[str, int] = {}
         """Topics whose retained values must be sent, and from which position on; in that order."""
+        self._log = log
         self._progress = progress
         self._read_to = reader.position
         self._head: deque[Ticket] = deque()
@@ -70,22 +78,30 @@ class Backlog:
             entries, self._read_to = await self.reader.read(
                 self._read_to, READ_MESSAGES, READ_BYTES
             )
-            now_ms = time.monotonic_ns() // MS
-            self._head.extend(Ticket(entry, now_ms) for entry in entries)
-            self._head_bytes += sum(len(entry.payload) for entry in entries)
+            self._add(entries)
             on_read()
             await asyncio.sleep(0)
             while self._is_full():
                 self._has_room.clear()
                 await self._has_room.wait()
 
-    def peek(self) -> Entry | None:
+    def behind_ms(self) -> int:
+        """Return how long its oldest message has waited."""
+        now_ms = self._log.entries.clock.now_ms()
+        return max(0, now_ms - self.reader.since_ms) if self.reader.waiting else 0
+
+    def has_before(self, position: int) -> bool:
+        """Return whether a message that was logged before a position may not be taken yet."""
+        taken_to = self._taken_to
+        return taken_to < position and taken_to < self.reader.end
+
+    def peek(self) -> Ticket | None:
         """Return the next message that nobody has sent; None if there is none now."""
-        while self._head:
+        while self._head and len(self._taken) < TAKEN_MAX:
             entry = self._head[0].entry
             is_lost = 0 < entry.position < self.reader.position
             if not is_lost and not self._is_sent_by_another(entry):
-                return entry
+                return self._head[0]
             self.take().finish(is_sent=False)
         return None
 
@@ -98,12 +114,21 @@ class Backlog:
             self._has_room.set()
         return ticket
 
+    def note_if_too_old(self, ticket: Ticket, keep_s: float) -> bool:
+        """Return whether a message has waited longer than this, and name its loss then."""
+        age_ms = time.monotonic_ns() // MS - ticket.logged_ms
+        if not 0 < keep_s * 1000 < age_ms or self._log.entries.clock.is_doubted:
+            return False
+        at_ms = self._log.entries.clock.now_ms() - age_ms
+        self._log.lose(self.reader.kind, self.reader.name, 1, (at_ms, at_ms), Cause.TOO_OLD)
+        return True
+
     def put_back(self) -> None:
         """Let the messages be taken again, from the oldest one that is not done."""
         self.settle()
         while self._taken:
             ticket = self._taken.pop()
-            self._head.appendleft(Ticket(ticket.entry, ticket.read_ms))
+            self._head.appendleft(Ticket(ticket.entry, ticket.logged_ms, ticket.read_ms))
             self._head_bytes += len(ticket.entry.payload)
 
     def settle(self) -> None:
@@ -115,8 +140,11 @@ class Backlog:
                 done.append(ticket.entry)
             if ticket.is_sent:
                 self._progress.on_sent(self._stream_of(ticket.entry), ticket.entry.clock)
+        reader = self.reader
         if done:
-            self.reader.advance(done)
+            reader.advance(done)
+        if reader.waiting and not self._head and not self._taken and self._read_to >= reader.end:
+            reader.lose_rest(self._read_to)
 
     def hold_retained(self, topic: str) -> None:
         """Let the retained value of a topic follow all messages that wait now."""
@@ -125,7 +153,7 @@ class Backlog:
 
     def due_retained(self) -> list[str]:
         """Remove and return the topics whose retained values need not wait any longer."""
-        taken_to = self._head[0].entry.position if self._head else self._read_to
+        taken_to = self._taken_to
         due: list[str] = []
         for topic, position in self.retained.items():
             if position > taken_to:
@@ -135,13 +163,24 @@ class Backlog:
             del self.retained[topic]
         return due
 
+    @property
+    def _taken_to(self) -> int:
+        """The position before which all messages are taken."""
+        return self._head[0].entry.position if self._head else self._read_to
+
+    def _add(self, entries: list[Entry]) -> None:
+        now_ms, wall_ms = time.monotonic_ns() // MS, self._log.entries.clock.now_ms()
+        for entry in entries:
+            # One from before a reboot may seem to be from the future.
+            self._head.append(Ticket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms))
+            self._head_bytes += len(entry.payload)
+
     def _take_unlogged(self, entry: Entry) -> bool:
         """Let a message wait that has no position, unless it would overtake others, or too many wait."""
         is_full = len(self._head) >= UNLOGGED_MAX or self._head_bytes >= UNLOGGED_BYTES_MAX
         if is_full or self._read_to < self.reader.end:
             return False
-        self._head.append(Ticket(entry, time.monotonic_ns() // MS))
-        self._head_bytes += len(entry.payload)
+        self._add([entry])
         return True
 
     def _is_full(self) -> bool:

@@ -13,8 +13,8 @@ sends it out again. Of these devices, one is active (broker/bridge/claims.py); t
 
 A message that enters at QoS 1 is acknowledged once it is stored on this device, and not while the mesh accepts no more.
 One that leaves at QoS 1 is kept on disk until its PUBACK (broker/bridge/backlog.py). So delivery over a bridge is at
-least once; a message is repeated only if the connection breaks before its acknowledgement. The session at the foreign
-broker is persistent, so messages are queued there while this device is disconnected.
+least once; a message is repeated if the connection breaks before its acknowledgement, or another gateway takes over.
+The session at the foreign broker is persistent, so messages are queued there while this device is disconnected.
 
 Retained values are compared at the start of each connection (broker/bridge/retained_sync.py).
 
@@ -76,7 +76,7 @@ LASTING_S_MIN: Final = 5.0
 STORE_S: Final = 1.0
 """Interval at which unsent retained values are noted; a power cut may lose younger changes."""
 STORE_SENT_S: Final = 600.0
-"""The same for what the gateways have sent, which changes all the time and only spares repetitions. Guess."""
+"""The same for what this gateway has sent, which changes all the time and only spares repetitions. Guess."""
 REJECTED_S: Final = 3600.0
 """When messages are sent again that are like those that the broker has rejected. Guess."""
 
@@ -91,7 +91,7 @@ class BridgeAt(NamedTuple):
     inward: tuple[Filter, ...]
     outward: tuple[Filter, ...]
     memory: Path | None = None
-    """File for `pending_retained`; None: nothing is stored."""
+    """Where the files of `memory.py` are; None: nothing is stored."""
 
 
 class BridgeStatistics(NamedTuple):
@@ -452,7 +452,7 @@ def _backlogs(
 ) -> list[Backlog]:
     """Return the backlog of the filters without `keep`, and that of the others, so that a week of those delays none.
 
-    Both are always there, since messages may wait from before the filters were changed.
+    Both are always there, in this order, since messages may wait from before the filters were changed.
     """
 
     def backlog(reader_name: str, *, is_kept: bool) -> Backlog:
@@ -464,7 +464,7 @@ def _backlogs(
         keep_s = max((each.keep_s for each in own), default=0.0)
         reader = broker.log_reader(reader_name, [each.topic_filter for each in own], keep_s)
         reader.wants = wants
-        return Backlog(reader, progress, is_kept=is_kept)
+        return Backlog(broker.log, reader, progress, is_kept=is_kept)
 
     return [backlog(name, is_kept=False), backlog(f"{name} (keep)", is_kept=True)]
 

@@ -18,7 +18,7 @@ split, the smaller id remains active.
 
 from __future__ import annotations
 
-from typing import Any, Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -46,7 +46,7 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
 
     state: Literal["active", "standby", "gone"]
     connected: bool
-    behind_ms: int | None = None
+    behind_ms: Annotated[int, msgspec.Meta(ge=0)] | None = None
     """How long the oldest message has waited that it has still to send; None from releases up to 0.3.0."""
     sent: Ranges = {}
     has_all: bool = False
@@ -167,9 +167,17 @@ class Claims:
             return False
         return all(claim.state == "active" for claim in self.others(now_ns).values())
 
-    def claim(self, *, connected: bool, **progress: Any) -> bytes:
-        """Return this device's claim, with further fields of `Claim`."""
-        return _encode(Claim("active" if self.active else "standby", connected, **progress))
+    def claim(
+        self,
+        *,
+        connected: bool,
+        behind_ms: int = 0,
+        sent: Ranges | None = None,
+        has_all: bool = False,
+    ) -> bytes:
+        """Return this device's claim; see `Claim`."""
+        state: Final = "active" if self.active else "standby"
+        return _encode(Claim(state, connected, behind_ms, sent or {}, has_all))
 
     def resign(self, sent: Ranges | None = None) -> bytes:
         """Return this device's last claim, after which another one takes over at once."""

@@ -2,7 +2,7 @@
 
 One has the topics whose retained values the broker has not received yet. Without it, if a value changed in the mesh
 while the broker was away and the device then restarted, the broker's older value would replace it. The other has what
-the gateways have sent (`progress.py`), for one that was off meanwhile.
+this gateway has sent (`progress.py`), for another that was off meanwhile.
 
 A file that cannot be read counts as empty, and one that cannot be written is logged.
 """

@@ -4,8 +4,8 @@ Messages on topics that match the configured filters are sent, except those that
 name, those on the devices' own topics, and those that the mesh replays after a restart. Those at QoS 1, and all that a
 filter says to keep, wait in the delivery log of every attached device (`backlog.py`) until their PUBACK
 (`send_queue.py`). The active device sends them. One that stands by sends only what the active one has passed over,
-since it never got it. Other QoS 0 messages are sent by the active device at once, or dropped and counted while the
-broker does not read.
+since it never got it; that is late, so the broker must not retain it. Other QoS 0 messages are sent by the active
+device at once, or dropped and counted while the broker does not read.
 
 Retained values are sent at QoS 1 and never given up: one that finds no room is sent later, with its value at that time.
 A message of the log whose value was replaced meanwhile is not retained at the broker. `has_newer` returns whether the
@@ -47,7 +47,6 @@ from flockmq.broker.mqtt.reason_codes import (
 )
 from flockmq.broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq.broker.runtime.tasks import start_task
-from flockmq.broker.runtime.wall_clock import wall_ms
 
 if TYPE_CHECKING:
     import asyncio
@@ -57,8 +56,8 @@ if TYPE_CHECKING:
     from flockmq.broker.bridge.backlog import Backlog
     from flockmq.broker.bridge.claims import Claim
     from flockmq.broker.bridge.filters import BridgeFilters
+    from flockmq.broker.bridge.send_queue import Ticket
     from flockmq.broker.delivered import Delivered
-    from flockmq.broker.log.entry import Entry
     from flockmq.broker.mqtt.client.client import Client
 
 __all__ = ["Outward", "OutwardOwner"]
@@ -123,7 +122,7 @@ class Outward:
         on_sent: Called with topic and payload of each message that is sent, since the broker may send it back.
         counters: Counts dropped messages.
         pending: Topics whose retained values the broker had not received when the device stopped.
-        backlogs: What waits in the delivery log.
+        backlogs: What waits in the delivery log; the one without `keep` first.
     """
 
     def __init__(
@@ -148,6 +147,8 @@ class Outward:
         """Acknowledges messages on this connection if the broker does not."""
         self._other_active: Claim | None = None
         """The claim of another device that is active, and sends the messages."""
+        self._other_active_ms = 0
+        """Since when it is, on the monotonic clock."""
         self._pending: dict[str, int] = {}
         """Topics whose retained values are sent next, with their values at that time; only the keys count."""
         self._encoder = PublishEncoder()
@@ -185,8 +186,7 @@ class Outward:
 
     def behind_ms(self) -> int:
         """Return how long the oldest message of the log has waited."""
-        readers = [backlog.reader for backlog in self._backlogs if backlog.reader.waiting]
-        return max([0, *(wall_ms() - reader.since_ms for reader in readers)])
+        return max((backlog.behind_ms() for backlog in self._backlogs), default=0)
 
     def open(self, client: Client) -> None:
         """Start sending: the broker has answered."""
@@ -221,9 +221,9 @@ class Outward:
         if other_active and not self._other_active:
             self.queue.clear()
             self._pending.clear()
+            self._other_active_ms = _now_ms()
             for backlog in self._backlogs:
                 backlog.put_back()
-                backlog.retained.clear()
         self._other_active = active
         now_s = time.monotonic()
         self._upgrades = now_s < self._upgrade_until_s or self.queue.sends_singly
@@ -275,7 +275,11 @@ class Outward:
             queue.add(outgoing)
         elif message.retained:
             # At QoS 0 it could be lost with the connection, and the broker would keep the old value.
-            if client is not None and len(queue) < IN_FLIGHT_MAX:
+            if (
+                client is not None
+                and len(queue) < IN_FLIGHT_MAX
+                and not self._is_held(message.topic)
+            ):
                 queue.add(outgoing)
             else:
                 self.send_retained(message.topic)
@@ -349,27 +353,32 @@ class Outward:
             pass
         for backlog in self._backlogs:
             backlog.settle()
-            if may_send and backlog.retained:
+            if backlog.retained and self._other_active:
+                backlog.due_retained()  # the other device has got so far
+            elif backlog.retained and may_send:
                 self._pending.update(dict.fromkeys(backlog.due_retained(), 0))
 
     def _add_next(self, backlog: Backlog, *, may_send: bool) -> bool:
         """Queue or skip the next message of a backlog, and return whether that was possible."""
-        entry = backlog.peek()
-        if entry is None:
+        ticket, active = backlog.peek(), self._other_active
+        if ticket is None or (active and not _is_passed_over(ticket, active)):
             return False
-        if self._other_active and not _is_passed_over(entry, self._other_active):
-            return False
-        if self._is_skipped(entry, backlog):
+        if self._is_skipped(ticket, backlog):
             backlog.take().finish(is_sent=False)
             return True
         if not may_send or len(self.queue) >= IN_FLIGHT_MAX:
             return False
-        topic, properties, ticket = entry.topic, entry.properties, backlog.take()
-        is_present = entry.retained and self._owner.retained_clock(topic) == entry.clock
-        if is_present:
-            backlog.retained.pop(topic, None)
-        elif entry.retained and not self._other_active and topic not in backlog.retained:
-            backlog.hold_retained(topic)  # so that subscribers end with the present value
+        entry = ticket.entry
+        if backlog.is_kept and self._backlogs[0].has_before(entry.position):
+            return False  # one of these may be on its topic, from before the filter had `keep`
+        backlog.take()
+        topic, properties, is_present = entry.topic, entry.properties, False
+        if entry.retained and not active:
+            is_present = self._owner.retained_clock(topic) == entry.clock
+            if is_present:
+                backlog.retained.pop(topic, None)
+            elif topic not in backlog.retained:
+                backlog.hold_retained(topic)  # so that subscribers end with the present value
         if backlog.is_kept:
             properties = with_time(properties, wall_ms_of(entry.clock))
         message = self._outgoing(
@@ -378,23 +387,27 @@ class Outward:
         self.queue.add(message._replace(ticket=ticket))
         return True
 
-    def _is_skipped(self, entry: Entry, backlog: Backlog) -> bool:
-        """Return whether a message of the log is not for the broker any more, and count it if it is too old."""
-        topic, filters = entry.topic, self._filters
+    def _is_skipped(self, ticket: Ticket, backlog: Backlog) -> bool:
+        """Return whether a message of the log is not for the broker any more, and count it if it is lost."""
+        entry, filters, active = ticket.entry, self._filters, self._other_active
+        topic = entry.topic
         if filters.outward_qos(topic) is None:  # the filters have changed
             return True
-        if (active := self._other_active) and (
-            active.behind_ms is None or filters.is_two_way(topic)
-        ):
-            # An earlier release does not say what it has sent. What enters, too, would come back at the active device.
+        # An earlier release does not say what it has sent. But it has no `keep` for the time before it was active.
+        was_kept = backlog.is_kept and ticket.logged_ms < self._other_active_ms - PASSED_OVER_MS
+        if active and active.behind_ms is None and not was_kept:
             return True
-        keep_s = filters.keep_s(topic) if backlog.is_kept else 0.0
-        if entry.has_expired or 0 < keep_s * 1000 < wall_ms() - entry.at_ms:
+        if active and filters.is_two_way(topic):
+            # It would come back at the active device, which gets retained values anyway.
+            self._counters["out_dropped"] += not entry.retained
+            return True
+        if not backlog.note_if_too_old(ticket, filters.keep_s(topic) if backlog.is_kept else 0.0):
+            if not entry.has_expired:
+                return False
             self.queue.expired += 1
-            if entry.retained and not self._other_active:
-                self.send_retained(topic)  # the broker's value is outdated
-            return True
-        return False
+        if entry.retained and not active:
+            self.send_retained(topic)  # the broker's value is outdated
+        return True
 
     async def _acknowledge_by_pings(self, client: Client) -> None:
         """Acknowledge the messages that were sent before a ping which the broker has answered."""
@@ -443,7 +456,7 @@ class Outward:
         return (
             topic in self.queue.retained_topics
             or topic in self._pending
-            or any(topic in backlog.retained for backlog in self._backlogs)
+            or self._is_held(topic)
             or (self._acknowledged is not None and topic in self._acknowledged)
         )
 
@@ -469,6 +482,10 @@ class Outward:
 
     # Inside.
 
+    def _is_held(self, topic: str) -> bool:
+        """Return whether the retained value of a topic waits for messages of the log."""
+        return any(topic in backlog.retained for backlog in self._backlogs)
+
     def _outgoing(
         self, topic: str, payload: bytes, properties: bytes, from_ms: int = 0, *, retained: bool
     ) -> Outgoing:
@@ -476,7 +493,9 @@ class Outward:
         lifetime_ms, expires_ms = expiry_ms(properties), 0
         if lifetime_ms:
             expires_ms = (from_ms or _now_ms()) + lifetime_ms
-        is_retained_there = not retained and self._filters.is_retained_there(topic)
+        is_retained_there = not (
+            retained or self._other_active
+        ) and self._filters.is_retained_there(topic)
         return Outgoing(topic, payload, retained, properties, expires_ms, is_retained_there)
 
     def _note_expiry(self, message: Delivered) -> None:
@@ -542,11 +561,11 @@ class Outward:
             logger.warning(text, size_bytes, message.topic, reason)
 
 
-def _is_passed_over(entry: Entry, active: Claim) -> bool:
+def _is_passed_over(ticket: Ticket, active: Claim) -> bool:
     """Return whether the active device will not report a message any more."""
     if active.behind_ms is None:
         return True
-    return active.has_all and wall_ms() - entry.at_ms >= active.behind_ms + PASSED_OVER_MS
+    return active.has_all and _now_ms() - ticket.logged_ms >= active.behind_ms + PASSED_OVER_MS
 
 
 def _now_ms() -> int:

@@ -3,6 +3,9 @@
 It travels in their claims (`claims.py`): the streams that have moved on lately, and all of them while another gateway
 speaks. One that stands by speaks when it starts, and when it is stuck at a message that nobody has reported. A gateway
 that has never heard another one says nothing, so it costs the mesh nothing.
+
+A gateway tells only what it has sent itself. If that came back to it, it would skip the messages of a device whose
+clock was set back, since they have the clocks of earlier ones.
 """
 
 from __future__ import annotations
@@ -21,8 +24,8 @@ class Progress:
     """What one gateway knows. `stored` is what `ranges` returned before it restarted."""
 
     def __init__(self, stored: Ranges) -> None:
-        self._by_all = SentClocks()
-        self._by_all.merge(stored)
+        self._own = SentClocks()
+        self._own.merge(stored)
         self._by_others = SentClocks()
         """Only this makes a message superfluous: what this gateway has sent is known exactly, from its log."""
         self._moved: tuple[set[str], set[str]] = set(), set()
@@ -33,14 +36,13 @@ class Progress:
 
     def on_sent(self, stream: str, clock: int) -> None:
         """Note that the broker has a message, and all before it in its stream that this gateway had."""
-        self._by_all.add(stream, clock, clock)
+        self._own.add(stream, clock, clock)
         self._moved[0].add(stream)
         self._untold += 1
 
     def on_claim(self, ranges: Ranges) -> None:
         """Note what another gateway says."""
         self.has_others = True
-        self._by_all.merge(ranges)
         self._by_others.merge(ranges)
 
     def is_sent_by_another(self, stream: str, clock: int) -> bool:
@@ -58,8 +60,8 @@ class Progress:
         self._moved, self._untold = (set(), latest), 0
         if not self.has_others:
             return {}
-        return self._by_all.ranges(None if everything else latest | before)
+        return self._own.ranges(None if everything else latest | before)
 
     def ranges(self) -> Ranges:
-        """Return all that was sent."""
-        return self._by_all.ranges()
+        """Return all that this gateway has sent."""
+        return self._own.ranges()

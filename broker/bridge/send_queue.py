@@ -59,13 +59,16 @@ REJECTED_TOPICS_MAX: Final = 1_000
 
 
 class Ticket:
-    """A message of the delivery log on its way to the broker. `read_ms` is on the monotonic clock."""
+    """A message of the delivery log on its way to the broker.
 
-    __slots__ = ("entry", "is_done", "is_sent", "read_ms")
+    Its times are on the monotonic clock, so it gets no older when the wall clock is set.
+    """
 
-    def __init__(self, entry: Entry, read_ms: int) -> None:
+    __slots__ = ("entry", "is_done", "is_sent", "logged_ms", "read_ms")
+
+    def __init__(self, entry: Entry, logged_ms: int, read_ms: int) -> None:
         self.entry = entry
-        self.read_ms = read_ms
+        self.logged_ms, self.read_ms = logged_ms, read_ms
         self.is_done = self.is_sent = False
 
     def finish(self, *, is_sent: bool = True) -> None:

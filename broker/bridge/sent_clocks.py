@@ -5,14 +5,17 @@ Gateways log the same messages in different orders, so a position in the log mea
 clocks says which were sent. A pause ends a range: the gateway may have been off then, and another one has what it has
 missed.
 
-Known limit: what a gateway has missed counts as sent if it lies in a pause of less than PAUSE_MS, or in one that is
-shorter than the longest RANGES_MAX - 1 others of its stream. The mesh itself repairs short gaps at QoS 1.
+Known limits: what a gateway has missed counts as sent if it lies in a pause of less than PAUSE_MS, or in one that is
+shorter than the longest RANGES_MAX - 1 others of its stream. The mesh itself repairs short gaps at QoS 1. And if a
+device's clock is set back by an hour, a gateway that takes over within that hour skips what is left of it.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
+
+from msgspec import Meta
 
 from flockmq.broker.mesh.clock import LOGICAL_BITS
 
@@ -28,9 +31,13 @@ RANGES_MAX: Final = 8
 STREAMS_MAX: Final = 2_000
 """Four for each of 500 devices: at most 750 KB in a claim. Beyond that, the one that changed longest ago is forgotten,
 and its messages may be sent again."""
+NAME_CHARACTERS_MAX: Final = 128
+"""The name of a stream is a device's id and a number."""
 _PAUSE: Final = PAUSE_MS << LOGICAL_BITS
 
-Ranges: TypeAlias = dict[str, list[tuple[int, int]]]
+Ranges: TypeAlias = dict[
+    Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)], list[tuple[int, int]]
+]
 """By stream: first and last clock of each range, in order."""
 
 

@@ -102,10 +102,14 @@ class Reader:
             if found.entries:
                 self.since_ms = found.entries[0].at_ms
             elif self.waiting:
-                times = self.since_ms, self._entries.clock.now_ms()
-                self._lose(self.kind, self.name, self.waiting, times, Cause.DAMAGED)
-                self._move(found.position, self.waiting, self.waiting_bytes, 0)
+                self.lose_rest(found.position)
         return found
+
+    def lose_rest(self, position: int) -> None:
+        """Note that the entries that still wait were not found, although all were read up to a position."""
+        times = self.since_ms, self._entries.clock.now_ms()
+        self._lose(self.kind, self.name, self.waiting, times, Cause.DAMAGED)
+        self._move(position, self.waiting, self.waiting_bytes, 0)
 
     async def wait(self, position: int) -> None:
         """Return when there may be an entry at or after a position."""

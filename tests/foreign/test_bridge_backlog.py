@@ -14,6 +14,7 @@ from flockmq.broker.bridge.progress import UNTOLD_MAX
 from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
 from flockmq.broker.bridge.sent_clocks import PAUSE_MS, RANGES_MAX, SentClocks
 from flockmq.broker.log import entries
+from flockmq.broker.log.losses import Cause
 from flockmq.broker.mesh.clock import LOGICAL_BITS, wall_ms_of
 from flockmq.broker.mqtt.client import client as mqtt_client
 from flockmq.broker.mqtt.client.client import BrokerAddress
@@ -153,10 +154,12 @@ def test_messages_that_are_older_than_their_filter_allows_are_counted(tmp_path):
             await publish(gateway, "out/long", [b"first"])
             await publish(gateway, "out/short", [b"old"])
             await publish(gateway, "out/long", [b"last"])
+            await asyncio.sleep(0.01)
             site.cables["a"].mend()
             await until(lambda: b"last" in site.received("out/long"), "the last message")
             assert site.received("out/short") == []
-            assert bridge(gateway).counters["out_expired"] == 1
+            assert bridge(gateway).counters["out_dropped"] == 1
+            assert [loss.cause for loss in gateway.clients.log.losses] == [Cause.TOO_OLD]
 
     asyncio.run(scenario())
 
