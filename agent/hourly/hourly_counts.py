@@ -21,7 +21,7 @@ from flockmq.agent.noise import noise
 from flockmq.agent.part import Counted, Part
 from flockmq.agent.payloads.counted import Hourly
 from flockmq.agent.reports.report_fields import HourlyStatus
-from flockmq.agent.world.value_paths import Entry, lacking, parse_path
+from flockmq.agent.world.value_paths import lacking, parse_path, value_at
 from flockmq.broker import topic_names
 from flockmq.broker.mesh.limits import CLOCK_SET_MS
 
@@ -137,7 +137,7 @@ class HourlyCounts(Part):
             return
         self._follow_clock()
         for name, path in wanted:
-            value = Entry("", reading, fields, None).value(path.field)
+            value = value_at(fields, path.field)
             if value is None:
                 if path.name != "+" and self._problems[name]:
                     self._problems[name] = f"{reading} {lacking(path.field, fields)}"

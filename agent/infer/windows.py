@@ -19,7 +19,7 @@ import numpy as np
 from flockmq.agent.infer.named_arrays import checked, flat
 from flockmq.agent.infer.records import InputIncomplete, InputRefused
 from flockmq.agent.messages import PayloadInvalid, read_fields
-from flockmq.agent.world.value_paths import Entry
+from flockmq.agent.world.value_paths import value_at
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -186,9 +186,8 @@ class LastReadings(Window):
             fields = None
         if fields is None:
             return False  # counted by the world
-        entry = Entry("", "", fields, None)
         try:
-            self._add(self._flat(entry.value(path.field) for path in self.paths), 0, now_ns)
+            self._add(self._flat(value_at(fields, path.field) for path in self.paths), 0, now_ns)
         except InputRefused as problem:
             self._problem = problem.reason
         return True
