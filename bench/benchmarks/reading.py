@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import flockmq
+from bench.common.processes import BenchFailed
 from bench.common.result import BenchResult
 from bench.common.waiting import until
 from bench.learning.spread import INPUTS, MODEL, SITE, packed
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 __all__ = ["run"]
 
 READINGS: Final = 30
+ARRIVES_WITHIN_S: Final = 10.0
 ROUNDS: Final = 200
 AT_ONCE: Final = 500
 """Readings in a round."""
@@ -57,6 +59,9 @@ class _CountingSensor:
             self._calls = []
             sys.setprofile(self._note)
             yield flockmq.Observation(time.monotonic_ns(), READING, name="motor")
+
+    def has_arrived(self) -> bool:
+        return not self.asked.is_set() and sys.getprofile() is None
 
     def _note(self, frame: FrameType, event: str, _: object) -> None:
         code = frame.f_code
@@ -105,17 +110,18 @@ async def _count(folder: Path, readings: int) -> list[list[CodeType]]:
             await hall.publish_model(manifest)
             await until(lambda: hall.report()["models"].get(MODEL, {}).get("version"))
             await until(lambda: "pump" in hall.world.snapshot().peers)
-            try:
-                for _ in range(readings):
-                    result = partial(pump.world.result, "hall", MODEL)
-                    before = result()
-                    sensor.asked.set()
-                    # Not `until`: it would call the agent while the profiler counts.
-                    while sensor.asked.is_set() or sys.getprofile():  # noqa: ASYNC110 - as it says
-                        await asyncio.sleep(0.01)
-                    await until(lambda: result() is not before)  # noqa: B023 - awaited here
-            finally:
-                sys.setprofile(None)
+            result = partial(pump.world.result, "hall", MODEL)
+            for _ in range(readings):
+                before = result()
+                sensor.asked.set()
+                try:
+                    await until(sensor.has_arrived, within_s=ARRIVES_WITHIN_S)
+                finally:
+                    sys.setprofile(None)
+                # The next reading must not count what becomes of the result. A busy machine may give none.
+                await until(lambda: result() is not before, within_s=1)  # noqa: B023 - awaited here
+    if not sensor.counted:
+        raise BenchFailed("no reading has reached the model")
     return sensor.counted
 
 
