@@ -4,8 +4,9 @@ Boards that search for `_mqtt._tcp` find each device whose unencrypted listener 
 for `_secure-mqtt._tcp` each that has TLS. All devices answer for the shared name, `mqtt.local`, each with its own
 addresses. A dead one does not answer, and clients forget it within TTL_S.
 
-The name may belong to a machine that is no device of this site, such as a server called mqtt. A device therefore asks
-before it takes the name, and gives it up as soon as it hears such a machine. Sources: RFC 6762 and 6763.
+The name may belong to another site, or to a machine called mqtt, even one that runs a device. A device therefore asks
+before it takes the name, and gives it up as soon as it hears such an owner. Known limit: the name of a machine that is
+off is taken, and that machine may choose another one when it returns. Sources: RFC 6762 and 6763.
 """
 
 from __future__ import annotations
@@ -113,14 +114,14 @@ class ClientNames:
                 question.add_question(DNSQuestion(shared.server, A, IN))
                 zeroconf.zeroconf.async_send(question)
                 await asyncio.sleep(ANSWER_S)
-            strangers = _addresses_of(zeroconf, shared.server) - self._site_addresses()
+            strangers = _strangers(zeroconf, shared.server, self._site_addresses())
             if strangers and answers:
                 await zeroconf.async_unregister_service(shared)
             elif not strangers and not answers:
                 await _announce(zeroconf, shared)
             answers = not strangers
             self._report(
-                f"{name} is {min(strangers)}, which is no device of this site; choose another mqtt_name in [discovery]"
+                f"{name} is taken by {min(strangers)}; choose another mqtt_name in [discovery]"
                 if strangers
                 else name
             )
@@ -145,11 +146,16 @@ async def _announce(zeroconf: AsyncZeroconf, service: AsyncServiceInfo) -> None:
     await zeroconf.async_register_service(service, cooperating_responders=True)
 
 
-def _addresses_of(zeroconf: AsyncZeroconf, server: str) -> set[str]:
-    """Return the IPv4 addresses that were heard for a name, and are still valid."""
+def _strangers(zeroconf: AsyncZeroconf, server: str, site_addresses: set[str]) -> set[str]:
+    """Return the valid IPv4 addresses for a name that no device of this site has announced.
+
+    A machine announces its own name for longer than TTL_S: 120 s (RFC 6762, 10).
+    """
     now_ms = current_time_millis()
     return {
         socket.inet_ntoa(record.address)
         for record in zeroconf.zeroconf.cache.get_all_by_details(server, A, IN)
-        if isinstance(record, DNSAddress) and not record.is_expired(now_ms)
+        if isinstance(record, DNSAddress)
+        and not record.is_expired(now_ms)
+        and (record.ttl > TTL_S or socket.inet_ntoa(record.address) not in site_addresses)
     }

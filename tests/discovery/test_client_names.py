@@ -78,7 +78,8 @@ def test_one_name_leads_to_any_living_device(tmp_path, name):
 
 
 @needs_multicast
-def test_name_of_another_machine_is_left_to_it(tmp_path, name):
+@pytest.mark.parametrize("address", ["127.0.0.9", "127.0.0.2"], ids=["stranger", "own machine"])
+def test_name_of_a_machine_is_left_to_it(tmp_path, name, address):
     async def story():
         host = f"{name}.local."
         server = AsyncServiceInfo(
@@ -86,12 +87,12 @@ def test_name_of_another_machine_is_left_to_it(tmp_path, name):
             f"{name}._ssh._tcp.local.",
             22,
             server=host,
-            parsed_addresses=["127.0.0.9"],
+            parsed_addresses=[address],
         )
         async with board() as stranger:
             await (await stranger.async_register_service(server))
             async with device(tmp_path, name, 2) as own:
-                await until(lambda: "127.0.0.9, which is no device" in state(own), "the reason")
+                await until(lambda: f"is taken by {address};" in state(own), "the reason")
                 await (await stranger.async_unregister_service(server))
                 await until(lambda: state(own) == host[:-1], "it takes the free name")
 
