@@ -79,9 +79,11 @@ class Webhook:
                 if self._take_news():
                     pause_s, next_s = RETRY_S_MIN, 0.0
                 if self._since_s and time.monotonic() >= next_s:
-                    await self._call_all(session)
-                    next_s = time.monotonic() + pause_s
-                    pause_s = min(2 * pause_s, RETRY_S_MAX)
+                    if await self._call_all(session):
+                        pause_s = RETRY_S_MIN
+                    else:
+                        next_s = time.monotonic() + pause_s
+                        pause_s = min(2 * pause_s, RETRY_S_MAX)
                 await asyncio.sleep(LOOK_S)
 
     def _take_news(self) -> bool:
@@ -90,8 +92,11 @@ class Webhook:
         self._since_s = {alert.id: before.get(alert.id, now_s) for alert in self._waiting()}
         return not self._since_s.keys() <= before.keys()
 
-    async def _call_all(self, session: aiohttp.ClientSession) -> None:
-        """Send each waiting alert once, the oldest first, until one fails for which the others must wait."""
+    async def _call_all(self, session: aiohttp.ClientSession) -> bool:
+        """Send each waiting alert once, the oldest first, until one fails for which the others must wait.
+
+        Return whether any is settled, so that the others need no pause.
+        """
         tried: set[str] = set()
         while (alert := self._next(tried)) is not None:
             tried.add(alert.id)
@@ -103,7 +108,8 @@ class Webhook:
             if not self.problem or (is_old and self._is_over(alert)):
                 self._answered(alert)
             elif not refuses and waited_s < (GIVE_UP_S if status in _AWAY else REFUSED_S):
-                return
+                break
+        return bool(tried - {alert.id for alert in self._waiting()})
 
     def _next(self, tried: Container[str]) -> Alert | None:
         """Return the oldest alert, unless it or an earlier one about its value was tried."""

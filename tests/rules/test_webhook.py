@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 
 import pytest
 from aiohttp import web
@@ -83,6 +84,21 @@ def test_alerts_about_several_values_come_in_their_order(status, failures):
 
     asyncio.run(story())
     assert tried[failures:] == ["gas-9", "gas-10", "gas-11"]
+
+
+def test_single_failures_do_not_slow_many_alerts(monkeypatch):
+    monkeypatch.setattr("flockmq.agent.rules.webhook.RETRY_S_MIN", 3_600)
+    statuses = itertools.cycle((200, 500))
+
+    async def answer(_request):
+        return web.Response(status=next(statuses))
+
+    async def story():
+        waiting = [alert(number, "on", f"n-{number}") for number in range(5)]
+        async with server(answer) as address, called(address, waiting):
+            await until(lambda: not waiting, "all answers")
+
+    asyncio.run(story())
 
 
 @pytest.mark.parametrize("status", [422, 500])
