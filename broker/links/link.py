@@ -17,6 +17,7 @@ import ssl
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq.broker.embedded.limits import LINK_AHEAD_BYTES, LINK_SLICE_S
+from flockmq.broker.embedded.streams.sockets import read_rest
 from flockmq.broker.embedded.streams.time_slices import TimeSlices
 from flockmq.broker.errors import MalformedPacket
 from flockmq.broker.identity.tls import NOT_ADMITTED, explain
@@ -219,7 +220,10 @@ class DialledPipe(PacketConnection):
         self._owner.request_flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Clean up after the connection has closed, from either end."""
+        """Pass on what the neighbour sent before the connection closed, from either end. Then clean up."""
+        if self._attached and exc is not None and self._trust is None:
+            assert self._transport is not None, "the link was up"
+            self.take_packets(read_rest(self._transport))
         if self._attached:
             self._attached = False
             self._owner.link_detached(self._peer, self)
