@@ -74,12 +74,8 @@ class Rule:
         config, equals = self._config, self._equals
         if value == UNAVAILABLE != equals:
             return None
-        if (
-            isinstance(value, str)
-            and isinstance(config.equals, str)
-            and names_an_id(self.path.field)
-        ):
-            return value == config.equals
+        if self._compares_ids(value):
+            return bool(value == config.equals)
         value = _meaning(value)
         if equals is not None:
             return isinstance(value, bool) is isinstance(equals, bool) and bool(value == equals)
@@ -92,12 +88,18 @@ class Rule:
             return _is_beyond(-value, -config.below, until)
         return None
 
+    def _compares_ids(self, value: Any) -> bool:
+        """Return whether a value and `equals` are compared as they are written: version 1.10 is not 1.1."""
+        are_texts = isinstance(value, str) and isinstance(self._config.equals, str)
+        return are_texts and names_an_id(self.path.field)
+
     def misfit(self, value: Any) -> str:
         """Return why a value is not what the condition expects; empty if it may be."""
         equals = self._equals
-        if isinstance(equals, str) and value == UNAVAILABLE != equals:
+        wants_text = isinstance(equals, str) or self._compares_ids(value)
+        if wants_text and value == UNAVAILABLE != equals:
             return UNAVAILABLE
-        if self.silent_ns is not None or isinstance(equals, str):
+        if self.silent_ns is not None or wants_text:
             return ""  # a sensor may send "error" instead of a number
         if _type_of(_meaning(value)) is _type_of(0.0 if equals is None else equals):
             return ""
@@ -111,11 +113,11 @@ class Rule:
         """The condition in words, without its field: `above 40`."""
         config = self._config
         if config.above is not None:
-            return f"above {config.above:g}"
+            return f"above {config.above:.15g}"
         if config.below is not None:
-            return f"below {config.below:g}"
+            return f"below {config.below:.15g}"
         if config.silent_s is not None:
-            return f"and silent for over {config.silent_s:g} s"
+            return f"and silent for over {config.silent_s:.15g} s"
         return f"which {self.name} watches for"
 
     @property
@@ -123,7 +125,7 @@ class Rule:
         """The whole condition in words: `sensor/+/+/ppm above 40`."""
         config = self._config
         if config.silent_s is not None:
-            return f"{config.when} silent for {config.silent_s:g} s"
+            return f"{config.when} silent for {config.silent_s:.15g} s"
         if config.equals is not None:
             return f"{config.when} is {_in_words(config.equals)}"
         return f"{config.when} {self.limit}"

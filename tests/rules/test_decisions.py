@@ -169,6 +169,15 @@ def test_value_may_be_written_as_text(equals, value, other):
 def test_versions_are_compared_as_text():
     rule = Rule(gas(when="sensor/+/+/version", above=None, until=None, equals="1.10"))
     assert (rule.holds("1.10"), rule.holds("1.1")) == (True, False)
+    assert rule.holds("1.10.1") is False
+    assert not rule.misfit("1.10.1")
+
+
+def test_limit_is_named_with_all_its_digits():
+    assert Rule(gas(above=2_500_000)).limit == "above 2500000"
+    assert Rule(gas(above=None, until=None, below=101_325.5)).limit == "below 101325.5"
+    silent = Rule(gas(above=None, until=None, silent_s=1_209_600))
+    assert silent.condition.endswith("silent for 1209600 s")
 
 
 def test_number_as_text_passes_a_limit():
