@@ -79,6 +79,7 @@ def _add_certificates(book: Book, authority: bytes, found: Sequence[bytes], now_
     """Enter certificates in a record. Those of members that were revoked later are revoked, too."""
     known = {each.pem for each in book.issued} | {each.serial for each in book.issued}
     newest = {(each.site, each.name): each for each in book.issued}
+    ended = Revoked(serial for serial, _ in book.revoked())
     for pem in map(bytes.decode, found):
         if pem in known:
             continue
@@ -88,7 +89,9 @@ def _add_certificates(book: Book, authority: bytes, found: Sequence[bytes], now_
             last = newest.get((new.site, name))
             ended_ms = last.revoked_ms if last else None
             signed_ms = new.not_before_ms + BACKDATED // timedelta(milliseconds=1)
-            revoked = ended_ms if ended_ms and ended_ms >= signed_ms else None
+            # Certificates have whole seconds, and a successor may follow within one.
+            is_over = (ended_ms or 0) >= signed_ms + 1_000 or new.serial in ended
+            revoked = ended_ms if is_over else None
             serial = f"{new.serial:x}"
             issued = Issued(name, role, serial, new.not_after_ms, pem, revoked, new.site)
             if serial in known or not issued.acceptable(now_ms):

@@ -82,6 +82,19 @@ def test_older_copy_renews_a_revoked_member_in_vain_and_keeps_its_successor(
         assert [each.pem.encode() for each in authority.members(T_MS)] == [successor]
 
 
+def test_successor_from_the_second_of_the_revocation_is_not_revoked_by_an_older_copy(tmp_path):
+    fleet = Fleet(tmp_path)
+    fleet.join("a").rename(tmp_path / "stolen")
+    fleet.revoke("a")
+    copy = shutil.copytree(fleet.authority, tmp_path / "copy")
+    successor = (fleet.join("a", at_ms=T_MS + 100) / "own.pem").read_bytes()
+    shutil.rmtree(fleet.authority)
+    shutil.copytree(copy, fleet.authority)
+    catch_up(fleet, [successor])
+    with Authority.at(fleet.authority, T_MS) as authority:
+        assert [each.pem.encode() for each in authority.members(T_MS)] == [successor]
+
+
 def test_device_is_revoked_with_an_older_copy(tmp_path):
     output_of("ca", "init", "town", cwd=tmp_path)
     for name in ("lot-1", "lot-2", "lot-3"):
