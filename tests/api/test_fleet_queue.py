@@ -152,6 +152,33 @@ def test_robot_that_comes_late_helps_with_the_backlog_and_keeps_it(first_dies, h
     run(story())
 
 
+@pytest.mark.parametrize("returns_s", [None, 5, 7])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_robot_that_comes_late_gets_what_waits_in_sessions_elsewhere(restarts, returns_s):
+    """Nobody works on a and c; the worker of a may return while the jobs are on their way."""
+
+    async def story():
+        async with LocalFleet("a", "b", "c") as fleet:
+            robots = Robots(fleet, lambda: 0.3)
+            for name in ("a", "c"):
+                fleet[name].messages(TASKS, session="worker").close()
+            await asyncio.sleep(5)
+            await robots.publish("b", 20)
+            await asyncio.sleep(5)
+            if restarts:
+                await fleet.kill("a")
+                await fleet.restart("a")
+            await robots.start("b")
+            if returns_s is not None:
+                await asyncio.sleep(returns_s)
+                await robots.start("a")
+            assert await robots.finish(20) == set()
+            await robots.start("c")
+            assert await robots.finish(20) == set()
+
+    run(story())
+
+
 def test_robot_that_returns_from_a_cut_helps_with_what_was_published_meanwhile():
     async def story():
         async with LocalFleet("a", "b") as fleet:

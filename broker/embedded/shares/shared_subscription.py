@@ -100,6 +100,8 @@ class SharedSubscription:
         """This device holds the messages published from this hybrid clock on."""
         self.missed_before = 0
         """Before this hybrid clock it may lack messages of other devices even so, since it has joined the mesh then."""
+        self.copied_before = 0
+        """What arrived before this hybrid clock has been copied to others, since all members here were absent."""
         self.settles_s = 0.0
         """Until then messages wait, since the other devices' members are not known yet."""
         self.done: list[MessageId] = []

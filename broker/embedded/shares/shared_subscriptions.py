@@ -11,7 +11,7 @@ nothing is lost with one device, and new members help with a backlog. A message 
 next device in the same way.
 
 A device that has no member any more hands over the messages that only it holds, since the members on other devices
-connected later.
+connected later. One whose members are all absent copies them.
 
 Devices of release 0.1.0 have no members, and their messages are handed out like all others.
 """
@@ -499,6 +499,8 @@ class SharedSubscriptions:
         has_room = self.report()
         for key, group in self._groups.items():
             self._share_backlog(key, group)
+            if group.sessions and not self._steps.get(key):
+                self._copy_for_absent(key, group)
         for key in list(self._left_s):
             self._wind_up(key, self._groups[key])
         is_due = self._groups and self._announced_s < now_s - ANNOUNCE_S
@@ -573,6 +575,22 @@ class SharedSubscriptions:
         for heir, message_ids in given.items():
             for message_id in message_ids:
                 group.on_given(message_id, heir, now)
+
+    def _copy_for_absent(self, key: str, group: SharedSubscription) -> None:
+        """Copy what waits for absent members here to devices whose connected members came later."""
+        others = (members[key] for _, members in self._others.values() if key in members)
+        since = min((holds for holds, steps in others if steps), default=0)
+        if since <= group.copied_before:
+            return
+        if time.monotonic() < group.settles_s + LATE_S:  # reports may be on the way
+            return
+        found = group.only_here(since, MOVED_BYTES_MAX)
+        if not found:
+            group.copied_before = since
+        moved = [_moved(key, each) for each in found if each.size_bytes <= MOVABLE_BYTES_MAX]
+        if not moved or self._notify(ShareNotice(moved=moved), 1):
+            for message in found:
+                message.arrived = since  # only devices that come later still get it again
 
     def _wind_up(self, key: str, group: SharedSubscription) -> None:
         """Hand over the messages of a subscription without members here, and forget it."""
