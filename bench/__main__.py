@@ -33,6 +33,7 @@ NAMES: Final = (
     "placement",
     "durability",
     "backlog",
+    "outage",
     "broker",
     "path",
     "reading",

@@ -17,7 +17,7 @@ from flockmq.broker.store.store import Store
 if TYPE_CHECKING:
     from bench.common.processes import Processes
 
-__all__ = ["BROKERS", "AmqttBroker", "LoneDevice", "PlainBroker"]
+__all__ = ["BROKERS", "AmqttBroker", "LoneDevice", "PlainBroker", "start_mosquitto"]
 
 _MOSQUITTO: Final = """\
 listener {port} 127.0.0.1
@@ -88,11 +88,12 @@ async def _amqtt(processes: Processes) -> PlainBroker:
     return await _start_role(processes, "amqtt", "AmqttBroker")
 
 
-async def _mosquitto(processes: Processes) -> PlainBroker | str:
+async def start_mosquitto(processes: Processes, port: int = 0) -> PlainBroker | str:
+    """Start a Mosquitto whose queues have no limits, or return why that is impossible."""
     path = program("mosquitto")
     if path is None:
         return "mosquitto is not installed"
-    port = free_port()
+    port = port or free_port()
     config = processes.directory("mosquitto") / "mosquitto.conf"
     config.write_text(_MOSQUITTO.format(port=port))
     pid = await processes.start_program("mosquitto", [path, "-c", str(config)], port)
@@ -103,6 +104,6 @@ BROKERS: Final = {
     "flockmq": _flockmq,
     "flockmq, compiled": _flockmq_compiled,
     "amqtt": _amqtt,
-    "mosquitto": _mosquitto,
+    "mosquitto": start_mosquitto,
 }
 """By name, a function that starts the broker or returns why it cannot take part."""

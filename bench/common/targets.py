@@ -259,6 +259,12 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
         "missing_after_a_cut": RatioTarget("of 300,000 messages, at a connected subscriber", 0),
     },
+    "outage": {
+        "missing": RatioTarget("of a million readings, at a bridge's broker", 0),
+        "repeated": RatioTarget("since the active gateway is killed", 600),
+        "out_of_order": RatioTarget("on their topics", 0),
+        "sent_per_s": RatioTarget("while the broker catches up", 5_000, at_least=True),
+    },
     "steady": {
         "auc_steady": RatioTarget(
             "how well a steady link tells whether somebody is there: 0.5 is chance, 1 is sure",

@@ -1,0 +1,152 @@
+"""`outage`: a bridged Mosquitto comes back after a million readings, and a gateway dies while it catches up.
+
+Two linked gateways publish half of the readings each, on 100 topics, while the broker is away: a week of one every
+0.6 s, without the pauses. The active gateway is killed once a subscriber at the broker has half of them. The rate is
+that of the first half.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from bench.brokers.brokers import start_mosquitto
+from bench.common.node_role import NodeRole
+from bench.common.processes import BenchFailed, Processes, RoleProcess, free_port
+from bench.common.result import BenchResult
+from bench.common.waiting import until
+from flockmq.broker.bridge.bridge import BridgeAt, Filter
+from flockmq.broker.links.link import Neighbour
+from flockmq.broker.mqtt import packets
+from flockmq.broker.mqtt.client.client import BrokerAddress
+from flockmq.broker.node import Node
+from flockmq.broker.store.store import Store
+
+__all__ = ["Gateway", "run"]
+
+WEEK_S: Final = 7 * 86_400
+TOPICS: Final = 50
+"""Of each gateway."""
+AT_ONCE: Final = 100
+STEP: Final = 10_000
+"""Readings that are asked for at once."""
+SILENCE_S: Final = 30.0
+"""After so long without a message, the others count as missing."""
+
+
+class Gateway(NodeRole):
+    """A device with a bridge that keeps everything for a week."""
+
+    async def open(self, *, device: str, state: str, broker: int, links: list[list[Any]]) -> int:
+        """Start; return the port."""
+        kept = (Filter("t/#", 1, keep_s=WEEK_S),)
+        bridge = BridgeAt("hub", "home", BrokerAddress("127.0.0.1", broker), (), kept)
+        neighbours = [Neighbour(name, "127.0.0.1", port) for name, port in links]
+        self.node = Node(
+            device, Store(Path(state)), port=0, neighbours=neighbours, bridges=[bridge]
+        )
+        await self.node.start()
+        return self.node.port
+
+    async def publish(self, *, first: int, count: int) -> None:
+        """Publish readings of 100 bytes, which begin with their numbers."""
+        for number in range(first, first + count):
+            topic, payload = f"t/{self.node.device}/{number % TOPICS}", b"%-100d" % number
+            if number % AT_ONCE:
+                self.node.publish_nowait(topic, payload, qos=1)
+            else:
+                await self.node.publish(topic, payload, qos=1)
+
+    async def holds(self, *, count: int) -> None:
+        """Return when so many messages wait for the broker."""
+        await until(lambda: self.node.statistics().bridges[0].waiting >= count)
+
+    async def is_active(self) -> bool:
+        """Return whether it sends."""
+        return self.node.statistics().bridges[0].state == "active"
+
+
+class _Subscriber:
+    """Notes which readings the broker has got."""
+
+    def __init__(self, reader: asyncio.StreamReader) -> None:
+        self._reader = reader
+        self._parser = packets.PacketParser()
+        self._last: dict[str, int] = {}
+        """The highest number on each topic."""
+        self.seen: set[tuple[str, int]] = set()
+        self.repeated = self.out_of_order = 0
+
+    async def receive(self, count: int) -> None:
+        """Return when so many different readings have come, or none for a long time."""
+        with suppress(TimeoutError):
+            while len(self.seen) < count:
+                self._parser.feed(await asyncio.wait_for(self._reader.read(1 << 16), SILENCE_S))
+                for kind, flags, body in self._parser.packets():
+                    if kind == packets.PUBLISH:
+                        topic, payload, *_ = packets.parse_publish(flags, body)
+                        self._note(topic, int(payload))
+
+    def _note(self, topic: str, number: int) -> None:
+        if (topic, number) in self.seen:
+            self.repeated += 1
+            return
+        self.seen.add((topic, number))
+        self.out_of_order += number < self._last.get(topic, 0)
+        self._last[topic] = max(number, self._last.get(topic, 0))
+
+
+async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:  # noqa: ARG001 - it has one part
+    """Measure what is missing, repeated and out of order, and how fast the broker catches up."""
+    result, count, port = BenchResult("outage"), 20_000 if quick else 1_000_000, free_port()
+    async with Processes() as processes:
+        gateways = await _gateways_with_a_backlog(processes, port, count)
+        for gateway in gateways:  # until the subscriber is there
+            os.kill(gateway.pid, signal.SIGSTOP)
+        if isinstance(problem := await start_mosquitto(processes, port), str):
+            raise BenchFailed(problem)
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(packets.encode_connect("database", 0))
+        writer.write(packets.encode_subscribe(1, [("t/#", 0)]))
+        await reader.readexactly(9)  # CONNACK and SUBACK
+        for gateway in gateways:
+            os.kill(gateway.pid, signal.SIGCONT)
+        subscriber = _Subscriber(reader)
+        await subscriber.receive(1)
+        began_s = time.monotonic()
+        await subscriber.receive(count // 2)
+        result.ratios["sent_per_s"] = len(subscriber.seen) / (time.monotonic() - began_s)
+        os.kill(gateways[not await gateways[0].ask("is_active")].pid, signal.SIGKILL)
+        await subscriber.receive(count)
+        writer.close()
+    result.ratios["missing"] = count - len(subscriber.seen)
+    result.ratios["repeated"] = subscriber.repeated
+    result.ratios["out_of_order"] = subscriber.out_of_order
+    return result
+
+
+async def _gateways_with_a_backlog(
+    processes: Processes, port: int, count: int
+) -> list[RoleProcess]:
+    gateways: list[RoleProcess] = []
+    for name in "ab":
+        gateways.append(
+            await processes.start_role(
+                name,
+                "bench.benchmarks.outage:Gateway",
+                device=name,
+                state=str(processes.directory("state")),
+                broker=port,
+                links=[[each.name, each.opened] for each in gateways],
+            )
+        )
+    await asyncio.gather(*(each.ask("linked", links=1) for each in gateways))
+    for first in range(0, count // 2, STEP):
+        await asyncio.gather(*(each.ask("publish", first=first, count=STEP) for each in gateways))
+    await asyncio.gather(*(each.ask("holds", count=count) for each in gateways))
+    return gateways
