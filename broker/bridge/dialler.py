@@ -59,6 +59,8 @@ class BridgeDialler:
         self._client_id = client_id
         self._lookup = lookup
         self._address = address
+        self._has_made_session = False
+        """Whether a connection that was only a trial has made the session, which is then not one from before."""
 
     async def connect(self, handler: Handler, *, clean: bool) -> Client:
         """Return a connection that the broker has accepted.
@@ -72,9 +74,13 @@ class BridgeDialler:
         """
         client, closed = await self._connect(handler, clean=clean)
         if closed and self.version is not MqttVersion.MQTT5:
+            self._has_made_session |= not client.session_present
             await end_session(client)
             self.version = MqttVersion.MQTT5
             client, _ = await self._connect(handler, clean=clean)
+        if self._has_made_session:
+            self._has_made_session = False
+            client.connack = client.connack._replace(session_present=False)
         return client
 
     def on_failure(self, error: Exception) -> None:

@@ -93,6 +93,8 @@ class RetainedSync:
         self._query = query
         self._broker_has_all = False
         """Whether the broker has received all values of the mesh, except those that `Outward` has still to send."""
+        self._has_kept_data = True
+        """Whether the broker has kept this device's session at each connection since all values were compared."""
         self.may_query = True
         """Whether the broker allows a second connection."""
         self._is_asking = False
@@ -117,7 +119,8 @@ class RetainedSync:
 
     async def run(self, client: Client) -> None:
         """Exchange messages over a connection and compare retained values, until cancelled or disconnected."""
-        self._broker_has_all = self._broker_has_all and client.session_present
+        self._has_kept_data &= client.session_present
+        self._broker_has_all &= client.session_present
         with suppress(ConnectionError):  # the bridge is notified by `Handler.lost`
             await self._run(client)
 
@@ -166,7 +169,7 @@ class RetainedSync:
             async for topic in _in_slices([topic for each in entries for topic, *_ in each])
             if sent(topic) is not None
             and topic not in values
-            and not (client.session_present and is_two_way(topic))
+            and not (self._has_kept_data and is_two_way(topic))
         ]
         answers = await self._run_query(topics) or {}
         async for topic in _in_slices(topics):
@@ -174,7 +177,7 @@ class RetainedSync:
             if not self._outward.has_newer(topic) and self._differs(client, topic, answers):
                 self._outward.send_retained(topic)
         self._outward.flush()
-        self._broker_has_all = True
+        self._broker_has_all = self._has_kept_data = True
 
     def _differs(self, client: Client, topic: str, answers: dict[str, bytes | None]) -> bool:
         """Return whether the broker's answer to the last query is not the mesh's value."""

@@ -438,9 +438,10 @@ def test_broker_that_is_starting_is_not_taken_for_an_old_one(tmp_path, failures)
             dialler, client = dialler_for(proxy.port), None
             while client is None:
                 with contextlib.suppress(ConnectionError):
-                    client = await dialler.connect(IgnoreAll(), clean=True)
+                    client = await dialler.connect(IgnoreAll(), clean=False)
             assert client.mqtt5
             assert dialler.version is MqttVersion.MQTT5
+            assert not client.session_present, "the broker has kept nothing from before"
             client.close()
 
     asyncio.run(scenario())
