@@ -335,8 +335,10 @@ class Authority:
         """
         current = self.members(now_ms)
         taken = {each.name for each in current}
-        lapsed = [each for each in self.members(0) if each.name not in taken and each.pem]
-        members = find_members([*current, *lapsed], names)
+        if any(name.rpartition("/")[2] not in taken for name in names):  # it may have expired
+            lapsed = [each for each in self.members(0) if each.name not in taken and each.pem]
+            current = [*current, *lapsed]
+        members = find_members(current, names)
         longer = next((each for each in members if each.outlives(now_ms, days)), None)
         if longer is not None:
             raise AuthorityUnusable(
