@@ -28,7 +28,7 @@ def test_two_sites_are_joined_on_one_machine(tmp_path):
     sites = next(
         line for line in commands.splitlines() if line.startswith("flockmq status --sites")
     )
-    again = f"until {sites} | grep -cE '^[a-z]+ +up ' | grep -q 2; do sleep 0.3; done"
+    again = f"until {sites} | grep -cE '^[a-z]+ +there ' | grep -q 2; do sleep 0.3; done"
     commands = (
         commands.replace("sleep 5\n", "")
         .replace(sites, again)

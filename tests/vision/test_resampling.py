@@ -31,7 +31,8 @@ def expected(values, length):
     for number in range(length):
         middle = (number + 0.5) * scale
         shares = [max(0.0, 1 - abs(at + 0.5 - middle) / reach) for at in range(len(values))]
-        weights = [round(share / sum(shares) * 2**22) for share in shares]
+        whole = sum(shares)
+        weights = [round(share / whole * 2**22) for share in shares]
         total = sum(weight * int(value) for weight, value in zip(weights, values, strict=True))
         pixels.append((total + 2**21) // 2**22)
     return pixels
