@@ -191,7 +191,8 @@ async def of_another_site(stage):
 
 async def newer_value(stage):
     a, b = await stage.node(), await stage.node("b")
-    await b.publish(LAMP, b"old", qos=1, retained=True)
+    old = await b.publish(LAMP, b"old", qos=1, retained=True)
+    await until(lambda: a.clock() > old, "a later millisecond")
     await a.publish(LAMP, b"new", qos=1, retained=True)
     b.dial(Neighbour("a", "127.0.0.1", a.port))
     await until(lambda: established(a) == {"b"} and b.retained_value(LAMP) == b"new", "one value")
