@@ -60,8 +60,6 @@ REPLACED_MS: Final = 1_000
 """How long zeroconf keeps an address that a newer announcement has replaced (RFC 6762, 10.2)."""
 LABEL_BYTES_MAX: Final = 63
 """Limit of a label in DNS."""
-CLOSE_S: Final = 2.0
-"""Time for withdrawing the announcement, which takes a second."""
 
 
 class OwnService(NamedTuple):
@@ -144,10 +142,7 @@ class Mdns:
             for task in resolving:
                 task.cancel()
             await asyncio.gather(*resolving, return_exceptions=True)
-            with contextlib.suppress(TimeoutError, ZeroconfError):
-                async with asyncio.timeout(CLOSE_S):
-                    await zeroconf.async_unregister_all_services()
-            await zeroconf.async_close()
+            await _close(zeroconf)
 
     async def _tell_clients(self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo) -> None:
         if self.client_names is None:
@@ -261,6 +256,18 @@ class Mdns:
         if problem != self.problem:
             logger.warning("%s: %s", self._service.device, problem)
         self.problem = problem
+
+
+async def _close(zeroconf: AsyncZeroconf) -> None:
+    """Withdraw all announcements with one goodbye, and send nothing after it.
+
+    zeroconf would say it three times. An announcement or a delayed answer can go out between them, and receivers drop
+    the later goodbyes as duplicates: for them the device would be back.
+    """
+    goodbye = zeroconf.zeroconf.generate_unregister_all_services()
+    if goodbye is not None:
+        zeroconf.zeroconf.async_send(goodbye)
+    await zeroconf.async_close()
 
 
 def read_announcement(

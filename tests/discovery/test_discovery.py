@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import uuid
 from types import SimpleNamespace
 
 import ifaddr
@@ -22,6 +23,7 @@ from flockmq.broker.discovery.mdns import (
 )
 from flockmq.broker.links.link import Neighbour
 from flockmq.broker.mesh.wire.frame import PROTOCOL
+from tests.discovery.multicast import needs_multicast
 from tests.node.virtual import run
 from tests.waiting import until
 
@@ -197,7 +199,7 @@ def test_device_that_left_while_the_addresses_changed_is_lost(monkeypatch):
     addresses, sessions, lost = [["127.0.0.1"]], [], []
 
     class Zeroconf:
-        zeroconf = None
+        zeroconf = SimpleNamespace(generate_unregister_all_services=lambda: None)
 
         def __init__(self, **_):
             sessions.append(self)
@@ -205,7 +207,7 @@ def test_device_that_left_while_the_addresses_changed_is_lost(monkeypatch):
         async def nothing(self, *_):
             pass
 
-        async_register_service = async_unregister_all_services = async_close = nothing
+        async_register_service = async_close = nothing
 
     class Browser:
         def __init__(self, zeroconf, service_type, handlers):
@@ -241,3 +243,42 @@ def test_device_that_left_while_the_addresses_changed_is_lost(monkeypatch):
 
     asyncio.run(scenario())
     assert lost == ["leaves"]
+
+
+@needs_multicast
+def test_answer_that_waits_does_not_follow_the_goodbye(monkeypatch):
+    """It would bring the device back for over an hour. mDNS delays answers by 20 ms or more."""
+    site = f"town-{uuid.uuid4().hex[:12]}"  # others may test on this loopback at the same time
+    events, announced, announce = [], {}, Mdns._announce
+
+    async def note(self, zeroconf):
+        info = await announce(self, zeroconf)
+        announced[self._service.device] = zeroconf.zeroconf, info
+        return info
+
+    monkeypatch.setattr(Mdns, "_announce", note)
+
+    async def scenario():
+        def found(neighbour):
+            events.append(f"found {neighbour.name}")
+
+        def start(device, found=print, lost=print):
+            service = OWN._replace(device=device, site=site)
+            return asyncio.create_task(Mdns(service, found, lost).run())
+
+        staying = start("stays", found, lambda device: events.append(f"lost {device}"))
+        leaving = start("leaves")
+        await until(lambda: "found leaves" in events, "its announcement")
+        sockets, info = announced["leaves"]
+        answer = sockets.generate_service_broadcast(info, ttl=4_000)
+        asyncio.get_running_loop().call_later(0.05, sockets.async_send, answer)
+        leaving.cancel()
+        await asyncio.wait([leaving])
+        last = start("last")  # heard after all that the other one has sent
+        await until(lambda: "found last" in events, "the last announcement")
+        for task in (staying, last):
+            task.cancel()
+        await asyncio.wait([staying, last])
+
+    asyncio.run(scenario())
+    assert [event for event in events if "leaves" in event][-1] == "lost leaves"
