@@ -25,7 +25,7 @@ from flockmq.agent.network.device_node import (
     users_from,
 )
 from flockmq.agent.parts import Home, Parts
-from flockmq.agent.publishing.publisher import Publisher
+from flockmq.agent.publishing.local_device import LocalDevice
 from flockmq.agent.sensors.device_sensors import make_sensors
 from flockmq.agent.world.changes import WorldChanges
 from flockmq.agent.world.current import current_values
@@ -167,8 +167,8 @@ class Device(Startable):
         self._streams, self._link_watch = Streams(node), LinkWatch(node)
         self._changes = WorldChanges(self.world, node.subscribe)
         self._parts = parts = Parts(self.world)
-        publisher, calls = Publisher(node, config.site), Calls(node, config.site)
-        self._home = Home(config, node, self.world, publisher, calls, tls, sensors, observer, parts)
+        here, calls = LocalDevice(node, config.site), Calls(node, config.site)
+        self._home = Home(config, node, self.world, here, calls, tls, sensors, observer, parts)
         for name, where, is_needed in PARTS:
             if is_needed(self._home):
                 module, _, kind = where.partition(":")

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from flockmq.agent.messages import Resources
     from flockmq.agent.observer import Observer
     from flockmq.agent.part import Part
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.world.world import World
     from flockmq.broker.calls.calls import Calls
     from flockmq.broker.delivered import Delivered
@@ -55,7 +55,7 @@ class Home(NamedTuple):
     config: Config
     node: Node
     world: World
-    publisher: Publisher
+    here: LocalDevice
     calls: Calls
     tls: TlsAt | None
     """The device's identity, if it has one."""

@@ -20,7 +20,7 @@ from flockmq.agent.config.addresses import AddressInvalid, parse_address
 from flockmq.agent.config.typed_values import expanded
 from flockmq.agent.errors import ConfigError, NoDevice
 from flockmq.agent.local_topics import WORLD_TOPIC
-from flockmq.agent.publishing.publisher import Publisher
+from flockmq.agent.publishing.local_device import LocalDevice
 from flockmq.agent.world.changes import WorldChanges
 from flockmq.agent.world.world import World
 from flockmq.broker.calls.calls import Calls
@@ -78,7 +78,7 @@ class Member:
         self.world = World(site, node.device)
         self.calls = Calls(inner, site)
         self._changes = WorldChanges(self.world, inner.subscribe)
-        self._publisher = Publisher(inner, site)
+        self._here = LocalDevice(inner, site)
         inner.subscribe(self._take)
 
     @cached_property
@@ -89,8 +89,8 @@ class Member:
         from flockmq.agent.shared_inference.runner import Runner  # noqa: PLC0415 - the same
         from flockmq.agent.shared_inference.shared_models import SharedModels  # noqa: PLC0415 - the same
 
-        runner = Runner(self._publisher, self.calls, self.world, Helpers(Penalties()), [])
-        return SharedModels(PublishedModels(self._publisher), runner)
+        runner = Runner(self._here, self.calls, self.world, Helpers(Penalties()), [])
+        return SharedModels(PublishedModels(self._here), runner)
 
     def learn(self, report: dict[str, Any]) -> None:
         """Take over what another device knows and the mesh does not repeat, from its report on WORLD_TOPIC."""

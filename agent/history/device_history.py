@@ -36,7 +36,7 @@ class DeviceHistory(Part):
     def __init__(self, home: Home) -> None:
         config = home.config
         self._world = world = home.world
-        self._wall_ms = home.publisher.now_ms
+        self._wall_ms = home.here.now_ms
         self._is_loaded = config.history is None
         self.journal = Journal()
         self.recorder: Recorder | None = None

@@ -51,7 +51,7 @@ class HourlyCounts(Part):
     """The hourly counts of a device with `[[hourly]]`."""
 
     def __init__(self, home: Home) -> None:
-        self._publisher = publisher = home.publisher
+        self._here = here = home.here
         hourly = home.config.hourly
         self._hourly = {each.name: each for each in hourly}
         self._paths = {each.name: parse_path(each.count) for each in hourly}
@@ -61,9 +61,7 @@ class HourlyCounts(Part):
         self._problems = {
             name: f"there is no value {path} yet" for name, path in self._paths.items()
         }
-        self._readings = topic_names.sensor_topic(
-            site=publisher.site, device=publisher.device, name="x"
-        )[:-1]
+        self._readings = topic_names.sensor_topic(site=here.site, device=here.device, name="x")[:-1]
         """How the topics of this device's readings begin."""
 
     def listens(self) -> Listeners:
@@ -106,7 +104,7 @@ class HourlyCounts(Part):
         self._follow_clock()
         problem, stored = self._ledger.problem, self._ledger.stored
         if not problem and not self._ledger.is_counting:
-            problem = LEFT_OUT if self._publisher.now_ms() >= CLOCK_SET_MS else CLOCK_UNSET
+            problem = LEFT_OUT if self._here.now_ms() >= CLOCK_SET_MS else CLOCK_UNSET
         report["hourly"] = HourlyStatus(
             problem=problem,
             last_ms=stored[-1].hour * HOUR_MS if stored else None,
@@ -114,11 +112,11 @@ class HourlyCounts(Part):
         )
 
     def _follow_clock(self) -> None:
-        now_ms = self._publisher.now_ms()
+        now_ms = self._here.now_ms()
         self._ledger.follow(now_ms // HOUR_MS if now_ms >= CLOCK_SET_MS else None)
 
     def _on_reading(self, message: Delivered, _: object) -> None:
-        is_own = message.origin == self._publisher.device and not message.rebuild
+        is_own = message.origin == self._here.device and not message.rebuild
         if is_own and message.topic.startswith(self._readings):
             self._read(message.topic[len(self._readings) :], message.payload)
 
@@ -170,15 +168,13 @@ class HourlyCounts(Part):
 
     def _publish(self) -> None:
         """Publish the results that are on the disk and were not sent since the start."""
-        publisher = self._publisher
+        here = self._here
         for result in self._ledger.stored:
             if result.hour in self._sent:
                 continue
             for name, message in result.messages.items():
-                topic = topic_names.hourly_topic(
-                    site=publisher.site, device=publisher.device, name=name
-                )
-                if name in self._hourly and not publisher.publish(topic, message):
+                topic = topic_names.hourly_topic(site=here.site, device=here.device, name=name)
+                if name in self._hourly and not here.publish(topic, message):
                     return  # the mesh is full; the next round goes on
             self._sent.add(result.hour)
         self._sent &= {result.hour for result in self._ledger.stored}

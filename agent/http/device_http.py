@@ -52,7 +52,7 @@ class DeviceHttp(Part):
             Metrics(node, world, reports.collect, health.collect).add_to,
             self.page.add_to,
             PictureRoutes(node, config.site, home.parts.get("pictures"), config.http.names).add_to,
-            SiteRoutes(sites.summaries, home.publisher.now_ms).add_to,
+            SiteRoutes(sites.summaries, home.here.now_ms).add_to,
             home.parts.routes,
         ]
         self._server = HttpServer(config.http, node, routes)

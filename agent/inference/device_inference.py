@@ -13,7 +13,7 @@ import msgspec
 from flockmq.agent.errors import ModelMissing
 from flockmq.agent.infer.kinds import Kind
 from flockmq.agent.infer.runtimes.onnx import is_installed
-from flockmq.agent.inference.forecasting import Forecasting
+from flockmq.agent.inference.own_model import OwnModel
 from flockmq.agent.limits import RUNTIME_CHARACTERS_MAX
 from flockmq.agent.local_topics import VERSIONS_TOPIC
 from flockmq.agent.models.adopt.acceptance import KINDS, Acceptance
@@ -57,23 +57,19 @@ class DeviceInference(Part):
 
     def __init__(self, home: Home) -> None:
         self._config = config = home.config
-        self._publisher = publisher = home.publisher
+        self._here = here = home.here
         self._tls = tls = home.tls
         self._tell = tell = home.parts.tell
         world = home.world
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
         self._documents = DeviceDocuments(
-            MODEL, publisher, world, self._trust, Path(config.state), lambda text: tell(Note(text))
+            MODEL, here, world, self._trust, Path(config.state), lambda text: tell(Note(text))
         )
         self.rivals = self._documents.rivals
-        self._forecasting: Forecasting | None = None
-        directory = config.model.directory if config.model is not None else None
-        packages = PackageFolder(directory)
-        if config.model is not None:
-            self._forecasting = Forecasting(config.device, config.model, world, tell)
+        packages = PackageFolder(config.model.directory if config.model is not None else None)
         self.calls = home.calls
         self.models = DeviceModels(
-            publisher,
+            here,
             self.calls,
             world,
             _content_store(config),
@@ -82,9 +78,10 @@ class DeviceInference(Part):
             self._rules,
             tell,
         )
-        if self._forecasting is not None:
-            self._forecasting.attach(publisher, self.models)
-        self.elsewhere = self._forecasting.elsewhere if self._forecasting is not None else ()
+        self._own_model: OwnModel | None = None
+        if config.model is not None:
+            self._own_model = OwnModel(here, config.model, world, self.models, tell)
+        self.elsewhere = self._own_model.elsewhere if self._own_model is not None else ()
         """Topics of readings at other sites that the device's model uses."""
         self.shared_inference: SharedInference | None = None
         if config.share is not None or config.ask is not None:
@@ -92,11 +89,11 @@ class DeviceInference(Part):
 
     def learn(self, config: LearnConfig) -> Learner:
         """Let the own model learn labels from people."""
-        assert self._forecasting is not None, "device.toml was checked"
-        return self._forecasting.learn(config, Path(self._config.state) / "lessons", self.models)
+        assert self._own_model is not None, "device.toml was checked"
+        return self._own_model.learn(config, Path(self._config.state) / "lessons")
 
     def listens(self) -> Listeners:
-        own = self._forecasting
+        own = self._own_model
         return {
             "model": lambda message, _: self.models.on_manifest(message.topic),
             "outdone": lambda message, _: self.rivals.take(message.topic, message.payload),
@@ -109,8 +106,8 @@ class DeviceInference(Part):
 
     def runs(self) -> Runs:
         runs: dict[str, Callable[[], Awaitable[None]]] = {}
-        if self._forecasting is not None:
-            runs["forecasting"] = self._forecasting.run
+        if self._own_model is not None:
+            runs["own model"] = self._own_model.run
         if self.shared_inference is not None:
             runs |= self.shared_inference.runs | {"offers": self._watch_offers}
         return runs
@@ -122,12 +119,12 @@ class DeviceInference(Part):
         await self.models.close()
         if self.shared_inference is not None:
             await self.shared_inference.stop()
-        if self._forecasting is not None:
-            await self._forecasting.stop()
+        if self._own_model is not None:
+            await self._own_model.stop()
 
     def report(self, report: dict[str, Any]) -> None:
-        if self._forecasting is not None:
-            report |= self._forecasting.report()
+        if self._own_model is not None:
+            report |= self._own_model.report()
         report["content"] = self.models.library.report()
         if self.shared_inference is not None:
             report["together"] = self.shared_inference.report()
@@ -137,12 +134,12 @@ class DeviceInference(Part):
         return self._documents.problems(self.models.expiring())
 
     def resources(self, resources: Resources) -> Resources:
-        if self._forecasting is not None:
-            worker = self._forecasting.worker_pid
+        if self._own_model is not None:
+            worker = self._own_model.worker_pid
             resources = msgspec.structs.replace(
                 resources,
                 rss_mb=resources.rss_mb + (rss_mb(worker) if worker else 0.0),
-                runtime=self._forecasting.runtime[:RUNTIME_CHARACTERS_MAX],
+                runtime=self._own_model.runtime[:RUNTIME_CHARACTERS_MAX],
             )
         shared = self.shared_inference
         return resources if shared is None else shared.add_offers(resources)
@@ -165,16 +162,16 @@ class DeviceInference(Part):
 
     def observe(self, observation: Observation) -> None:
         """Pass an observation to the device's own model."""
-        if self._forecasting is not None:
-            self._forecasting.observe(observation)
+        if self._own_model is not None:
+            self._own_model.observe(observation)
 
     def _share(self, config: Config, world: World) -> SharedInference:
         from flockmq.agent.shared_inference.shared_inference import SharedInference  # noqa: PLC0415 - only devices that share need it
 
-        own = self._forecasting.follower if self._forecasting is not None else None
-        shared = SharedInference(config, self._publisher, self.calls, world, self.models, own)
-        if config.ask is not None and self._forecasting is not None:
-            self._forecasting.ask_others(shared, config.ask)
+        own = self._own_model.follower if self._own_model is not None else None
+        shared = SharedInference(config, self._here, self.calls, world, self.models, own)
+        if config.ask is not None and self._own_model is not None:
+            self._own_model.ask_others(shared, config.ask)
         return shared
 
     def _rules(self, model: str, stage: str) -> Acceptance:
@@ -198,7 +195,7 @@ class DeviceInference(Part):
         )
 
     def _moment(self) -> Moment:
-        return Moment(self._publisher.now_ms(), synchronised=False)
+        return Moment(self._here.now_ms(), synchronised=False)
 
 
 def _content_store(config: Config) -> ContentStore:

@@ -37,7 +37,7 @@ class DeviceLearning(Part):
             from flockmq.agent.learn.requests import TeachingRequests  # noqa: PLC0415 - few devices need it
 
             self.learner = learner = home.parts.get("inference").learn(home.config.learn)
-            self._requests = TeachingRequests(learner, home.publisher)
+            self._requests = TeachingRequests(learner, home.here)
 
     def listens(self) -> Listeners:
         return {"local": self._on_local, "lesson": self._on_lesson}
@@ -65,7 +65,7 @@ class DeviceLearning(Part):
         if message.topic != TEACH_TOPIC:
             return
         if self._requests is None:
-            self._home.publisher.publish_local(TAUGHT_TOPIC, {"problem": NO_LEARNING})
+            self._home.here.publish_local(TAUGHT_TOPIC, {"problem": NO_LEARNING})
         else:
             self._requests.take(message.payload)
 

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from flockmq.agent.models.adopt.follower import ModelFollower
     from flockmq.agent.models.package.library import ModelLibrary
     from flockmq.agent.models.package.manifest import Manifest
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.world.world import World
 
 __all__ = ["SECONDS", "Learner", "Taught"]
@@ -83,7 +83,7 @@ class Learner:
         client: Runs the model.
         follower: Knows which version runs.
         library: Provides the files of versions.
-        publisher: The device's publisher.
+        here: This device.
         world: The device's world, with the lessons of others.
     """
 
@@ -95,7 +95,7 @@ class Learner:
         client: FailoverClient,
         follower: ModelFollower,
         library: ModelLibrary,
-        publisher: Publisher,
+        here: LocalDevice,
         world: World,
     ) -> None:
         self._config = config
@@ -103,11 +103,9 @@ class Learner:
         self._client = client
         self._follower = follower
         self._library = library
-        self._publisher = publisher
+        self._here = here
         self._world = world
-        self._topic = topic_names.lesson_topic(
-            site=publisher.site, device=publisher.device, name=name
-        )
+        self._topic = topic_names.lesson_topic(site=here.site, device=here.device, name=name)
         self._examples = ExampleFolder(folder)
         self._stored: list[StoredLesson] = []
         self._own = OwnLessons()
@@ -146,7 +144,7 @@ class Learner:
         label = self._recognise(decision)
         if label != self._told:
             self._told = label
-            self._publisher.publish_local(f"{LABEL_TOPIC}{self._name}", {"label": label})
+            self._here.publish_local(f"{LABEL_TOPIC}{self._name}", {"label": label})
         return label
 
     def may_tell(self, label: str) -> bool:
@@ -395,7 +393,7 @@ class Learner:
         if not mine and len({key_of(each.label) for each in self._stored}) >= LABELS_MAX:
             raise NotTaught(f"this device was taught {LABELS_MAX} labels; let it forget one first")
         try:
-            stored = self._examples.add(label, by, self._publisher.now_ms(), given)
+            stored = self._examples.add(label, by, self._here.now_ms(), given)
             every = [*self._stored, stored]
             gone: list[StoredLesson] = []
             while sum(each.size_bytes for each in every) > BYTES_MAX or (
@@ -420,13 +418,13 @@ class Learner:
     async def _teach_own(self) -> None:
         """Count what this device was taught, and share it if that has changed."""
         self._votes.teach(OWN, self._own.means())
-        before = self._world.snapshot().lessons.get((self._publisher.device, self._name))
+        before = self._world.snapshot().lessons.get((self._here.device, self._name))
         means = self._own.shared() if self._config.share else {}
         lesson = Lesson(space=self._space_id, labels=means) if means else None
         if lesson is None and before is not None:
-            self._publisher.delete(self._topic)
+            self._here.delete(self._topic)
         elif lesson is not None and lesson != before:
-            self._publisher.publish(self._topic, lesson)
+            self._here.publish(self._topic, lesson)
         await self._join()
 
     # Lessons of others.
@@ -445,7 +443,7 @@ class Learner:
         found = {
             device: lesson
             for (device, model), lesson in self._world.snapshot().lessons.items()
-            if model == self._name and device != self._publisher.device
+            if model == self._name and device != self._here.device
         }
         self._ignored = {
             device: problem for device, lesson in found.items() if (problem := self._misfit(lesson))

@@ -19,7 +19,7 @@ from flockmq.agent.local_topics import TAUGHT_TOPIC
 
 if TYPE_CHECKING:
     from flockmq.agent.learn.learner import Learner
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
 
 __all__ = ["TeachingAnswer", "TeachingRequest", "TeachingRequests"]
 
@@ -60,12 +60,12 @@ class TeachingRequests:
 
     Args:
         learner: Learns.
-        publisher: The device's publisher.
+        here: This device.
     """
 
-    def __init__(self, learner: Learner, publisher: Publisher) -> None:
+    def __init__(self, learner: Learner, here: LocalDevice) -> None:
         self._learner = learner
-        self._publisher = publisher
+        self._here = here
         self._tasks: set[asyncio.Task[None]] = set()
 
     def take(self, payload: bytes) -> None:
@@ -103,7 +103,7 @@ class TeachingRequests:
         self._answer(TeachingAnswer(id=request_id, problem=problem))
 
     def _answer(self, answer: TeachingAnswer) -> None:
-        self._publisher.publish_local(TAUGHT_TOPIC, msgspec.to_builtins(answer))
+        self._here.publish_local(TAUGHT_TOPIC, msgspec.to_builtins(answer))
 
 
 def read_request(payload: bytes) -> TeachingRequest:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from flockmq.agent.models.adopt.acceptance import Acceptance, AcceptedManifest
     from flockmq.agent.models.content_store import ContentStore
     from flockmq.agent.models.package.package_folder import PackageFolder
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.signed.device_documents import DeviceDocuments
     from flockmq.agent.world.world import World
     from flockmq.broker.calls.calls import Calls
@@ -91,7 +91,7 @@ class DeviceModels:
     """The models of one device.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         calls: Its calls.
         world: Its world.
         store: Its store for the files of models.
@@ -103,7 +103,7 @@ class DeviceModels:
 
     def __init__(
         self,
-        publisher: Publisher,
+        here: LocalDevice,
         calls: Calls,
         world: World,
         store: ContentStore,
@@ -112,14 +112,14 @@ class DeviceModels:
         accepts: Accepts,
         tell: Callable[[object], None],
     ) -> None:
-        self._publisher = publisher
+        self._here = here
         self._world = world
         self._documents = documents
         self._accepts = accepts
         self._tell = tell
-        transfers = Transfers(publisher.node, calls, store, publisher.site, self._holders)
+        transfers = Transfers(here.node, calls, store, here.site, self._holders)
         self.library = ModelLibrary(packages, store, transfers)
-        self._uploads = UploadReceiver(calls, publisher.device, self.library, self._check)
+        self._uploads = UploadReceiver(calls, here.device, self.library, self._check)
         self._followers: dict[str, list[ModelFollower]] = {}
         """By topic of the manifest."""
         self.status_names: set[str] = set()
@@ -147,7 +147,7 @@ class DeviceModels:
             describe_misfit: Returns why the device's features do not fit a model.
             main: Whether it is the model of `[model]`.
         """
-        topic = topic_names.model_topic(site=self._publisher.site, name=model)
+        topic = topic_names.model_topic(site=self._here.site, name=model)
         name = status_name(model, stage)
         self.status_names.add(name)
 
@@ -160,9 +160,9 @@ class DeviceModels:
             await self.library.protect_stages(*dict.fromkeys(every))
 
         context = FollowerContext(
-            self._publisher.device,
+            self._here.device,
             lambda status: self._publish_status(msgspec.structs.replace(status, name=name)),
-            self._publisher.now_ms,
+            self._here.now_ms,
             lambda: self._fleet(name),
             describe_misfit,
             partial(self._documents.restore, topic),
@@ -177,17 +177,17 @@ class DeviceModels:
     def on_manifest(self, topic: str) -> None:
         """Follow the manifest that is now retained on a topic."""
         followers = self._followers.get(topic)
-        payload = self._publisher.node.retained_value(topic) if followers else None
+        payload = self._here.node.retained_value(topic) if followers else None
         if followers and payload:
             for follower in followers:
                 follower.on_manifest(payload)
 
     def expiring(self) -> Iterator[Found]:
         """Yield the running versions that a new device, or one that has lost its disk, will soon refuse."""
-        now_ms = self._publisher.now_ms()
+        now_ms = self._here.now_ms()
         for topic, followers in self._followers.items():
             active = followers[0].active
-            if active is None or active.payload != self._publisher.node.retained_value(topic):
+            if active is None or active.payload != self._here.node.retained_value(topic):
                 continue
             manifest = active.manifest
             life = Life(manifest.made_ms, manifest.expires_ms)
@@ -220,7 +220,7 @@ class DeviceModels:
 
     def _holders(self, sha256: str) -> list[str]:
         """Return the devices that may have this content. One that is off would be avoided for long after its return."""
-        snapshot, node = self._world.snapshot(), self._publisher.node
+        snapshot, node = self._world.snapshot(), self._here.node
         alive = frozenset(snapshot.alive(time.monotonic_ns()))
         statuses = [
             (device, status)
@@ -236,16 +236,16 @@ class DeviceModels:
         statuses = {
             device: status
             for (device, about), status in snapshot.model_status.items()
-            if about == name and device != self._publisher.device
+            if about == name and device != self._here.device
         }
         return FleetStatus(frozenset(snapshot.alive(time.monotonic_ns())), statuses)
 
     def _publish_status(self, status: ModelStatus) -> bool:
         """See `FollowerContext.publish_status`."""
         topic = topic_names.model_status_topic(
-            site=self._publisher.site, device=self._publisher.device, name=status.name
+            site=self._here.site, device=self._here.device, name=status.name
         )
-        is_published = self._publisher.publish(topic, status)
+        is_published = self._here.publish(topic, status)
         if status.state in RUNNING:
             self._tell(ModelRuns(status.name, status.version, status.sha256))
         return not is_published

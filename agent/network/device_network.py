@@ -44,7 +44,7 @@ class DeviceNetwork(Part):
 
     async def start(self) -> None:
         config = self._home.config
-        self._home.publisher.publish_local(DEVICE_TOPIC, introduction(config.device, config.site))
+        self._home.here.publish_local(DEVICE_TOPIC, introduction(config.device, config.site))
         await self.neighbourhood.start()
 
     def runs(self) -> Runs:

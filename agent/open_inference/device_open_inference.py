@@ -34,7 +34,7 @@ class DeviceOpenInference(Part):
 
     def __init__(self, home: Home) -> None:
         runner = home.parts.get("inference").shared_inference.runner
-        self._service = OpenInference(home.publisher, runner)
+        self._service = OpenInference(home.here, runner)
         self._grpc = _grpc_server(home, self._service)
 
     @property

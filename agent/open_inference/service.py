@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from flockmq.agent.infer.backend import Array
     from flockmq.agent.models.package.manifest import Manifest, Tensor, TensorForm
     from flockmq.agent.open_inference.tensors import GivenTensor
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.shared_inference.messages import Failure, Step
     from flockmq.agent.shared_inference.runner import Runner
     from flockmq.agent.shared_inference.serving.served_model import ServedModel
@@ -64,14 +64,14 @@ class OpenInference:
     """The models that programs can use through this device.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         runner: Runs requests.
     """
 
-    def __init__(self, publisher: Publisher, runner: Runner) -> None:
-        self._node = publisher.node
+    def __init__(self, here: LocalDevice, runner: Runner) -> None:
+        self._node = here.node
         self._runner = runner
-        self._published = PublishedModels(publisher)
+        self._published = PublishedModels(here)
         self._release = version()
         self.refused: Counter[Reason] = Counter()
         """Requests without an answer, over HTTP and gRPC."""

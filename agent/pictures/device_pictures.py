@@ -75,8 +75,8 @@ class DevicePictures(Part):
         kept = home.config.history or HistoryConfig()
         folder = Path(home.config.state) / FOLDER
         self._album = Album(folder, kept.pictures_mb * 1_000_000, kept.days)
-        self._publisher = home.publisher
-        self._wall_ms = home.publisher.now_ms
+        self._here = home.here
+        self._wall_ms = home.here.now_ms
         self._thread = ThreadPoolExecutor(1, "pictures")
         self._first_ms: dict[tuple[str, str], int] = {}
         """When objects in sight were first kept, by sensor and id."""
@@ -154,14 +154,14 @@ class DevicePictures(Part):
 
     async def _send(self) -> None:
         """Publish the newest pictures that may leave the device."""
-        site, device = self._publisher.site, self._publisher.device
+        site, device = self._here.site, self._here.device
         for name, pictures in self.sensors.items():
             if pictures.access != "fleet":
                 continue
             jpeg = await self._encode(pictures.newest(), SENT_SIDE_MAX, SENT_BYTES_MAX)
             if jpeg is not None:
                 topic = picture_topic(site=site, device=device, sensor=name)
-                self._publisher.node.publish_nowait(topic, jpeg)
+                self._here.node.publish_nowait(topic, jpeg)
 
     async def _encode(
         self, picture: npt.NDArray[np.uint8] | None, side_max: int, bytes_max: int

@@ -21,7 +21,7 @@ from flockmq.broker.errors import Refused
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.world.world import World
 
 __all__ = ["OBSTACLES_COUNT", "Counts"]
@@ -49,12 +49,12 @@ class Counts:
     """The counters that one device adds to.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         world: The device's world.
     """
 
-    def __init__(self, publisher: Publisher, world: World) -> None:
-        self._publisher = publisher
+    def __init__(self, here: LocalDevice, world: World) -> None:
+        self._here = here
         self._world = world
         self._waiting: dict[str, _Waiting] = {}
         self._totals: dict[str, int] = {}
@@ -88,15 +88,15 @@ class Counts:
 
     def publish(self) -> None:
         """Publish this device's counters that have changed. Two calls must be in different turns of the event loop."""
-        publisher = self._publisher
-        replica = replica_name(publisher.device, publisher.node.incarnation)
+        here = self._here
+        replica = replica_name(here.device, here.node.incarnation)
         for name, waiting in list(self._waiting.items()):
             counter = self._world.counter(name)
             if waiting.total is not None:
                 counter = counter.add(replica, waiting.total - counter.value)
             counter = counter.add(replica, waiting.ups).add(replica, -waiting.downs)
-            topic = topic_names.count_topic(site=publisher.site, device=publisher.device, name=name)
-            if publisher.publish(topic, to_count(publisher.device, counter)):
+            topic = topic_names.count_topic(site=here.site, device=here.device, name=name)
+            if here.publish(topic, to_count(here.device, counter)):
                 del self._waiting[name]
 
     def publish_totals(self) -> None:
@@ -105,9 +105,7 @@ class Counts:
             if name == OBSTACLES_COUNT or self._totals.get(name) == total:
                 continue
             try:
-                self._publisher.node.publish_nowait(
-                    f"{COUNT_TOPIC}{name}", b"%d" % total, retained=True
-                )
+                self._here.node.publish_nowait(f"{COUNT_TOPIC}{name}", b"%d" % total, retained=True)
             except Refused as error:
                 logger.warning("the total of %s was not published: %s", name, error)
             self._totals[name] = total

@@ -55,6 +55,6 @@ class DeviceReports(Part):
     async def _publish(self) -> None:
         while True:
             report = self.collect()
-            self._home.publisher.publish_local(STATUS_TOPIC, report)
+            self._home.here.publish_local(STATUS_TOPIC, report)
             self._home.parts.tell(Reported(report))
             await asyncio.sleep(STATUS_S)

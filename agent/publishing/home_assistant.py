@@ -71,7 +71,7 @@ class HomeAssistant(Part):
     """
 
     def __init__(self, home: Home) -> None:
-        self._publisher = home.publisher
+        self._here = home.here
         self._world = home.world
         config = home.config
         self._prefix = config.home_assistant.prefix if config.home_assistant is not None else None
@@ -96,7 +96,7 @@ class HomeAssistant(Part):
 
     async def _run(self) -> None:
         """Delete what was published under earlier settings, and publish changes until cancelled."""
-        ends = _ends(self._publisher.site, self._publisher.device)
+        ends = _ends(self._here.site, self._here.device)
         if self._prefix is None:
             await self._delete_others(())
         else:
@@ -111,12 +111,12 @@ class HomeAssistant(Part):
 
         A device that lost its disk gets the others from the mesh first.
         """
-        publisher = self._publisher
-        node = publisher.node
+        here = self._here
+        node = here.node
         while True:
             was_joining = node.joining
-            found = home_assistant_topics(node, publisher.site, publisher.device)
-            deleted = [publisher.delete(topic) for topic in found if topic not in topics]
+            found = home_assistant_topics(node, here.site, here.device)
+            deleted = [here.delete(topic) for topic in found if topic not in topics]
             if all(deleted) and not was_joining:
                 return
             await asyncio.sleep(INTERVAL_S)
@@ -126,8 +126,8 @@ class HomeAssistant(Part):
     async def _publish_changes(
         self, config_topic: str, obstacles_topic: str, rules_topic: str
     ) -> None:
-        publisher = self._publisher
-        site, device = publisher.site, publisher.device
+        here = self._here
+        site, device = here.site, here.device
         described = _description(site, device, self._model, obstacles_topic, self._page)
         from flockmq.agent.publishing.home_assistant_entities import DeviceEntities  # noqa: PLC0415 - few devices need it
 
@@ -144,7 +144,7 @@ class HomeAssistant(Part):
         while True:
             if time.monotonic() >= repeat_at:
                 repeat_at = time.monotonic() + REPEAT_S
-                retained = publisher.node.retained_value
+                retained = here.node.retained_value
                 published = {
                     key: value for key, value in published.items() if retained(key) == value
                 }
@@ -163,7 +163,7 @@ class HomeAssistant(Part):
 
     def _while_up(self, entities: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
         """Return entities that are unavailable while the device is not up: its last values say nothing then."""
-        status = topic_names.status_topic(site=self._publisher.site, device=self._publisher.device)
+        status = topic_names.status_topic(site=self._here.site, device=self._here.device)
         available = {"availability_topic": status, "availability_template": _AVAILABILITY}
         return {
             key: each | available if "unique_id" in each else each for key, each in entities.items()
@@ -171,7 +171,7 @@ class HomeAssistant(Part):
 
     def _sensor_entities(self) -> dict[str, dict[str, Any]]:
         """Return an entity for each named sensor, which is on if that delivers nothing."""
-        site, device = self._publisher.site, self._publisher.device
+        site, device = self._here.site, self._here.device
         found: dict[str, dict[str, Any]] = {}
         for name in self._sensors:  # their characters are safe in templates
             state = f"value_json.sensors['{name}']"
@@ -188,7 +188,7 @@ class HomeAssistant(Part):
 
     def _rule_entities(self, topic: str) -> dict[str, dict[str, Any]]:
         """Return for each rule whether an alert is on. Its event tells nothing to who was away."""
-        site, device = self._publisher.site, self._publisher.device
+        site, device = self._here.site, self._here.device
         return {
             f"{_RULE}{rule}_on": {
                 "platform": "binary_sensor",
@@ -210,7 +210,7 @@ class HomeAssistant(Part):
 
     def _picture_entities(self) -> dict[str, dict[str, Any]]:
         """Return an image for each camera whose pictures may leave the device."""
-        site, device = self._publisher.site, self._publisher.device
+        site, device = self._here.site, self._here.device
         return {
             f"{_PICTURE}{name}": {
                 "platform": "image",
@@ -224,7 +224,7 @@ class HomeAssistant(Part):
 
     def _described_before(self, config_topic: str) -> dict[str, dict[str, Any]]:
         """Return the entities that were described before the start, by key."""
-        known = self._publisher.node.retained_value(config_topic)
+        known = self._here.node.retained_value(config_topic)
         try:
             found = msgspec.json.decode(known or b"{}", type=_Described)
         except msgspec.MsgspecError:  # not by flockmq
@@ -234,7 +234,7 @@ class HomeAssistant(Part):
     def _publish(self, topic: str, payload: bytes) -> bool:
         """Publish a retained value. Return False if a limit refuses it; the next round tries again."""
         try:
-            self._publisher.node.publish_nowait(topic, payload, qos=1, retained=True)
+            self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
         except Refused:
             return False
         return True
@@ -245,9 +245,9 @@ class HomeAssistant(Part):
         If it sees none while a sensor is silent, nobody knows whether there is one.
         """
         world = self._world.snapshot()
-        obstacles, resources = world.obstacles, world.resources.get(self._publisher.device)
+        obstacles, resources = world.obstacles, world.resources.get(self._here.device)
         is_blind = resources is not None and bool(silent_sensors(resources.message.sensors))
-        seen = sorted(key for key in obstacles if key[0] == self._publisher.device)
+        seen = sorted(key for key in obstacles if key[0] == self._here.device)
         details = [
             {"id": key[1], "kind": event.kind, "approach": event.approach}
             for key in seen[:DETAILED_MAX]

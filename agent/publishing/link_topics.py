@@ -10,7 +10,7 @@ from flockmq.agent.world.link_updates import LinkState, LinkUpdates
 from flockmq.broker import topic_names
 
 if TYPE_CHECKING:
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.world.world import World
 
 __all__ = ["LinkTopics"]
@@ -20,33 +20,33 @@ class LinkTopics:
     """The link topics that one device writes.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         world: The device's world.
     """
 
-    def __init__(self, publisher: Publisher, world: World) -> None:
-        self._publisher = publisher
+    def __init__(self, here: LocalDevice, world: World) -> None:
+        self._here = here
         self._world = world
-        self._updates = LinkUpdates(publisher.device)
+        self._updates = LinkUpdates(here.device)
 
     def publish_changes(self) -> None:
         """Publish links that have changed and delete outdated ones; called every few seconds."""
         world = self._world.snapshot()
-        peers = self._publisher.node.statistics().mesh.peers
+        peers = self._here.node.statistics().mesh.peers
         for link in self._updates.changes(peers, world, time.monotonic()):
             self._publish(link)
         for device, neighbour in self._updates.stale(world, time.monotonic_ns()):
-            self._publisher.delete(self._topic(device, neighbour))
+            self._here.delete(self._topic(device, neighbour))
 
     def publish_down(self, peer: str) -> None:
         """Publish that the link to `peer` is down."""
         self._publish(LinkState(peer, "down", None))
 
     def _topic(self, device: str, neighbour: str) -> str:
-        site = self._publisher.site
+        site = self._here.site
         return topic_names.link_topic(site=site, device=device, neighbour=neighbour)
 
     def _publish(self, link: LinkState) -> None:
         if topic_names.is_id(link.peer):
-            message = Link(state=link.state, rtt_ms=link.rtt_ms, at_ms=self._publisher.now_ms())
-            self._publisher.publish(self._topic(self._publisher.device, link.peer), message)
+            message = Link(state=link.state, rtt_ms=link.rtt_ms, at_ms=self._here.now_ms())
+            self._here.publish(self._topic(self._here.device, link.peer), message)

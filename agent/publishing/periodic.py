@@ -54,21 +54,21 @@ class PeriodicPublisher(Part):
     """Publishes one device's regular messages, from its status `up` to its status `down`."""
 
     def __init__(self, home: Home) -> None:
-        self._publisher = publisher = home.publisher
+        self._here = here = home.here
         self._node = node = home.node
-        self._site, self._device = publisher.site, publisher.device
+        self._site, self._device = here.site, here.device
         self._world = world = home.world
         self._parts = home.parts
         self._is_secured = home.tls is not None
         self._has_rules = bool(home.config.rule)
         self._presence = Presence(self._device, lambda: node.incarnation, node.rise_above)
-        self._links = LinkTopics(publisher, world)
+        self._links = LinkTopics(here, world)
         self._links_up: set[str] = set()
         self._links_lost: dict[str, None] = dict.fromkeys(
             each.name for each in home.config.neighbour
         )
         """Those that this device declares lost if they are silent."""
-        self._counts = Counts(publisher, world)
+        self._counts = Counts(here, world)
         self._sequence = 0
         self._seconds_silent = 0
         """Since the last heartbeat."""
@@ -104,14 +104,14 @@ class PeriodicPublisher(Part):
 
     def _publish_status(self, state: Literal["up", "down"]) -> None:
         topic = topic_names.status_topic(site=self._site, device=self._device)
-        self._publisher.publish(topic, self._presence.own_status(state, self._publisher.now_ms()))
+        self._here.publish(topic, self._presence.own_status(state, self._here.now_ms()))
 
     def _on_local(self, message: Delivered, _: object) -> None:
         if message.topic == REMOVE_TOPIC:
             removed = remove_device(
-                self._publisher, self._world.snapshot(), message.payload, secured=self._is_secured
+                self._here, self._world.snapshot(), message.payload, secured=self._is_secured
             )
-            self._publisher.publish_local(REMOVED_TOPIC, removed)
+            self._here.publish_local(REMOVED_TOPIC, removed)
         elif message.topic.startswith(COUNT_TOPIC):
             self._counts.correct(message.topic, message.payload)
 
@@ -146,7 +146,7 @@ class PeriodicPublisher(Part):
                 self._world.liveness.exclude_pause(int(lag_s * 1e9), time.monotonic_ns())
 
     def _publish_often(self) -> None:
-        now_ms = self._publisher.now_ms()
+        now_ms = self._here.now_ms()
         self._world.expire_until(time.monotonic_ns())
         self._seconds_silent += 1
         if self._seconds_silent >= self._heartbeat_seconds():
@@ -171,7 +171,7 @@ class PeriodicPublisher(Part):
 
     def _publish_heartbeat(self, now_ms: int) -> None:
         self._sequence += 1
-        self._publisher.publish(
+        self._here.publish(
             topic_names.heartbeat_topic(site=self._site, device=self._device),
             Heartbeat(
                 at_ms=now_ms,
@@ -187,14 +187,14 @@ class PeriodicPublisher(Part):
         snapshot = self._world.snapshot()
         answer = self._presence.refute(snapshot.status.get(self._device), now_ms)
         if answer is not None:
-            self._publisher.publish(
+            self._here.publish(
                 topic_names.status_topic(site=self._site, device=self._device), answer
             )
         if self.uptime_s < LOST_FROM_S:
             return
         lost = self._presence.lost(self._links_lost, snapshot, time.monotonic_ns(), now_ms)
         for name, status in lost:
-            self._publisher.publish(topic_names.status_topic(site=self._site, device=name), status)
+            self._here.publish(topic_names.status_topic(site=self._site, device=name), status)
 
     def _publish_count(self) -> None:
         """Publish what was counted since the last time."""
@@ -213,9 +213,9 @@ class PeriodicPublisher(Part):
         in_use = self._parts.names()
         if in_use is not None:
             world = self._world.snapshot()
-            delete_former_names(self._publisher, world, in_use)
+            delete_former_names(self._here, world, in_use)
             if self.uptime_s >= FORMER_RULES_S:
-                delete_former_alerts(self._publisher, world, in_use["alert"])
+                delete_former_alerts(self._here, world, in_use["alert"])
 
     def _publish_resources(self) -> None:
         self._tells_rules = False
@@ -224,8 +224,8 @@ class PeriodicPublisher(Part):
             rss_mb=rss_mb(),
             loop_lag_ms=self._loop_lag_ms,
             temperature_c=temperature_c(),
-            at_ms=self._publisher.now_ms(),
+            at_ms=self._here.now_ms(),
             release=self._release,
         )
         topic = topic_names.resources_topic(site=self._site, device=self._device)
-        self._publisher.publish(topic, self._parts.resources(resources))
+        self._here.publish(topic, self._parts.resources(resources))

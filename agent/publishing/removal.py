@@ -15,34 +15,34 @@ from flockmq.broker import topic_names
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.world.snapshot import Snapshot
 
 __all__ = ["delete_former_alerts", "delete_former_names", "remove_device"]
 
 
 def remove_device(
-    publisher: Publisher, world: Snapshot, name: bytes, *, secured: bool
+    here: LocalDevice, world: Snapshot, name: bytes, *, secured: bool
 ) -> dict[str, Any]:
     """Delete the retained topics about a device that is gone, and return the result.
 
     Of a device that still runs only the links are deleted: it publishes them again, but not the others.
 
     Args:
-        publisher: That of this device.
+        here: This device.
         world: What it knows.
         name: The device's id, from REMOVE_TOPIC.
         secured: Whether the fleet has identities. Then its status and model status cannot be deleted in its name.
     """
-    device, site = name.decode(errors="replace"), publisher.site
-    alive = device in {*world.alive(time.monotonic_ns()), publisher.device}
+    device, site = name.decode(errors="replace"), here.site
+    alive = device in {*world.alive(time.monotonic_ns()), here.device}
     topics = [
         topic_names.link_topic(site=site, device=of, neighbour=to)
         for of, to in world.links
         if device in {of, to}
     ]
     if not alive:
-        topics += home_assistant_topics(publisher.node, site, device)
+        topics += home_assistant_topics(here.node, site, device)
         topics += [
             topic_names.alert_topic(site=site, rule=rule, device=about, name=value)
             for (rule, about, value), heard in world.alerts.items()
@@ -53,33 +53,31 @@ def remove_device(
             topics.append(topic_names.status_topic(site=site, device=device))
         if topic_names.is_id(device):  # it may have been the site's gateway
             wanted = topic_names.wanted_topic(site=site, device=device)
-            if publisher.node.retained_value(wanted):
+            if here.node.retained_value(wanted):
                 topics.append(wanted)
         topics += [topic for _, _, topic in _named(world, site, device)]
-    removed = sum(publisher.delete(topic) for topic in topics)
+    removed = sum(here.delete(topic) for topic in topics)
     return {"device": device, "topics": removed, "alive": alive}
 
 
-def delete_former_names(
-    publisher: Publisher, world: Snapshot, in_use: Mapping[str, set[str]]
-) -> None:
+def delete_former_names(here: LocalDevice, world: Snapshot, in_use: Mapping[str, set[str]]) -> None:
     """Delete what this device has published under names that device.toml no longer has."""
-    for topic_class, name, topic in _named(world, publisher.site, publisher.device):
+    for topic_class, name, topic in _named(world, here.site, here.device):
         if name not in in_use[topic_class]:
-            publisher.delete(topic)
+            here.delete(topic)
 
 
-def delete_former_alerts(publisher: Publisher, world: Snapshot, own_rules: set[str]) -> None:
+def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]) -> None:
     """Delete this device's alerts of rules that neither it nor any living device has."""
-    own = [key for key, heard in world.alerts.items() if heard.message.by == publisher.device]
+    own = [key for key, heard in world.alerts.items() if heard.message.by == here.device]
     if not own:
         return
     heard_of = map(world.resources.get, world.alive(time.monotonic_ns()))
     rules = own_rules.union(*(each.message.rules for each in heard_of if each is not None))
     for rule, device, name in own:
         if rule not in rules:
-            publisher.delete(
-                topic_names.alert_topic(site=publisher.site, rule=rule, device=device, name=name)
+            here.delete(
+                topic_names.alert_topic(site=here.site, rule=rule, device=device, name=name)
             )
 
 

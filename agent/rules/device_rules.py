@@ -44,7 +44,7 @@ class DeviceRules(Part):
     """The rules of a device with `[[rule]]`."""
 
     def __init__(self, home: Home) -> None:
-        self._publisher = publisher = home.publisher
+        self._here = here = home.here
         self._world = home.world
         self._configs = {rule.name: rule for rule in home.config.rule}
         self._rules = {name: Rule(rule) for name, rule in self._configs.items()}
@@ -52,7 +52,7 @@ class DeviceRules(Part):
         self._untuned: dict[str, str] = {}
         """By rule: why its setting is not used."""
         self._decisions = Decisions(
-            publisher.device,
+            here.device,
             tuple(self._rules.values()),
             time.monotonic_ns(),
             lambda key: home.world.is_deleted(self._topic(*key)),
@@ -68,7 +68,7 @@ class DeviceRules(Part):
         return {Batch: self._note_marks}
 
     async def start(self) -> None:
-        known, off_ns = self._memory.recall(self._publisher.node.clock())
+        known, off_ns = self._memory.recall(self._here.node.clock())
         self._decisions.recall(known, off_ns, time.monotonic_ns())
         self._has_recalled = True
 
@@ -102,7 +102,7 @@ class DeviceRules(Part):
 
     async def _remember(self) -> None:
         known = self._decisions.remember(time.monotonic_ns())
-        await self._memory.write(known, self._publisher.node.clock())
+        await self._memory.write(known, self._here.node.clock())
 
     def _state(self, name: str, rule: Rule) -> RuleStatus:
         values, on = self._decisions.counted(name)
@@ -131,14 +131,14 @@ class DeviceRules(Part):
 
     def _look(self) -> None:
         now_ns = time.monotonic_ns()
-        clock, world = self._publisher.node.clock(), self._world.snapshot()
+        clock, world = self._here.node.clock(), self._world.snapshot()
         if world.settings is not self._settings:
             self._tune(world.settings, now_ns)
         for act in self._decisions.look(world, now_ns, clock):
             if not self._publish(act):
                 return  # the mesh is full, or the disk; the next round continues
         for key in self._decisions.take_obsolete():
-            self._publisher.delete(self._topic(*key))
+            self._here.delete(self._topic(*key))
 
     def _tune(self, settings: Mapping[str, Any], now_ns: int) -> None:
         """Change the limits of rules whose settings have changed."""
@@ -164,24 +164,20 @@ class DeviceRules(Part):
         try:
             payload = encode(alert)  # before the commands, which must not be sent without it
             for topic, text, retained, mark, _ in act.commands:
-                self._publisher.node.publish_nowait(
+                self._here.node.publish_nowait(
                     topic, text, qos=1, retained=retained, properties=mark.encoded()
                 )
                 self._decisions.note(mark)
             topic = self._topic(alert.rule, alert.device, alert.name)
-            self._publisher.node.publish_nowait(topic, payload, qos=1, retained=True)
+            self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
         except (Refused, PayloadInvalid) as error:
-            logger.warning(
-                "%s: alert %s was not published: %s", self._publisher.device, alert.id, error
-            )
+            logger.warning("%s: alert %s was not published: %s", self._here.device, alert.id, error)
             return False
         self._decisions.published(alert, time.monotonic_ns())
         return True
 
     def _topic(self, rule: str, device: str, name: str) -> str:
-        return topic_names.alert_topic(
-            site=self._publisher.site, rule=rule, device=device, name=name
-        )
+        return topic_names.alert_topic(site=self._here.site, rule=rule, device=device, name=name)
 
     def _note_marks(self, batch: Batch) -> None:
         for message in batch.messages:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from flockmq.agent.interfaces.sensor import Observation
     from flockmq.agent.messages import Obstacle
     from flockmq.agent.parts import Home
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
 
 __all__ = ["ObservationPublisher", "PublishingSensor"]
 
@@ -56,15 +56,15 @@ class PublishingSensor:
             other.startswith(f"{name}-") or name.startswith(f"{other}-") for other in home.sensors
         )
         self._giver_of = giver_of if is_alike else None
-        publisher = home.publisher
-        label = f"{publisher.device} {name}".rstrip()
+        here = home.here
+        label = f"{here.device} {name}".rstrip()
         self.runner = SensorRunner(label, sensor, self._take, has_name=bool(name))
         self.obstacles = ObstacleTracker(
-            sensor.ttl_ms, lambda: publisher.node.incarnation, others=others
+            sensor.ttl_ms, lambda: here.node.incarnation, others=others
         )
         keep_s = next((each.keep_s for each in home.config.sensors if each.name == name), 0)
         self._observations = ObservationPublisher(
-            publisher, self.obstacles, self.runner.reject, name, keep_s
+            here, self.obstacles, self.runner.reject, name, keep_s
         )
 
     async def _take(self, observation: Observation) -> None:
@@ -100,7 +100,7 @@ class ObservationPublisher:
     """Publishes the observations of one sensor.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         obstacles: Turns sightings into events.
         reject: Is called with the kind of a value that could not be published, and the reason.
         sensor: The sensor's name; empty if it has none.
@@ -109,13 +109,13 @@ class ObservationPublisher:
 
     def __init__(
         self,
-        publisher: Publisher,
+        here: LocalDevice,
         obstacles: ObstacleTracker,
         reject: Callable[[str, str], None],
         sensor: str = "",
         keep_s: float = 0.0,
     ) -> None:
-        self._publisher = publisher
+        self._here = here
         self._obstacles = obstacles
         self._reject = reject
         self._sensor = sensor
@@ -171,19 +171,19 @@ class ObservationPublisher:
             self._publish_reading(observation.name, observation.reading)
         if observation.sightings is None:
             return []
-        publisher, published = self._publisher, []
+        here, published = self._here, []
         sightings = [
             sighting
             for sighting in observation.sightings
             if self._is_id("sighting", "id", sighting.id)
         ]
-        for obstacle, event in self._obstacles.update(sightings, publisher.now_ms()):
+        for obstacle, event in self._obstacles.update(sightings, here.now_ms()):
             topic = topic_names.obstacle_topic(
-                site=publisher.site, device=publisher.device, obstacle=obstacle
+                site=here.site, device=here.device, obstacle=obstacle
             )
             published_ns = time.monotonic_ns()
             try:
-                publisher.node.publish_nowait(topic, encode(event))
+                here.node.publish_nowait(topic, encode(event))
             except PayloadInvalid as error:
                 self._reject("obstacle", _not_finite(event) or str(error))
                 self._obstacles.take_back(obstacle)
@@ -191,17 +191,17 @@ class ObservationPublisher:
                 self._reject("obstacle", str(error))
                 self._obstacles.retry(obstacle)
             else:
-                key = f"{publisher.device}/{obstacle}/{event.version}/{event.state}"
+                key = f"{here.device}/{obstacle}/{event.version}/{event.state}"
                 published.append((key, published_ns))
         return published
 
     def _publish_reading(self, name: str, reading: object) -> None:
         if not self._is_id("reading", "name", name):
             return
-        publisher = self._publisher
-        topic = topic_names.sensor_topic(site=publisher.site, device=publisher.device, name=name)
+        here = self._here
+        topic = topic_names.sensor_topic(site=here.site, device=here.device, name=name)
         try:
-            publisher.node.publish_nowait(
+            here.node.publish_nowait(
                 topic, encode_reading(reading), qos=self._qos, properties=self._properties
             )
         except (Refused, PayloadInvalid) as error:

@@ -25,7 +25,7 @@ class DeviceSettings(Part):
     """What operators have set for all devices."""
 
     def __init__(self, home: Home) -> None:
-        self._publisher = home.publisher
+        self._here = home.here
         self._world = home.world
         tls = home.tls
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
@@ -40,13 +40,13 @@ class DeviceSettings(Part):
     async def start(self) -> None:
         """Resume the settings from before a restart, and take in those that the mesh has now."""
         if self._trust is not None:  # a key that was replaced for a model counts for no setting
-            for topic, payload, _ in self._publisher.node.retained_entries("flock/v1/+/model/+"):
+            for topic, payload, _ in self._here.node.retained_entries("flock/v1/+/model/+"):
                 self._trust.learn_key(topic, payload)
         if (self._state / SETTING.file).exists():
             self._loaded()
         for kind in ("setting", "device-setting"):
-            topics = f"flock/v1/{self._publisher.site}/{kind}/#"
-            for topic, payload, _ in self._publisher.node.retained_entries(topics):
+            topics = f"flock/v1/{self._here.site}/{kind}/#"
+            for topic, payload, _ in self._here.node.retained_entries(topics):
                 self._take(topic, payload)
 
     def current(self, topic_filter: str) -> Current:
@@ -79,7 +79,5 @@ class DeviceSettings(Part):
         if self._settings is None:
             from flockmq.agent.settings.settings import Settings  # noqa: PLC0415 - most fleets have none
 
-            self._settings = Settings(
-                self._publisher, self._world, self._trust, self._state, self._note
-            )
+            self._settings = Settings(self._here, self._world, self._trust, self._state, self._note)
         return self._settings

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq.agent.problems.found import Found
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.signed.documents import Document
     from flockmq.agent.world.world import World
     from flockmq.broker.signing.model_trust import ModelTrust
@@ -74,7 +74,7 @@ class Settings:
     """The settings of one device.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         world: Gets the values.
         trust: Verifies signatures; None if there are no identities.
         state: The device's state folder.
@@ -83,18 +83,18 @@ class Settings:
 
     def __init__(
         self,
-        publisher: Publisher,
+        here: LocalDevice,
         world: World,
         trust: ModelTrust | None,
         state: Path,
         note: Callable[[str], None],
     ) -> None:
-        self._publisher = publisher
-        self._node = publisher.node
+        self._here = here
+        self._node = here.node
         self._world = world
         self._trust = trust
         self._note = note
-        self._documents = DeviceDocuments(SETTING, publisher, world, trust, state, note)
+        self._documents = DeviceDocuments(SETTING, here, world, trust, state, note)
         self._documents.rivals.start()
         self._history = self._documents.history
         self._rules = SignedDocuments(self._history, trust)
@@ -182,7 +182,7 @@ class Settings:
             SettingUnusable: It is no valid setting, or another one.
         """
         setting = read_setting(data)
-        if (setting.site, setting.key) != (self._publisher.site, name):
+        if (setting.site, setting.key) != (self._here.site, name):
             raise SettingUnusable(f"it is for {setting.key} of site {setting.site}")
         return _Held(setting, payload)
 
@@ -231,4 +231,4 @@ class Settings:
 
     def _topic(self, key: str) -> str:
         device, _, name = key.rpartition("/")
-        return setting_topic(site=self._publisher.site, name=name, device=device)
+        return setting_topic(site=self._here.site, name=name, device=device)

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from flockmq.agent.models.package.manifest import Manifest
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
 
 __all__ = ["PublishedModels"]
 
@@ -22,12 +22,12 @@ class PublishedModels:
     """The published manifests, whether this device follows them or not.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
     """
 
-    def __init__(self, publisher: Publisher) -> None:
-        self._node = publisher.node
-        self._site = publisher.site
+    def __init__(self, here: LocalDevice) -> None:
+        self._node = here.node
+        self._site = here.site
         self._manifests: dict[str, tuple[bytes, Manifest]] = {}
         """By model: the manifest, and the payload that it was read from."""
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from flockmq.agent.infer.backend import FloatArray
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.shared_inference.helpers import Helper, Helpers
     from flockmq.agent.shared_inference.messages import AnswerKind
     from flockmq.agent.shared_inference.privacy import Privacy
@@ -101,7 +101,7 @@ class Runner:
     """Runs the requests of one device, and those that it gets.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         calls: Its calls.
         world: Its world, for the offers of the other devices.
         helpers: Knows them.
@@ -111,15 +111,15 @@ class Runner:
 
     def __init__(
         self,
-        publisher: Publisher,
+        here: LocalDevice,
         calls: Calls,
         world: World,
         helpers: Helpers,
         served: Sequence[ServedModel],
         privacy: Privacy | None = None,
     ) -> None:
-        self._publisher = publisher
-        self._device = publisher.device
+        self._here = here
+        self._device = here.device
         self._calls = calls
         self._world = world
         self._helpers = helpers
@@ -394,12 +394,10 @@ class Runner:
             forecast=published_outputs(packed.values()),
             latency_ms=(time.monotonic() - job.captured_s) * 1000,
             state_age_ms=purpose.state_age_ms,
-            at_ms=self._publisher.now_ms(),
+            at_ms=self._here.now_ms(),
         )
-        topic = topic_names.inference_topic(
-            site=self._publisher.site, device=self._device, name=name
-        )
-        self._publisher.publish(topic, message)
+        topic = topic_names.inference_topic(site=self._here.site, device=self._device, name=name)
+        self._here.publish(topic, message)
 
 
 def _checked(packed: Packed, shape: tuple[int, ...] | None) -> Packed:

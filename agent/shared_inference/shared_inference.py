@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from flockmq.agent.models.adopt.follower import ModelFollower
     from flockmq.agent.models.device_models import DeviceModels
     from flockmq.agent.models.package.manifest import Manifest
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.shared_inference.helpers import Helper
     from flockmq.agent.shared_inference.plans.question import Plan
     from flockmq.agent.world.world import World
@@ -73,7 +73,7 @@ class SharedInference:
 
     Args:
         config: The device's configuration.
-        publisher: Its publisher.
+        here: This device.
         calls: Its calls.
         world: Its world.
         models: Follows models.
@@ -83,7 +83,7 @@ class SharedInference:
     def __init__(
         self,
         config: Config,
-        publisher: Publisher,
+        here: LocalDevice,
         calls: Calls,
         world: World,
         models: DeviceModels,
@@ -109,12 +109,12 @@ class SharedInference:
             protect = config.ask.privacy
             if protect is not None:
                 path = Path(config.state) / FILE
-                budget = Budget(path, protect.epsilon_per_day, publisher.now_ms)
+                budget = Budget(path, protect.epsilon_per_day, here.now_ms)
                 privacy = Privacy(protect, budget)
         self._privacy = privacy
         self.helpers = Helpers(penalties)
-        self.runner = Runner(publisher, calls, world, self.helpers, self._served, privacy)
-        self.models = SharedModels(PublishedModels(publisher), self.runner)
+        self.runner = Runner(here, calls, world, self.helpers, self._served, privacy)
+        self.models = SharedModels(PublishedModels(here), self.runner)
         """For sensors and programs of this device."""
 
     async def stop(self) -> None:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.signed.history import PastVersion
     from flockmq.agent.signed.kinds import Kind
     from flockmq.agent.world.world import World
@@ -34,7 +34,7 @@ class DeviceDocuments:
 
     Args:
         kind: Which of them.
-        publisher: The device's publisher.
+        here: This device.
         world: Its world.
         trust: Verifies signatures; None if there are no identities.
         state: The device's state folder.
@@ -44,19 +44,19 @@ class DeviceDocuments:
     def __init__(
         self,
         kind: Kind,
-        publisher: Publisher,
+        here: LocalDevice,
         world: World,
         trust: ModelTrust | None,
         state: Path,
         note: Callable[[str], None],
     ) -> None:
         self._kind = kind
-        self._node = publisher.node
+        self._node = here.node
         self._world = world
         self._note = note
         self.trust = trust
         self.history = ManifestHistory(state / kind.file, self._is_revoked)
-        self.rivals = Rivals(kind.name, publisher, self.history, trust, self._others, self._on_lost)
+        self.rivals = Rivals(kind.name, here, self.history, trust, self._others, self._on_lost)
         self._restorers: dict[str, ManifestRestorer] = {}
         """By topic."""
         self._logged: set[tuple[str, str, str]] = set()

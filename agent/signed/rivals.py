@@ -24,7 +24,7 @@ from flockmq.broker.topics import classify, parse
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.signed.history import ManifestHistory, PastVersion
     from flockmq.broker.signing.model_trust import ModelTrust
 
@@ -56,7 +56,7 @@ class Rivals:
 
     Args:
         kind: Class of the manifests' topics: model or setting.
-        publisher: The device's publisher.
+        here: This device.
         history: Its history of these manifests.
         trust: Verifies signatures; None if there are no identities.
         others: Returns how many other devices are alive.
@@ -66,14 +66,14 @@ class Rivals:
     def __init__(
         self,
         kind: str,
-        publisher: Publisher,
+        here: LocalDevice,
         history: ManifestHistory,
         trust: ModelTrust | None,
         others: Callable[[], int],
         on_learnt: Callable[[str, PastVersion], None],
     ) -> None:
         self._kind = kind
-        self._publisher = publisher
+        self._here = here
         self._history = history
         self._trust = trust
         self._others = others
@@ -91,7 +91,7 @@ class Rivals:
     def take(self, topic: str, payload: bytes) -> None:
         """Take in a message on a topic of class `outdone`."""
         ids = parse(topic)
-        if (ids["site"], ids["kind"]) != (self._publisher.site, self._kind):
+        if (ids["site"], ids["kind"]) != (self._here.site, self._kind):
             return
         try:
             device = read_document(None, topic, payload).device
@@ -107,12 +107,12 @@ class Rivals:
     async def learn(self, name: str, payload: bytes) -> None:
         """Store a manifest that lost, if an operator has signed it."""
         kind = f"device-{self._kind}" if "/" in name else self._kind
-        topic = f"flock/v1/{self._publisher.site}/{kind}/{name}"
+        topic = f"flock/v1/{self._here.site}/{kind}/{name}"
         try:
             version = read_document(self._trust, topic, payload).version
             is_new = await asyncio.to_thread(self._history.store_outdone, name, version)
         except (SignatureInvalid, SecretUnusable) as error:
-            logger.warning("%s: %s that lost: %s", self._publisher.device, topic, error)
+            logger.warning("%s: %s that lost: %s", self._here.device, topic, error)
             return
         if is_new:
             self._on_learnt(name, version)
@@ -133,7 +133,7 @@ class Rivals:
         if len(self._tasks) >= TASKS_MAX:
             run.close()
             return
-        task = start_task(run, f"{self._publisher.device} {self._kind} that lost")
+        task = start_task(run, f"{self._here.device} {self._kind} that lost")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
@@ -142,8 +142,8 @@ class Rivals:
         if sha256(payload).hexdigest() in self._heard:
             return
         last = name.rpartition("/")[2]
-        topic = outdone_topic(site=self._publisher.site, kind=self._kind, name=last)
+        topic = outdone_topic(site=self._here.site, kind=self._kind, name=last)
         try:
-            self._publisher.node.publish_nowait(topic, payload, qos=1)
+            self._here.node.publish_nowait(topic, payload, qos=1)
         except Refused as error:
-            logger.warning("%s: %s was not published: %s", self._publisher.device, topic, error)
+            logger.warning("%s: %s was not published: %s", self._here.device, topic, error)

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from flockmq.agent.config.brokers import BackboneAt
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.world.world import World
     from flockmq.broker.calls.calls import Calls
     from flockmq.broker.delivered import Delivered
@@ -86,7 +86,7 @@ class Backbone:
 
     Args:
         at: Where the broker is.
-        publisher: The device's publisher.
+        here: This device.
         world: What it knows of its site.
         calls: Its calls to other devices.
         random: Source of jitter.
@@ -97,15 +97,15 @@ class Backbone:
     def __init__(
         self,
         at: BackboneAt,
-        publisher: Publisher,
+        here: LocalDevice,
         world: World,
         calls: Calls,
         random: Random,
         credentials: Credentials | None = None,
     ) -> None:
         self._at = at
-        self._node = node = publisher.node
-        self._site = publisher.site
+        self._node = node = here.node
+        self._site = here.site
         self._calls = calls
         self._credentials = credentials
         self._unsigned = 0
@@ -115,11 +115,11 @@ class Backbone:
         self._random = random
         self._address = at.address
         self._lookup = Lookup(at.address.host, at.address.port)
-        self._claims = ClaimTopics(publisher.site, node.device, at.name)
+        self._claims = ClaimTopics(here.site, node.device, at.name)
         self._gateway = Gateway(
             node.device,
-            publisher.site,
-            MeshView(publisher, world, self._revoked),
+            here.site,
+            MeshView(here, world, self._revoked),
             f"{node.device}-{node.incarnation:x}",
             bytes_s_max=at.bytes_s_max,
             now_ns=time.monotonic_ns(),

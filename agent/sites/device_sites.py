@@ -34,7 +34,7 @@ class DeviceSites(Part):
     """Other sites, for one device."""
 
     def __init__(self, home: Home) -> None:
-        self._publisher = publisher = home.publisher
+        self._here = here = home.here
         self._world = world = home.world
         network: DeviceNetwork = home.parts.get("network")
         inference = home.parts.get("inference")
@@ -42,7 +42,7 @@ class DeviceSites(Part):
         """Topics of readings at other sites that the device's model uses."""
         self._elsewhere: Elsewhere | None = None
         """None until a client subscribes to another site."""
-        publisher.node.border.site = publisher.site
+        here.node.border.site = here.site
         self._backbone: Backbone | None = None
         self._calls = home.calls
         at = next(
@@ -52,17 +52,15 @@ class DeviceSites(Part):
             from flockmq.agent.sites.backbone import Backbone  # noqa: PLC0415 - most devices are no gateways
 
             random = Random()  # noqa: S311 - jitter, nothing secret
-            self._backbone = Backbone(
-                at, publisher, world, self._calls, random, network.credentials
-            )
-        publisher.node.clients.watch_subscriptions(self._on_subscribed)
+            self._backbone = Backbone(at, here, world, self._calls, random, network.credentials)
+        here.node.clients.watch_subscriptions(self._on_subscribed)
 
     def listens(self) -> Listeners:
-        return {"wanted": lambda *_: self._publisher.node.border.look()}
+        return {"wanted": lambda *_: self._here.node.border.look()}
 
     async def start(self) -> None:
         """Resume what clients with a session want."""
-        node, site = self._publisher.node, self._publisher.site
+        node, site = self._here.node, self._here.site
         for topic_filter in node.clients.filters_below("flock", "v1"):
             self._on_subscribed(topic_filter)
         wanted = wanted_topic(site=site, device=node.device)
@@ -101,9 +99,7 @@ class DeviceSites(Part):
 
     def _on_subscribed(self, topic_filter: str) -> None:
         """Look at what clients want if a filter names another site, or the summaries of all."""
-        if topic_filter == "flock/v1/+/summary" or is_of_other_site(
-            topic_filter, self._publisher.site
-        ):
+        if topic_filter == "flock/v1/+/summary" or is_of_other_site(topic_filter, self._here.site):
             loop = asyncio.get_running_loop()
             loop.call_soon(self._other_sites().look)
 
@@ -112,7 +108,7 @@ class DeviceSites(Part):
             from flockmq.agent.sites.elsewhere import Elsewhere  # noqa: PLC0415 - most devices need no other site
 
             self._elsewhere = Elsewhere(
-                self._publisher,
+                self._here,
                 self._calls,
                 self._world,
                 self._used,

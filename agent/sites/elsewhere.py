@@ -37,7 +37,7 @@ from flockmq.broker.topic_names import is_publishable, wanted_topic
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.sites.messages import Summary
     from flockmq.agent.world.world import World
     from flockmq.broker.calls.calls import Calls, Request
@@ -64,7 +64,7 @@ class Elsewhere:
     """What one device gets of other sites.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         calls: Its calls, where the gateway's messages arrive.
         world: Gets the readings that this device itself uses.
         used: The topics of these readings.
@@ -73,7 +73,7 @@ class Elsewhere:
 
     def __init__(
         self,
-        publisher: Publisher,
+        here: LocalDevice,
         calls: Calls,
         world: World,
         used: Sequence[str] = (),
@@ -85,9 +85,9 @@ class Elsewhere:
         self._used = frozenset(used)
         self._summaries_until_s = 0.0
         """Until then this device itself wants the summaries of all sites."""
-        self._node = publisher.node
-        self._site = publisher.site
-        self._topic = wanted_topic(site=publisher.site, device=publisher.device)
+        self._node = here.node
+        self._site = here.site
+        self._topic = wanted_topic(site=here.site, device=here.device)
         self._latest = Latest()
         self._watchers: dict[str, Callable[[list[Message]], None]] = {}
         """By site: gets all its messages."""

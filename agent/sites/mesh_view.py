@@ -13,7 +13,7 @@ from flockmq.broker.topic_names import topic_matcher, wanted_topic
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.world.world import World
 
 __all__ = ["MeshView"]
@@ -23,22 +23,22 @@ class MeshView:
     """The mesh of one device.
 
     Args:
-        publisher: The device's publisher.
+        here: This device.
         world: The device's world.
         revoked: Returns the site's revoked devices.
     """
 
     def __init__(
-        self, publisher: Publisher, world: World, revoked: Callable[[], frozenset[str]]
+        self, here: LocalDevice, world: World, revoked: Callable[[], frozenset[str]]
     ) -> None:
         self._revoked = revoked
-        self._publisher = publisher
+        self._here = here
         self._world = world
-        self._wanted_prefix = wanted_topic(site=publisher.site, device="x")[:-1]
+        self._wanted_prefix = wanted_topic(site=here.site, device="x")[:-1]
 
     def current(self, topic_filter: str) -> Iterator[Message]:
         """See `SiteView.current`."""
-        node = self._publisher.node
+        node = self._here.node
         for topic, payload, _ in node.retained_entries(topic_filter):
             yield Message(topic, payload, node.retained_clock(topic))
         now_ns = time.monotonic_ns()
@@ -51,7 +51,7 @@ class MeshView:
         """See `SiteView.wanted`."""
         found = {}
         states: dict[str, str] | None = None
-        for topic, payload, _ in self._publisher.node.retained_entries(f"{self._wanted_prefix}+"):
+        for topic, payload, _ in self._here.node.retained_entries(f"{self._wanted_prefix}+"):
             wanted = decode_wanted(payload) if payload else None
             if wanted is None or not wanted.filters:
                 continue
@@ -63,7 +63,7 @@ class MeshView:
 
     def summary(self) -> Summary:
         """See `SiteView.summary`."""
-        return summarise(self._world.snapshot(), time.monotonic_ns(), self._publisher.now_ms())
+        return summarise(self._world.snapshot(), time.monotonic_ns(), self._here.now_ms())
 
     def is_revoked(self, device: str) -> bool:
         """See `SiteView.is_revoked`."""

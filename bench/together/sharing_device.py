@@ -103,11 +103,11 @@ class SharingDevice(BenchRole):
         inference = self._device._inference
         assert inference is not None, "it shares or asks"
         assert inference.shared_inference is not None, "the same"
-        self._together, self._forecasting = inference.shared_inference, inference._forecasting
+        self._together, self._own_model = inference.shared_inference, inference._own_model
         for served in self._together._served:
             self._watch(served, slow_ms / 1000, lies=lies)
-        if own_slow_ms and self._forecasting is not None:
-            client: Any = self._forecasting._loop._client
+        if own_slow_ms and self._own_model is not None:
+            client: Any = self._own_model._loop._client
             client._own = _Slow(client._own, own_slow_ms / 1000)
         self._inputs = UniqueInputs(device)
         self._sent: list[tuple[float, str]] = []
@@ -136,7 +136,7 @@ class SharingDevice(BenchRole):
         def ready() -> bool:
             found = {helper.device for helper in self._together.runner.ranked(name, 0)}
             return found == set(devices) and (
-                self._forecasting is None or self._manifest() is not None
+                self._own_model is None or self._manifest() is not None
             )
 
         if not await until(ready, within_s=START_S, every_s=0.1):
@@ -190,11 +190,11 @@ class SharingDevice(BenchRole):
 
     async def decide(self, *, count: int, interval_ms: float) -> dict[str, Any]:
         """Let the device decide as its inference loop does, with `[ask]`; compare with its own model."""
-        assert self._forecasting is not None, "it has a model"
+        assert self._own_model is not None, "it has a model"
         manifest = self._manifest()
         assert manifest is not None, "call offered() first"
-        client: Any = self._forecasting._loop._client
-        own = self._forecasting._client
+        client: Any = self._own_model._loop._client
+        own = self._own_model._client
         inputs = self._inputs.take(count, manifest.inputs[0].shape)
         right = [(await own.infer_filled(partial(np.copyto, src=x)))[1].output for x in inputs]
         took_ms: list[float] = []
@@ -221,8 +221,8 @@ class SharingDevice(BenchRole):
 
     async def forecast(self, *, every_s: int) -> dict[str, Any]:
         """Forecast the shipped traffic as the inference loop does; return the mean error, and who answered."""
-        assert self._forecasting is not None, "it has a model"
-        client: Any = self._forecasting._loop._client
+        assert self._own_model is not None, "it has a model"
+        client: Any = self._own_model._loop._client
         client._origin = lambda _: InputOrigin(time.monotonic_ns(), 0, 0.0, 0.0)
         errors: list[float] = []
         kinds: Counter[str] = Counter()
@@ -295,7 +295,7 @@ class SharingDevice(BenchRole):
         served._infer = watched
 
     def _manifest(self) -> Manifest | None:
-        follower = self._forecasting.follower if self._forecasting is not None else None
+        follower = self._own_model.follower if self._own_model is not None else None
         return follower.active.manifest if follower is not None and follower.active else None
 
     def _on_messages(self, batch: list[Delivered]) -> None:

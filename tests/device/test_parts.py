@@ -124,7 +124,7 @@ def test_nothing_is_deleted_while_a_part_cannot_say_its_names(tmp_path):
     async def story():
         async with device_with(tmp_path, broken=broken) as device:
             periodic = device._parts.get("periodic")
-            device._home.publisher.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
+            device._home.here.publish("flock/v1/s/hourly/a/door", Hourly(0, 1, 0))
             await until(lambda: device.world.snapshot().hourly, "the count")
             periodic._publish_slow()
             assert device.node.retained_value("flock/v1/s/hourly/a/door")

@@ -29,7 +29,7 @@ class Here:
     def start(self):
         """Start the device, as after a crash."""
         config = SimpleNamespace(hourly=self.hourly, state=self.folder)
-        self.counts = HourlyCounts(SimpleNamespace(config=config, publisher=self))
+        self.counts = HourlyCounts(SimpleNamespace(config=config, here=self))
 
     def now_ms(self):
         return int(self.hour * HOUR_MS)

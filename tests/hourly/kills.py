@@ -20,7 +20,7 @@ from unittest import mock
 from flockmq.agent.cli.start import main
 from flockmq.agent.hourly import hourly_counts, ledger
 from flockmq.agent.messages import Hourly, encode
-from flockmq.agent.publishing.publisher import Publisher
+from flockmq.agent.publishing.local_device import LocalDevice
 from tests.waiting import DEADLINE_S
 
 IMPORTED = ("flockmq.agent.device", "flockmq.agent.cli.device.serve", "uvloop", "sqlite3")
@@ -63,7 +63,7 @@ count = "sensor/+/gate/passed"
 def run_device(random):
     """Be a device, until somebody kills it."""
     notes = os.open("notes", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-    publish, now_ms, write = Publisher.publish, Publisher.now_ms, ledger.write_file
+    publish, now_ms, write = LocalDevice.publish, LocalDevice.now_ms, ledger.write_file
     ahead_ms = random.choice(JUMPS_MS)
 
     def noted(self, topic, message):
@@ -82,8 +82,8 @@ def run_device(random):
         mock.patch.object(hourly_counts, "LOOK_S", 0.002),
         mock.patch.object(ledger, "write_file", write_slowly),
         mock.patch.object(ledger, "ROWS_MAX", 10_000),  # each start skips hours
-        mock.patch.object(Publisher, "publish", noted),
-        mock.patch.object(Publisher, "now_ms", lambda self: now_ms(self) + ahead_ms),
+        mock.patch.object(LocalDevice, "publish", noted),
+        mock.patch.object(LocalDevice, "now_ms", lambda self: now_ms(self) + ahead_ms),
         mock.patch.object(sys, "argv", ["flockmq", "run", "--config", "device.toml"]),
     ):
         main()

@@ -101,7 +101,7 @@ def test_features_beside_other_outputs_are_those_of_the_first_row(tmp_path):
 
     async def story():
         async with fleets.device(tmp_path, learn=learn) as each:
-            each._inference._forecasting._by_name.inputs = lambda: {"window": rows}
+            each._inference._own_model._by_name.inputs = lambda: {"window": rows}
             rows = [[1, 0, 0, 1], [5, 5, 5, 5]]
             await fleets.publish(each, draft)
             for kind, row in (("drill", [1, 0, 0, 1]), ("saw", [0, 1, 1, 0])):
@@ -159,7 +159,7 @@ def test_control_characters_in_labels_of_other_devices_do_not_count(tmp_path):
             known = {" gate\nopen ": mean, "\x1b[31mred": mean, "\u202etrat": mean}
             lesson = Lesson(space=each._learner._space_id, labels=known)
             topic = topic_names.lesson_topic(site=SITE, device="b", name="motion")
-            each._home.publisher.publish(topic, lesson)
+            each._home.here.publish(topic, lesson)
             await until(lambda: labels(each), "the lesson")
             assert [*labels(each)] == ["gate open"]
 
@@ -177,8 +177,8 @@ def test_refusal_reaches_whoever_has_asked(tmp_path):
     async def story():
         async with fleets.device(tmp_path) as each:
             answers = []
-            publish = each._home.publisher.publish_local
-            each._home.publisher.publish_local = lambda topic, value: (
+            publish = each._home.here.publish_local
+            each._home.here.publish_local = lambda topic, value: (
                 answers.append(value) if topic == TAUGHT_TOPIC else publish(topic, value)
             )
             for request in ({"label": 7}, {"label": "x", "by": "y" * 65}):

@@ -181,7 +181,7 @@ def test_model_that_uses_its_own_result_does_not_run_for_ever(tmp_path):
         async with device(tmp_path, inputs={"X": paths}) as each:
             await run_version(each, draft)
             submitted = []
-            loop = each._inference._forecasting._loop
+            loop = each._inference._own_model._loop
             loop.submit_nowait = submitted.append
             topic = f"flock/v1/{SITE}/inference/a/own"
             await each.node.publish(topic, json.dumps({"outputs": {"scores": [1]}}))

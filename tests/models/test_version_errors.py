@@ -66,14 +66,14 @@ class Harness:
 
     def __init__(self, device):
         self.device = device
-        self.forecasting = device._inference._forecasting
+        self.own_model = device._inference._own_model
         self.second = 0
 
     async def observe(self):
         """Pass an observation to the device, and wait for its forecast."""
-        loop = self.forecasting._loop
+        loop = self.own_model._loop
         decided = loop.statistics().decided
-        self.forecasting.observe(Observation(time.monotonic_ns(), self, None))
+        self.own_model.observe(Observation(time.monotonic_ns(), self, None))
         await until(lambda: loop.statistics().decided > decided, "a forecast")
         self.second += STEP_S
 
@@ -116,7 +116,7 @@ async def harness(tmp_path, make, first, error=0.0):
         it = Harness(device)
         await it.observe()
         forecast = device.report()["forecast"]
-        it.forecasting._features.truth = tuple(value + error for value in forecast)
+        it.own_model._features.truth = tuple(value + error for value in forecast)
         yield it
     finally:
         await device.stop()
@@ -150,11 +150,11 @@ def test_equally_good_version_is_kept(tmp_path):
     async def story():
         async with harness(tmp_path, make_filled, first, error=1.0) as it:
             await it.publish(second)
-            measured = it.forecasting._features
+            measured = it.own_model._features
             truth, measured.truth = measured.truth, (float("nan"),) * 3
             await it.observe()
             measured.truth = truth
-            while it.forecasting.follower.compared is not None:
+            while it.own_model.follower.compared is not None:
                 await it.observe()
             assert state(it.device)["state"] == "watched"
             assert it.error_of("1") == pytest.approx(1, abs=0.01)
@@ -171,13 +171,13 @@ def test_odd_measured_values_do_not_end_inference(tmp_path, truth):
 
     async def story():
         async with harness(tmp_path, make_filled, first) as it:
-            right, it.forecasting._features.truth = it.forecasting._features.truth, truth
+            right, it.own_model._features.truth = it.own_model._features.truth, truth
             for _ in range(5):
                 if truth == "much":  # the features failed, so there is no forecast
-                    it.forecasting.observe(Observation(time.monotonic_ns(), it, None))
+                    it.own_model.observe(Observation(time.monotonic_ns(), it, None))
                 else:
                     await it.observe()
-            it.forecasting._features.truth = right
+            it.own_model._features.truth = right
             for _ in range(10):
                 await it.observe()
             assert it.device.report()["worker"]["ended"] == ""
@@ -193,8 +193,8 @@ def test_odd_inputs_do_not_end_inference_while_versions_are_compared(tmp_path):
     async def story():
         async with harness(tmp_path, make_named, first) as it:
             await it.publish(second)
-            it.forecasting._features.odd = [[1.0, 2.0], [3.0]]
-            it.forecasting.observe(Observation(time.monotonic_ns(), it, None))
+            it.own_model._features.odd = [[1.0, 2.0], [3.0]]
+            it.own_model.observe(Observation(time.monotonic_ns(), it, None))
             await until(lambda: it.device.report()["worker"]["failed"], "the refused input")
             await it.observe()
             assert it.device.report()["worker"]["ended"] == ""

@@ -84,10 +84,8 @@ def test_link_to_the_live_page_is_shown_where_it_works(host, port, link, monkeyp
     assert home_assistant._page(HttpConfig(host=host, port=port)) == link
 
 
-def part(publisher, config):
-    return home_assistant.HomeAssistant(
-        SimpleNamespace(publisher=publisher, world=None, config=config)
-    )
+def part(here, config):
+    return home_assistant.HomeAssistant(SimpleNamespace(here=here, world=None, config=config))
 
 
 def test_entities_follow_the_device(tmp_path):
@@ -211,8 +209,8 @@ def test_named_sensors_have_entities_until_they_are_removed(tmp_path):
 @pytest.mark.parametrize(("pictures", "images"), [("fleet", 1), ("device", 0), ("off", 0)])
 def test_only_pictures_that_may_leave_the_device_have_an_entity(tmp_path, pictures, images):
     door = SensorConfig(name="door", options={"pictures": pictures})
-    publisher = SimpleNamespace(site="town", device="lot-1")
-    described = part(publisher, config(tmp_path, sensor=(door,)))
+    here = SimpleNamespace(site="town", device="lot-1")
+    described = part(here, config(tmp_path, sensor=(door,)))
     found = described._picture_entities()
     topics = [each["image_topic"] for each in found.values()]
     assert topics == ["flock/v1/town/picture/lot-1/door"] * images
@@ -441,8 +439,8 @@ def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
     node = SimpleNamespace(
         joining=False, retained_entries=lambda _: [(*each, 1) for each in retained.items()]
     )
-    publisher = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
-    made = part(publisher, config(tmp_path, prefix=None))
+    here = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
+    made = part(here, config(tmp_path, prefix=None))
     asyncio.run(made._run())
     assert not retained
 

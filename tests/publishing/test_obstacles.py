@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from flockmq.agent.interfaces.sensor import Observation, Sighting
 from flockmq.agent.messages import Obstacle, decode
-from flockmq.agent.publishing.publisher import Publisher
+from flockmq.agent.publishing.local_device import LocalDevice
 from flockmq.agent.sensors.observations import ObservationPublisher
 from flockmq.agent.sensors.obstacles import BOOT_BITS, OBSTACLES_MAX, ObstacleTracker
 from flockmq.broker.errors import Refused
@@ -103,12 +103,12 @@ def test_obstacle_goes_although_its_last_sighting_was_invalid():
         device="d", publish_nowait=lambda _, payload: published.append(payload), clock=lambda: 0
     )
     publisher = ObservationPublisher(
-        Publisher(node, "s"), tracker, lambda *reason: rejected.append(reason)
+        LocalDevice(node, "s"), tracker, lambda *reason: rejected.append(reason)
     )
     far = car("a")._replace(distance_m=math.inf)
     for now_ms, cars in ((0, [car("a")]), (TTL_MS // 2, [far]), (TTL_MS // 2, [])):
         tracker.now_ms = now_ms
-        publisher._publisher.now_ms = lambda now_ms=now_ms: now_ms
+        publisher._here.now_ms = lambda now_ms=now_ms: now_ms
         publisher.publish(Observation(0, None, cars))
     assert [decode("obstacle", payload).state for payload in published] == ["present", "gone"]
     assert len(rejected) == tracker.appeared == 1
@@ -130,7 +130,7 @@ def test_refused_event_is_published_at_the_next_observation():
             raise Refused(reason)
 
     node = SimpleNamespace(device="d", publish_nowait=publish_nowait, clock=lambda: 0)
-    publisher = ObservationPublisher(Publisher(node, "s"), Tracker(), lambda *_: None)
+    publisher = ObservationPublisher(LocalDevice(node, "s"), Tracker(), lambda *_: None)
     seen = [publisher.publish(Observation(0, None, cars)) for cars in ([car("a")],) * 4 + ([],) * 3]
     assert [[key for key, _ in keys] for keys in seen] == [
         [], [], ["d/a/3/present"], [], [], ["d/a/5/gone"], [],
@@ -141,7 +141,7 @@ def test_sighting_with_a_number_as_its_id_is_rejected():
     node = SimpleNamespace(device="d", publish_nowait=lambda *_: None, clock=lambda: 0)
     rejected = []
     publisher = ObservationPublisher(
-        Publisher(node, "s"), Tracker(), lambda *reason: rejected.append(reason)
+        LocalDevice(node, "s"), Tracker(), lambda *reason: rejected.append(reason)
     )
     assert len(publisher.publish(Observation(0, None, (car(7), car("b"))))) == 1
     assert rejected == [("sighting", "its id 7 is not text of 1 to 32 of a-z, 0-9 and -")]

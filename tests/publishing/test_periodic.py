@@ -15,7 +15,7 @@ from flockmq.agent.world.world import World
 def heartbeats(others, *, releases=()):
     """Return how many heartbeats a device sends in 12 s."""
     topics = []
-    publisher = SimpleNamespace(
+    here = SimpleNamespace(
         device="a",
         site="s",
         node=SimpleNamespace(incarnation=1, joining=False, rise_above=None),
@@ -29,7 +29,7 @@ def heartbeats(others, *, releases=()):
         resources = Resources(0, 0, 0, None, 0, release=release)
         world._views["resources"].set(f"d{number}", Heard(resources, 0, 0))
     config = SimpleNamespace(rule=(), neighbour=())
-    home = Home(config, publisher.node, world, publisher, None, None, {}, None, Parts(world))
+    home = Home(config, here.node, world, here, None, None, {}, None, Parts(world))
     periodic = PeriodicPublisher(home)
     for _ in range(12):
         periodic._publish_often()

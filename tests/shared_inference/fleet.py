@@ -83,7 +83,7 @@ def inputs(draft, count, seed=1):
 
 async def answers(device, values):
     """Return the answer that the device's model gives to its inference loop, with its provenance."""
-    client = device._inference._forecasting._loop._client
+    client = device._inference._own_model._loop._client
     client._origin = lambda _: InputOrigin(time.monotonic_ns(), 0, 0.0, 0.0)
     _, result = await client.infer_filled(lambda into: np.copyto(into, values))
     return result
@@ -91,7 +91,7 @@ async def answers(device, values):
 
 def seems_to_take(device, own_ms):
     """Let the device's own model seem to take so long."""
-    client = device._inference._forecasting._loop._client
+    client = device._inference._own_model._loop._client
     client._usual = UsualTime()
     client._usual.add(own_ms, time.monotonic())
 

@@ -89,7 +89,7 @@ def test_hundred_requests_at_once_are_answered_or_refused_as_busy(fleet):
 def test_device_answers_itself_if_the_other_one_is_gone(fleet):
     async def story(members, draft, wanted):
         asks = members["asks"]
-        client = asks._inference._forecasting._loop._client
+        client = asks._inference._own_model._loop._client
         (values,) = inputs(draft, 1)
         seems_to_take(asks, PATIENT_MS / 2)  # so that the other one seems quicker
         assert (await answers(asks, values)).provenance.device == "shares"
@@ -117,7 +117,7 @@ def test_majority_wins_over_a_device_that_lies(fleet):
             return filled, result._replace(output=result.output + 1)
 
         served._infer = lie
-        own = asks._inference._forecasting._client
+        own = asks._inference._own_model._client
         for values in inputs(draft, 20):
             result = await answers(asks, values)
             _, here = await own.infer_filled(lambda into, values=values: np.copyto(into, values))

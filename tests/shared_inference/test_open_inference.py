@@ -45,7 +45,7 @@ def ask(tmp_path):
                 for each in (a, b):
                     address = f"http://127.0.0.1:{each._parts.get('http').port}"
                     async with aiohttp.ClientSession(address) as client:
-                        await story(client, draft, a._inference._forecasting._client)
+                        await story(client, draft, a._inference._own_model._client)
 
         asyncio.run(started())
 

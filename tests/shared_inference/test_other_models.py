@@ -51,7 +51,7 @@ def run(tmp_path, ask, others, story):
                 await large.node.publish(topic, payload(draft, 1))
             for name in shared:
                 await offered(small, name, "large")
-            own = small._inference._forecasting
+            own = small._inference._own_model
             await until(lambda: own.follower.active, "the small model")
             await story(small, inputs(drafts["occupancy"], 20))
 
@@ -87,7 +87,7 @@ def test_gate_weighs_experts_and_leaves_out_one_that_is_late(tmp_path):
             return await ask(helper, job, **options)
 
         runner(small).ask = without_west
-        client = small._inference._forecasting._loop._client
+        client = small._inference._own_model._loop._client
         for deadline_s in (0.5, 5.0, 50.0):  # on a busy machine the other expert needs longer
             client._deadline_s = deadline_s
             result = await answers(small, half)

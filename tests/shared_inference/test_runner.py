@@ -85,7 +85,7 @@ class Model:
         return packed, Step("a", self.name, "1", 0.0, 0.0), False
 
 
-class Publisher:
+class LocalDevice:
     device, site = "a", "site"
 
     def __init__(self):
@@ -109,15 +109,15 @@ def device(monkeypatch):
     monkeypatch.setattr(f"{__name__}.time", clock)
 
     def make(*served, privacy=None, others=("b",)):
-        calls, publisher, helpers = Calls(clock), Publisher(), Helpers(Penalties())
-        runner = Runner(publisher, calls, None, helpers, served, privacy)
+        calls, here, helpers = Calls(clock), LocalDevice(), Helpers(Penalties())
+        runner = Runner(here, calls, None, helpers, served, privacy)
         found = [Helper(name, OFFER, 1.0, 0) for name in others]
         monkeypatch.setattr(
             runner,
             "ranked",
             lambda _, __, without=(): [h for h in found if h.device not in without],
         )
-        return SimpleNamespace(runner=runner, calls=calls, publisher=publisher, helpers=helpers)
+        return SimpleNamespace(runner=runner, calls=calls, here=here, helpers=helpers)
 
     return make
 
@@ -173,7 +173,7 @@ def test_only_the_device_that_needs_the_decision_publishes_it(device):
         made = device(Model("decide"), others=())
         purpose = Purpose(at=at, tick_s=0.0, horizon_s=0.0, state_age_ms=0.0)
         asyncio.run(made.runner.run(job("decide", purpose=purpose)))
-        assert made.publisher.published == topics
+        assert made.here.published == topics
 
 
 def test_latency_counts_the_way_to_a_device_that_only_shares(device):
@@ -192,7 +192,7 @@ def test_latency_counts_the_way_to_a_device_that_only_shares(device):
     )
     call = SimpleNamespace(sender="c", payload=join(asked, PACKED.data))
     asyncio.run(made.calls.handler(call))
-    assert [each.latency_ms for each in made.publisher.messages] == [pytest.approx(120.0)]
+    assert [each.latency_ms for each in made.here.messages] == [pytest.approx(120.0)]
 
 
 def test_refused_input_leaves_no_request_open(device):

@@ -53,7 +53,7 @@ def test_three_devices_give_the_answer_of_the_whole_model_where_it_is_needed(tmp
             assert (
                 light.world.snapshot().model_status["light", "forecaster-forecast"].version == "2"
             )
-            own = camera._inference._forecasting._client
+            own = camera._inference._own_model._client
             for values in inputs(DRAFT, 5):
                 result = await answers(camera, values)
                 _, here = await own.infer_filled(

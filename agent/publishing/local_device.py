@@ -1,4 +1,4 @@
-"""Publishes typed messages on a device's topics.
+"""The device that the code runs on: its name, site, node and time, and how it publishes typed messages.
 
 A message that is invalid, or that the node refuses, is logged and dropped. Nothing here waits.
 """
@@ -18,13 +18,13 @@ from flockmq.broker.mesh.clock import wall_ms_of
 if TYPE_CHECKING:
     from flockmq.broker.node import Node
 
-__all__ = ["Publisher"]
+__all__ = ["LocalDevice"]
 
 logger = logging.getLogger(__name__)
 
 
-class Publisher:
-    """Publishes for one device.
+class LocalDevice:
+    """This device, for code that publishes in its name.
 
     Args:
         node: The device's node.

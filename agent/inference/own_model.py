@@ -1,7 +1,7 @@
-"""Runs a device's model: readings in, forecasts out.
+"""Runs a device's own model: readings in, results out.
 
 Connects features, inference loop, worker and model follower. If there is no runtime or the worker does not start, the
-device makes no forecasts, reports the reason and tries again later. If the loop or the follower fails because of a
+device has no results, reports the reason and tries again later. If the loop or the follower fails because of a
 bug, the other ends too, and both begin anew as after a restart of the device (`parts.py`).
 """
 
@@ -55,16 +55,15 @@ if TYPE_CHECKING:
     from flockmq.agent.infer.backend import FloatArray, TensorInfo
     from flockmq.agent.infer.records import ModelInfo
     from flockmq.agent.learn.learner import Learner
-    from flockmq.agent.models.adopt.follower import ModelFollower
     from flockmq.agent.models.device_models import DeviceModels
     from flockmq.agent.part import Batch
-    from flockmq.agent.publishing.publisher import Publisher
+    from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.shared_inference.shared_client import SharedClient
     from flockmq.agent.shared_inference.shared_inference import SharedInference
     from flockmq.agent.world.value_paths import ValuePath
     from flockmq.agent.world.world import World
 
-__all__ = ["Forecasting"]
+__all__ = ["OwnModel"]
 
 logger = logging.getLogger(__name__)
 
@@ -85,13 +84,14 @@ class _Noted(NamedTuple):
     """The measured values that the model forecasts, if the features return them."""
 
 
-class Forecasting:
+class OwnModel:
     """The model of one device.
 
     Args:
-        device: The device's id.
+        here: This device.
         config: `[model]` of device.toml.
         world: The device's world, for the features.
+        models: Has the versions.
         tell: Passes events on to other parts.
 
     Raises:
@@ -99,9 +99,16 @@ class Forecasting:
     """
 
     def __init__(
-        self, device: str, config: ModelConfig, world: World, tell: Callable[[object], None]
+        self,
+        here: LocalDevice,
+        config: ModelConfig,
+        world: World,
+        models: DeviceModels,
+        tell: Callable[[object], None],
     ) -> None:
-        self._device = device
+        self._here = here
+        self._device = device = here.device
+        self._library = models.library
         self._name = config.name
         self._world = world
         self._tell = tell
@@ -147,42 +154,30 @@ class Forecasting:
         self._forecast: tuple[float, ...] = ()
         self._left_out: list[str] = []
         """Names of outputs that are too large to be published."""
-        self._publisher: Publisher | None = None
-        self._followed: list[Callable[[str], object]] = []
-        """Test topics for values that the model uses."""
-        self._results = ""
-        """The topic of its results."""
-        self.follower: ModelFollower | None = None
-        """Keeps the model up to date."""
-        self._errors: VersionErrors | None = None
-        """The errors of each version, if the features return what was measured."""
-        self.learner: Learner | None = None
-        """Knows labels, if people may teach them."""
-        self._ended = ""
-        """The bug that has ended inference, until it begins anew."""
-
-    def attach(self, publisher: Publisher, models: DeviceModels) -> None:
-        """Set the publisher and the device's models; call it before `run`."""
-        self._publisher = publisher
-        filters = dict.fromkeys(path.topic_filter(publisher.site) for path in self.paths)
+        filters = dict.fromkeys(path.topic_filter(here.site) for path in self.paths)
         self._followed = [topic_names.topic_matcher(each) for each in filters]
-        self._results = topic_names.inference_topic(
-            site=publisher.site, device=self._device, name=self._name
-        )
+        """Test topics for values that the model uses."""
+        self._results = topic_names.inference_topic(site=here.site, device=device, name=self._name)
+        """The topic of its results."""
         self.follower = models.follow(
             self._client, self._name, describe_misfit=self._describe_misfit, main=True
         )
-        if isinstance(self._features, MeasuresOutcome):
+        """Keeps the model up to date."""
+        self._errors: VersionErrors | None = None
+        """The errors of each version, if the features return what was measured."""
+        if isinstance(made, MeasuresOutcome):
             by_name = self._by_name is not None
             self._errors = VersionErrors(
                 self._features.horizon_s, by_name=by_name, follower=self.follower
             )
             self.follower.report_errors(self._errors.means)
+        self.learner: Learner | None = None
+        """Knows labels, if people may teach them."""
+        self._ended = ""
+        """The bug that has ended inference, until it begins anew."""
 
-    def learn(self, config: LearnConfig, folder: Path, models: DeviceModels) -> Learner:
-        """Let people teach labels; call it after `attach`."""
-        assert self._publisher is not None
-        assert self.follower is not None
+    def learn(self, config: LearnConfig, folder: Path) -> Learner:
+        """Let people teach labels."""
         from flockmq.agent.learn.learner import Learner  # noqa: PLC0415 - few devices need it
 
         self.learner = Learner(
@@ -191,8 +186,8 @@ class Forecasting:
             self._name,
             self._client,
             self.follower,
-            models.library,
-            self._publisher,
+            self._library,
+            self._here,
             self._world,
         )
         return self.learner
@@ -210,7 +205,6 @@ class Forecasting:
 
     async def run(self) -> None:
         """Follow the fleet's current model and make forecasts until cancelled."""
-        assert self.follower is not None, "call attach() first"
         problem = ""
         while True:
             try:
@@ -240,7 +234,6 @@ class Forecasting:
     async def _warn_if_unpublished(self) -> None:
         """Log a warning if the fleet has no version of the model; packing one does not publish it."""
         await asyncio.sleep(PUBLISHED_WITHIN_S)
-        assert self.follower is not None, "call attach() first"
         if self.follower.status is None and self.follower.active is None:
             logger.warning(
                 "%s: no version of %s is published, so there are no forecasts; `flockmq model publish FOLDER` "
@@ -334,7 +327,7 @@ class Forecasting:
         ignored = "the features use none of this device's readings" if uses_none else ""
         models: dict[str, ModelState] = {}
         follower = self.follower
-        if follower is not None and (follower.status is not None or follower.refused):
+        if follower.status is not None or follower.refused:
             status, active = follower.status, None if self._ended else follower.active
             models[self._name] = ModelState(
                 version=active.manifest.version if active else None,
@@ -375,7 +368,6 @@ class Forecasting:
         they give inputs by name and do not fit the running version either, device.toml may be wrong, and the version
         must not count as failed.
         """
-        assert self.follower is not None, "it tries a version"
         if self._by_name is not None:
             running = self._client.in_use
             return "" if running is None or self._misfit(running) else self._misfit(info)
@@ -440,14 +432,12 @@ class Forecasting:
         return InputOrigin(ages.captured_ns, ages.state_age_ns, second, horizon_s)
 
     def _on_decision(self, decision: Decision[_Noted]) -> None:
-        assert self._publisher is not None
         self._forecast = published_outputs(decision.output)
         observation, outcome = decision.reading
         tick_s = _second(observation)
         if outcome is not None:
             self._add_forecast(decision, outcome)
         self._tell(Decided(decision.latency_ns))
-        assert self.follower is not None, "it has loaded the model"
         label = self.learner.recognise(decision) if self.learner is not None else ""
         version = self.follower.version_of(decision.model.sha256)
         if version is None:
@@ -472,7 +462,7 @@ class Forecasting:
             forecast=self._forecast,
             latency_ms=decision.latency_ns / 1e6,
             state_age_ms=decision.state_age_ns / 1e6,
-            at_ms=self._publisher.now_ms(),
+            at_ms=self._here.now_ms(),
             by=answered.device if answered is not None and answered.device != self._device else "",
             kind=answered.kind if answered is not None else "full",
             outputs=outputs,
@@ -480,7 +470,7 @@ class Forecasting:
         )
         if label and not may_tell:
             self._world.own_labels[self._name] = message.at_ms, label
-        self._publisher.publish(self._results, message)
+        self._here.publish(self._results, message)
 
     def _add_forecast(self, decision: Decision[_Noted], now: Sequence[float]) -> None:
         """Keep a forecast until it can be compared with what is measured then; `now`: what was measured now."""
@@ -495,7 +485,6 @@ class Forecasting:
             decision.output.ravel().tolist(),
         )
         self._judge.forecast(made_at_s, now, forecast)
-        assert self.follower is not None, "it has loaded the model"
         version = self.follower.version_of(decision.model.sha256)
         if version is not None and decision.provenance is None and self._errors is not None:
             on_edge_tpu = decision.model.kind is Kind.EDGETPU

@@ -93,7 +93,7 @@ def test_bug_in_one_part_of_inference_ends_the_other_is_reported_and_both_begin_
             await until(running(each, "1"), "that it runs again")
             assert ended(each) == ""
             assert "inference" in {problem.get("about") for problem in each.report()["problems"]}
-            _, result = await each._inference._forecasting._client.infer_filled(lambda x: x.fill(0))
+            _, result = await each._inference._own_model._client.infer_filled(lambda x: x.fill(0))
             assert result.output.size
 
     asyncio.run(story())
@@ -120,7 +120,7 @@ def test_first_version_that_the_features_do_not_fit_is_rejected(tmp_path):
 
 
 def test_unpublished_model_is_logged(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("flockmq.agent.inference.forecasting.PUBLISHED_WITHIN_S", 0.0)
+    monkeypatch.setattr("flockmq.agent.inference.own_model.PUBLISHED_WITHIN_S", 0.0)
     good(tmp_path / "models")
 
     async def story():

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from flockmq.agent.messages import Status
-from flockmq.agent.publishing.publisher import Publisher
+from flockmq.agent.publishing.local_device import LocalDevice
 from flockmq.broker.errors import NotBelieved
 
 
@@ -26,7 +26,7 @@ def test_report_with_odd_values_is_published(value, written):
     node = SimpleNamespace(
         device="a", publish_nowait=lambda _, payload, **__: published.append(json.loads(payload))
     )
-    Publisher(node, "s").publish_local("local/x", {"last_problem": value, "other": "\udce9"})
+    LocalDevice(node, "s").publish_local("local/x", {"last_problem": value, "other": "\udce9"})
     assert published == [{"last_problem": written, "other": "?"}]
 
 
@@ -34,6 +34,6 @@ def test_message_that_other_devices_would_not_believe_is_dropped():
     def publish_nowait(topic, payload):
         raise NotBelieved("a may not publish this")
 
-    publisher = Publisher(SimpleNamespace(device="a", publish_nowait=publish_nowait), "s")
+    here = LocalDevice(SimpleNamespace(device="a", publish_nowait=publish_nowait), "s")
     lost = Status(state="lost", incarnation=1, refutation=0, at_ms=0, by="a")
-    assert not publisher.publish("flock/v1/s/status/b", lost)
+    assert not here.publish("flock/v1/s/status/b", lost)
