@@ -1,6 +1,7 @@
 """Updates `docs/developers/benchmarks.md`: `python -m bench.page chain.json fleet.json ...`.
 
-Takes what benchmarks print with `--json`. Rows of other benchmarks and the text of the page stay as they are.
+Takes what benchmarks print with `--json`. Figures that were not measured, as with `--only`, stay as they are, and so
+does the text of the page.
 """
 
 from __future__ import annotations
@@ -9,8 +10,9 @@ import json
 import re
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
+from bench.bare.variants import VARIANTS
 from bench.common.result import text
 from bench.common.targets import TARGETS
 
@@ -32,6 +34,20 @@ def _key(benchmark: str, ratio: str) -> str:
     return f"| {benchmark} | `{ratio}` |"
 
 
+def _with_variants(page: str, benchmark: str, ratio: str, systems: dict[str, Any]) -> str:
+    """Put a ratio of the bare programs into its row, if it has one. Those that meet the target are bold."""
+    found = re.search(rf"^\| `{ratio}` \| {benchmark} \|.*", page, re.MULTILINE)
+    if found is None:
+        return page
+    target = TARGETS[benchmark][ratio]
+    cells = [cell.strip() for cell in found[0].split("|")[4:-1]]
+    for column, name in enumerate(VARIANTS):
+        if (value := systems.get(name, {}).get(ratio)) is not None:
+            cells[column] = f"**{text(value)}**" if target.is_met(value) else text(value)
+    line = " | ".join([f"`{ratio}`", benchmark, target.judge(None), *cells])
+    return page.replace(found[0], f"| {line} |")
+
+
 def main() -> int:
     """Put the results that the command line names into the page."""
     page = PAGE.read_text()
@@ -42,8 +58,9 @@ def main() -> int:
         result = json.loads(data)
         name = result["name"]
         for ratio in TARGETS.get(name, {}):
-            old = re.escape(_key(name, ratio)) + ".*"
-            page = re.sub(old, row(name, ratio, result["ratios"].get(ratio)), page)
+            if (value := result["ratios"].get(ratio)) is not None:
+                page = re.sub(re.escape(_key(name, ratio)) + ".*", row(name, ratio, value), page)
+            page = _with_variants(page, name, ratio, result["systems"])
     PAGE.write_text(page)
     return 0
 

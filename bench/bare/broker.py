@@ -11,8 +11,9 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import time
 from functools import partial
-from typing import cast
+from typing import Final, cast
 
 from websockets import Subprotocol
 from websockets.frames import Frame, Opcode
@@ -21,21 +22,26 @@ from websockets.server import ServerProtocol
 
 from bench.bare.frames import FrameReader, encode_frame
 from bench.bare.synced_file import SyncedFile
+from bench.bare.variants import VARIANTS, Variant
 from bench.common.role import BenchRole
 from flockmq.broker.mqtt import packets
 
 __all__ = ["BareBroker"]
+
+POLL_S: Final = 0.02
+"""For how long a broker polls after a message: through the pauses of the load, but not while others are measured."""
 
 
 class _Broker:
     """What the connections of one broker share."""
 
     def __init__(self, file: str) -> None:
-        self.file = SyncedFile(file)
+        self.file = SyncedFile(file, Variant())
         self.subscribers: dict[str, list[_Client]] = {}
         self.next: asyncio.Transport | None = None
         """The next broker in the row."""
         self._frames = 0
+        self._polls_until_s = 0.0
 
     def publish(self, messages: list[tuple[str, bytes, int]], encoded: bytes) -> None:
         """Publish messages of a client, whose packets are `encoded`. Like those of a device, they are stored last."""
@@ -59,6 +65,18 @@ class _Broker:
             self.next.write(frame)
             os.sched_yield()
         self.file.write(frame)
+        if self.file.variant.polls:
+            if not self._polls_until_s:
+                asyncio.get_running_loop().call_soon(self._poll)
+            self._polls_until_s = time.monotonic() + POLL_S
+
+    def _poll(self) -> None:
+        """Keep the event loop from sleeping. Programs that want the processor get it."""
+        if time.monotonic() < self._polls_until_s:
+            os.sched_yield()
+            asyncio.get_running_loop().call_soon(self._poll)
+        else:
+            self._polls_until_s = 0.0
 
     def _deliver(self, messages: list[tuple[str, bytes, int]]) -> None:
         """Send messages to their subscribers."""
@@ -203,7 +221,7 @@ class BareBroker(BenchRole):
 
     async def open(self, *, file: str, to: int = 0) -> list[int]:
         """Start; return the ports for clients, for WebSockets and for the previous broker. Links to the port `to`."""
-        broker = _Broker(file)
+        broker = self._broker = _Broker(file)
         loop = asyncio.get_running_loop()
         if to:
             link, _ = await loop.create_connection(asyncio.Protocol, "127.0.0.1", to)
@@ -217,3 +235,7 @@ class BareBroker(BenchRole):
             )
         ]
         return [server.sockets[0].getsockname()[1] for server in self._servers]
+
+    async def choose(self, *, variant: str) -> None:
+        """Work as one of VARIANTS from now on."""
+        self._broker.file.variant = VARIANTS[variant]

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from bench.bare.frames import FrameReader, encode_frame
 from bench.bare.synced_file import SyncedFile
-from bench.common.obstacle_updates import OBSERVER
+from bench.bare.variants import VARIANTS
+from bench.common.obstacle_updates import OBSERVER, TTL_MS
 from bench.common.role import BenchRole
 from bench.systems.publisher_and_reducer import BATCH, WINDOW, PublisherRole, ReducerRole
 from bench.systems.row import Row
@@ -47,14 +48,14 @@ async def _connect(port: int) -> asyncio.Transport:
 class BareRelay(BenchRole):
     """The program in the middle."""
 
-    async def open(self, *, to: int, file: str) -> int:
+    async def open(self, *, to: int, file: str, variant: str) -> int:
         """Start; return the port."""
-        self._file, self._next = SyncedFile(file), await _connect(to)
+        self._file, self._next = SyncedFile(file, VARIANTS[variant]), await _connect(to)
         self._server, port = await _listen(self._on_frame)
         return port
 
     def _on_frame(self, _: int, body: bytes, frame: bytes) -> None:
-        messages = decode_messages(body)
+        messages = decode_messages(body) if self._file.variant.reads else []
         self._next.write(frame)
         self._file.write(frame)
         del messages  # an agent would get them
@@ -63,16 +64,20 @@ class BareRelay(BenchRole):
 class BarePublisher(PublisherRole):
     """Publishes updates."""
 
-    async def connect(self, *, to: int, file: str) -> None:
+    async def connect(self, *, to: int, file: str, variant: str) -> None:
         """Start."""
-        self._file, self._next = SyncedFile(file), await _connect(to)
+        self._file, self._next = SyncedFile(file, VARIANTS[variant]), await _connect(to)
+        self._reads = VARIANTS[variant].reads
         self._messages: list[Message] = []
         self._frames = self._clock = 0
         self._unsynced: deque[asyncio.Future[None]] = deque()
 
     def send(self, topic: str, payload: bytes) -> None:
         """Publish one update, which leaves at the end of the turn."""
-        qos, _, _, _, lifetime_ms, rank = place(topic, payload, 0, False)  # noqa: FBT003 - by position, for speed
+        if self._reads:
+            qos, _, _, _, lifetime_ms, rank = place(topic, payload, 0, False)  # noqa: FBT003 - by position, for speed
+        else:
+            qos, lifetime_ms, rank = 1, TTL_MS, 0
         self._clock = max(self._clock + 1, time.time_ns() // 1_000_000 << LOGICAL_BITS)
         if not self._messages:
             asyncio.get_running_loop().call_soon(self._send_all)
@@ -98,9 +103,9 @@ class BarePublisher(PublisherRole):
 class BareReducer(ReducerRole):
     """Reduces updates."""
 
-    async def connect(self, *, file: str) -> int:
+    async def connect(self, *, file: str, variant: str) -> int:
         """Start; return the port."""
-        self._file = SyncedFile(file)
+        self._file = SyncedFile(file, VARIANTS[variant])
         self._server, port = await _listen(self._on_frame)
         return port
 
@@ -115,9 +120,10 @@ class BareReducer(ReducerRole):
 
 
 class Bare:
-    """The row."""
+    """The row, as one of VARIANTS."""
 
-    name = "bare programs in Python"
+    def __init__(self, name: str) -> None:
+        self.name = name
 
     def missing(self) -> str | None:
         """Return None: it can always take part."""
@@ -127,20 +133,20 @@ class Bare:
         """Start the row."""
         module = "bench.bare.row:Bare"
 
-        def file(name: str) -> str:
-            return str(processes.directory(name) / "messages")
+        def settings(name: str) -> dict[str, Any]:
+            return {"file": str(processes.directory(name) / "messages"), "variant": self.name}
 
         far = await processes.start_role(
-            "far", module + "Reducer", timestamps=str(timestamps), file=file("far")
+            "far", module + "Reducer", timestamps=str(timestamps), **settings("far")
         )
         relay = await processes.start_role(
-            "relay", module + "Relay", to=far.opened, file=file("relay")
+            "relay", module + "Relay", to=far.opened, **settings("relay")
         )
         near = await processes.start_role(
             "near",
             module + "Publisher",
             timestamps=str(timestamps),
             to=relay.opened,
-            file=file("near"),
+            **settings("near"),
         )
         return Row(near=near, far=far)

@@ -12,6 +12,7 @@ from flockmq.broker.store.background_sync import BackgroundSync
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from bench.bare.variants import Variant
     from flockmq.broker.store.store import Store
 
 __all__ = ["SyncedFile"]
@@ -20,9 +21,10 @@ _FILE_BYTES: Final = 4 << 20
 
 
 class SyncedFile:
-    """A file. Each sync covers all that was written before it."""
+    """A file. Each sync covers all that was written before it. `variant` may leave out syncs or writes."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, variant: Variant) -> None:
+        self.variant = variant
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT)
         os.write(self._file, bytes(_FILE_BYTES))  # so that a sync need not store where the file is
         os.fsync(self._file)
@@ -33,12 +35,17 @@ class SyncedFile:
 
     def write(self, data: bytes) -> None:
         """Store data, which survives the end of this process from now on."""
+        if not self.variant.stores:
+            return
         if self._at + len(data) > _FILE_BYTES:
             self._at = 0
         self._at += os.pwrite(self._file, data, self._at)
 
     def sync(self, then: Callable[[], None]) -> None:
         """Call back when all that was written is synced."""
+        if not self.variant.syncs:
+            then()
+            return
         self._next.append(then)
         if not self._syncing:
             self._start()

@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from bench.bare.row import Bare
+from bench.bare.variants import BARE, VARIANTS
 from bench.common.figures import median, percentile, ratio
 from bench.common.processes import BenchFailed, Processes
 from bench.common.result import BenchResult
@@ -41,6 +42,8 @@ __all__ = ["QUICK", "RATES", "ChainPlan", "MeasuredSystem", "measure", "run"]
 
 RATES: Final = (200, 2_000)
 _WARM_UP: Final = 4_000
+THROUGHPUT_ONLY: Final = [name for name, each in VARIANTS.items() if not (each.syncs or each.polls)]
+"""The variants of the bare programs. These meet the targets for latency as they are."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,13 +107,15 @@ def systems() -> list[System]:
         Mosquitto(),
         Zenoh(),
         Nats(),
-        Bare(),
+        *map(Bare, (BARE, *THROUGHPUT_ONLY)),
     ]
 
 
 async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchResult:
-    """Measure all systems, or those in `only`."""
+    """Measure all systems, or those in `only`, where BARE includes its variants."""
     result = BenchResult("chain")
+    if only and BARE in only:
+        only = [*only, *THROUGHPUT_ONLY]
     chosen = [system for system in systems() if not only or system.name in only]
     await measure(chosen, QUICK if quick else ChainPlan(), result)
     _compare(result)
@@ -171,9 +176,10 @@ async def _measure(candidates: list[MeasuredSystem], plan: ChainPlan) -> None:
         for candidate in candidates[:: -1 if window % 2 else 1]:
             speed = await candidate.window(counts[candidate.system.name], None)
             candidate.throughput.append(speed)
+    paced = [each for each in candidates if each.system.name not in THROUGHPUT_ONLY]
     for rate in RATES:
         for window in range(plan.windows):
-            for candidate in candidates[:: -1 if window % 2 else 1]:
+            for candidate in paced[:: -1 if window % 2 else 1]:
                 await candidate.window(max(1, int(rate * plan.latency_s)), rate)
 
 
@@ -183,7 +189,7 @@ def _report(candidate: MeasuredSystem, result: BenchResult) -> None:
         updates_per_s=median(candidate.throughput),
         cpu_us_per_update=median(candidate.cpu_us[1:]),
     )
-    for rate in RATES:
+    for rate in candidate.p50_ms:
         result.add(
             candidate.system.name,
             **{
@@ -203,6 +209,11 @@ def _compare(result: BenchResult) -> None:
         for prefix, row in (("", ours), ("compiled_", compiled)):
             name = f"{prefix}updates_per_s_vs_{peer}"
             result.ratios[name] = ratio(_number(row, "updates_per_s"), other)
+    zenoh = _number(result.systems.get("zenoh", {}), "updates_per_s")
+    for name in VARIANTS.keys() & result.systems.keys():
+        speed = _number(result.systems[name], "updates_per_s")
+        if (over := ratio(speed, zenoh)) is not None:
+            result.add(name, updates_per_s_vs_zenoh=over)
     theirs = result.systems.get("mosquitto", {})
     for rate in RATES:
         for name in ("p50", "p99"):

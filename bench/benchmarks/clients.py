@@ -10,12 +10,13 @@ QoS 1 with payloads of 120 bytes:
 
 Windows alternate, and figures are medians over them. Of the others, only the bare broker (`bench/bare/broker.py`) syncs
 its disk before it acknowledges. It does in a few lines of Python what a device promises for a message, and leaves out
-permissions, sessions, limits and repairs. `sync_ms` is the time that a sync takes on the same disk. In one more row
-each sync takes 20 ms longer, as on an SD card.
+permissions, sessions, limits and repairs. Its variants leave out more (`bench/bare/variants.py`), and `--only bare`
+includes them. `sync_ms` is the time that a sync takes on the same disk. In one more row each sync takes 20 ms longer,
+as on an SD card.
 
 Lost, duplicated and reordered messages fail the run.
 
-Why targets are missed: the bare broker misses most of them, too, and just meets the others. So little is left for the
+Why targets are missed: the bare broker misses some of them, too, and just meets the others. So little is left for the
 rest of a broker in Python.
 
 - Latency of a row: a message passes 50 to 70 functions before a device sends it on, and 15 in a bare broker. After a
@@ -34,10 +35,11 @@ import asyncio
 import os
 import time
 from collections import defaultdict
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Final
 
-from bench.brokers.default_brokers import BARE, BROKERS, SLOW_DISK, Ends
+from bench.bare.variants import VARIANTS
+from bench.brokers.default_brokers import BROKERS, SLOW_DISK, Ends
 from bench.brokers.paho_clients import PAYLOAD_BYTES
 from bench.brokers.slow_disk import SYNC_S
 from bench.common.figures import median, percentile, ratio
@@ -57,6 +59,20 @@ LENGTHS: Final = {"one": 1, "row": 3}
 C_CLIENTS_S: Final = 60.0
 SETTLE_S: Final = 0.3
 """For `mosquitto_sub` to subscribe."""
+BARE_BROKERS: Final = [name for name, variant in VARIANTS.items() if variant.reads]
+"""A broker must read each message, to find its subscribers."""
+_LATENCY_ONLY: Final = {SLOW_DISK, *(name for name, variant in VARIANTS.items() if variant.polls)}
+_COMPARED: Final = {
+    "one_p50": "one_p50_ms",
+    "row_p50": "row_p50_ms",
+    "one_paho": "one_paho_per_s",
+    "one_c_clients": "one_c_clients_per_s",
+    "one_websocket": "one_websocket_per_s",
+    "row_paho": "row_paho_per_s",
+    "row_paho_250": "row_paho_250_per_s",
+    "row_c_clients": "row_c_clients_per_s",
+}
+"""By the name of a ratio, the figure that it compares."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +101,12 @@ class _Measured:
     others: dict[str, tuple[RoleProcess, RoleProcess]]
     """Further clients for full speed, by the name of their figure."""
     figures: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
+
+    def variants(self) -> list[_Measured]:
+        """Return what is measured with these processes: bare brokers work as each variant in turn."""
+        if not self.ends.bare:
+            return [self]
+        return [replace(self, name=name, figures=defaultdict(list)) for name in BARE_BROKERS]
 
     async def paced(self, count: int) -> None:
         """Measure a window at RATE."""
@@ -174,12 +196,14 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         for each in started:
             if isinstance(each, BaseException):
                 raise each
-            measured.append(each)
+            measured += each.variants()
         result.add("disk", sync_ms=await asyncio.to_thread(_sync_ms, processes.path, plan.syncs))
         for window in range(plan.windows + 1):  # the first warms up
             for each in measured[:: -1 if window % 2 else 1]:
+                for broker in each.ends.bare:
+                    await broker.ask("choose", variant=each.name)
                 await each.paced(plan.paced)
-                if each.name == SLOW_DISK:
+                if each.name in _LATENCY_ONLY:
                     continue
                 await each.paho_at_full_speed(plan.paho)
                 await each.c_clients_at_full_speed(plan.c_clients)
@@ -223,37 +247,26 @@ async def _clients(
 
 
 def _compare(result: BenchResult) -> None:
+    """Add to each system how it compares with Mosquitto and the disk. The ratios of the result are flockmq's."""
+
     def figure(system: str, name: str) -> float | None:
         value: Figure = result.systems.get(system, {}).get(name)
         return value if isinstance(value, float) else None
 
-    def compared(name: str, ours: str = "flockmq") -> float | None:
-        return ratio(figure(ours, name), figure("mosquitto", name))
-
-    for name in ("one_p50_ms", "row_p50_ms"):
-        short = name.removesuffix("_ms")
-        result.ratios[f"{short}_vs_mosquitto"] = compared(name)
-        result.ratios[f"{short}_slow_disk_vs_mosquitto"] = compared(name, SLOW_DISK)
-        result.ratios[f"{short}_bare_vs_mosquitto"] = compared(name, BARE)
-    sync_ms = figure("disk", "sync_ms")
-    result.ratios["acknowledged_vs_sync"] = ratio(
-        figure("flockmq", "one_acknowledged_p50_ms"), sync_ms
-    )
-    slow_ms = None if sync_ms is None else sync_ms + SYNC_S * 1e3
-    result.ratios["acknowledged_vs_sync_slow_disk"] = ratio(
-        figure(SLOW_DISK, "one_acknowledged_p50_ms"), slow_ms
-    )
-    result.ratios["acknowledged_bare_vs_sync"] = ratio(
-        figure(BARE, "one_acknowledged_p50_ms"), sync_ms
-    )
-    for name in (
-        "row_paho",
-        "row_paho_250",
-        "row_c_clients",
-        "one_paho",
-        "one_c_clients",
-        "one_websocket",
-    ):
-        result.ratios[f"{name}_vs_mosquitto"] = compared(f"{name}_per_s")
-        if name != "row_paho_250":
-            result.ratios[f"{name}_bare_vs_mosquitto"] = compared(f"{name}_per_s", BARE)
+    for system in [name for name in result.systems if name not in {"disk", "mosquitto"}]:
+        ratios = {
+            f"{name}_vs_mosquitto": ratio(figure(system, own), figure("mosquitto", own))
+            for name, own in _COMPARED.items()
+        }
+        if (sync_ms := figure("disk", "sync_ms")) is not None:
+            sync_ms += SYNC_S * 1e3 if system == SLOW_DISK else 0
+        ratios["acknowledged_vs_sync"] = ratio(figure(system, "one_acknowledged_p50_ms"), sync_ms)
+        result.add(system, **{name: value for name, value in ratios.items() if value is not None})
+        if system == "flockmq":
+            result.ratios |= ratios
+        elif system == SLOW_DISK:
+            result.ratios |= {
+                "one_p50_slow_disk_vs_mosquitto": ratios["one_p50_vs_mosquitto"],
+                "row_p50_slow_disk_vs_mosquitto": ratios["row_p50_vs_mosquitto"],
+                "acknowledged_vs_sync_slow_disk": ratios["acknowledged_vs_sync"],
+            }

@@ -89,6 +89,8 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         changes=changes,
     )
     result.ratios |= result.systems["a message"]
+    sources = (_ROOT / "broker").rglob("*.py")
+    result.ratios["broker_lines"] = sum(path.read_bytes().count(b"\n") for path in sources)
     if only and "calls" in only:
         _list_calls(calls)
     return result

@@ -12,12 +12,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import aiomqtt
 
+from bench.bare.variants import BARE
 from bench.common.processes import BenchFailed, Processes, free_port, program
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-__all__ = ["BARE", "BROKERS", "SLOW_DISK", "Ends", "wait_until_joined"]
+    from bench.common.processes import RoleProcess
+
+__all__ = ["BROKERS", "SLOW_DISK", "Ends", "wait_until_joined"]
 
 _MOSQUITTO: Final = """\
 listener {port} 127.0.0.1
@@ -37,7 +40,6 @@ websocket_port = {websocket_port}
 _NEIGHBOUR: Final = '[[neighbour]]\nname = "{name}"\nhost = "127.0.0.1"\nport = {to}\n'
 _NAMES: Final = "cba"
 """The dialled one starts first."""
-BARE: Final = "bare broker in Python"
 SLOW_DISK: Final = "flockmq, 20 ms more for each sync"
 PROBE_S: Final = 60.0
 
@@ -49,6 +51,8 @@ class Ends(NamedTuple):
     far: int
     near_websocket: int
     far_websocket: int
+    bare: tuple[RoleProcess, ...] = ()
+    """The brokers, if they are bare ones."""
 
 
 async def _row(length: int, start: Callable[[str, int, int, int], Awaitable[None]]) -> Ends:
@@ -109,16 +113,17 @@ async def _flockmq(processes: Processes, length: int, module: str = "flockmq") -
 
 
 async def _bare(processes: Processes, length: int) -> Ends:
-    ports: list[list[int]] = []
+    roles: list[RoleProcess] = []
     for name in _NAMES[:length]:
         role = await processes.start_role(
             f"{BARE}-{name}",
             "bench.bare.broker:BareBroker",
             file=str(processes.directory("bare") / "messages"),
-            to=ports[-1][-1] if ports else 0,
+            to=roles[-1].opened[-1] if roles else 0,
         )
-        ports.append(role.opened)
-    return Ends(ports[-1][0], ports[0][0], ports[-1][1], ports[0][1])
+        roles.append(role)
+    near, far = roles[-1].opened, roles[0].opened
+    return Ends(near[0], far[0], near[1], far[1], tuple(roles))
 
 
 async def _flockmq_on_slow_disk(processes: Processes, length: int) -> Ends:

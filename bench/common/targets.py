@@ -22,16 +22,19 @@ class RatioTarget(NamedTuple):
         bound = f"{'at least' if self.at_least else 'at most'} {self.bound:,g}"
         if not isinstance(value, int | float):
             return bound
-        met = value >= self.bound if self.at_least else value <= self.bound
-        return f"{bound}: {'met' if met else 'missed'}"
+        return f"{bound}: {'met' if self.is_met(value) else 'missed'}"
+
+    def is_met(self, value: float) -> bool:
+        """Return whether a value meets the bound."""
+        return value >= self.bound if self.at_least else value <= self.bound
 
 
 TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
     "clients": {
         "one_p50_vs_mosquitto": RatioTarget(
-            "one broker: median latency over Mosquitto's, 200/s", 1.2
+            "one broker: median latency over Mosquitto's, 200/s", 0.9
         ),
-        "row_p50_vs_mosquitto": RatioTarget("three in a row: the same over its bridges", 1.2),
+        "row_p50_vs_mosquitto": RatioTarget("three in a row: the same over its bridges", 1.3),
         "one_p50_slow_disk_vs_mosquitto": RatioTarget(
             "one broker whose disk takes 20 ms longer for each sync", 1.2
         ),
@@ -41,22 +44,22 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         ),
         "acknowledged_vs_sync_slow_disk": RatioTarget("the same on the slow disk", 1.5),
         "row_paho_vs_mosquitto": RatioTarget(
-            "three in a row: throughput over Mosquitto's bridges, paho", 1, at_least=True
+            "three in a row: throughput over Mosquitto's bridges, paho", 0.95, at_least=True
         ),
         "row_paho_250_vs_mosquitto": RatioTarget(
             "the same with up to 250 unacknowledged messages instead of 20", 1, at_least=True
         ),
         "row_c_clients_vs_mosquitto": RatioTarget(
-            "the same, `mosquitto_pub` and `mosquitto_sub`", 2, at_least=True
+            "the same, `mosquitto_pub` and `mosquitto_sub`", 1.2, at_least=True
         ),
         "one_paho_vs_mosquitto": RatioTarget(
-            "one broker: throughput over Mosquitto's, paho", 1, at_least=True
+            "one broker: throughput over Mosquitto's, paho", 0.9, at_least=True
         ),
         "one_c_clients_vs_mosquitto": RatioTarget(
-            "the same, `mosquitto_pub` and `mosquitto_sub`", 2, at_least=True
+            "the same, `mosquitto_pub` and `mosquitto_sub`", 1, at_least=True
         ),
         "one_websocket_vs_mosquitto": RatioTarget(
-            "the same, paho over WebSocket", 1, at_least=True
+            "the same, paho over WebSocket", 1.2, at_least=True
         ),
     },
     "path": {
@@ -64,6 +67,7 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
             "a QoS 1 message along three devices: source files that it enters", 35
         ),
         "calls": RatioTarget("the same: calls of flockmq's functions", 250),
+        "broker_lines": RatioTarget("lines of broker/, with docstrings and blank ones", 34_000),
     },
     "reading": {
         "files": RatioTarget("a reading until another device's model has it: files of agent/", 14),

@@ -4,14 +4,15 @@ import asyncio
 
 import pytest
 
+from bench.bare.variants import VARIANTS
 from bench.benchmarks import chain
 from bench.common.obstacle_updates import updates, versions_problem
 from bench.systems.nats import Nats
 from bench.systems.zenoh import Zenoh
 
+THROUGHPUT = {"updates_per_s", "cpu_us_per_update"}
 FIGURES = {
-    "updates_per_s",
-    "cpu_us_per_update",
+    *THROUGHPUT,
     "p50_ms_200",
     "p99_ms_200",
     "p50_ms_2000",
@@ -44,7 +45,10 @@ def test_every_installed_system_delivers_every_update_in_order():
         if system.missing() is not None:
             assert figures == {"missing": system.missing()}
         else:
-            assert set(figures) == FIGURES
+            expected = THROUGHPUT if system.name in chain.THROUGHPUT_ONLY else FIGURES
+            if system.name in VARIANTS and Zenoh().missing() is None:
+                expected = expected | {"updates_per_s_vs_zenoh"}
+            assert set(figures) == expected
             # A window this short may end within one tick of the processor clock.
             assert all(value > 0 or name.startswith("cpu") for name, value in figures.items())
 

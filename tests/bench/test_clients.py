@@ -15,6 +15,7 @@ from bench.common.targets import TARGETS
 def test_clients_of_all_brokers_get_every_message():
     found = asyncio.run(clients.run(quick=True)).json()
     assert found["problems"] == []
-    assert set(found["systems"]) == {"disk", *BROKERS}
+    assert set(found["systems"]) == {"disk", *BROKERS, *clients.BARE_BROKERS}
+    assert all(found["systems"][name]["row_p50_vs_mosquitto"] > 0 for name in clients.BARE_BROKERS)
     assert set(found["ratios"]) >= set(TARGETS["clients"])
     assert all(ratio > 0 for ratio in found["ratios"].values())

@@ -3,9 +3,14 @@
 import json
 
 from bench import page
+from bench.bare.variants import VARIANTS
 from bench.common.targets import TARGETS, verdict
 
-HEAL = {"name": "heal", "ratios": {"converged_ms": 2_000.0, "bytes_over_missing": 1.25}}
+HEAL = {
+    "name": "heal",
+    "systems": {},
+    "ratios": {"converged_ms": 2_000.0, "bytes_over_missing": 1.25},
+}
 
 
 def test_results_replace_their_own_rows_only(tmp_path, monkeypatch):
@@ -23,6 +28,24 @@ def test_results_replace_their_own_rows_only(tmp_path, monkeypatch):
     assert (before, rest) == ("Before.", [other, "After."])
     assert converged.endswith("| 2,000 | at most 1,000: missed |")
     assert over.endswith("| 1.25 | at most 1.3: met |")
+
+
+def test_figures_that_were_not_measured_stay(tmp_path, monkeypatch):
+    kept = page.row("chain", "updates_per_s_vs_mosquitto", 30.0)
+    bare = "| `updates_per_s_vs_zenoh` | chain | at least 3 | {} | 2.5 | {} | - | - |"
+    target, result = tmp_path / "bench.md", tmp_path / "chain.json"
+    target.write_text("\n".join([kept, bare.format("**3.1**", "-")]))
+    systems = {"bare": {"updates_per_s_vs_zenoh": 2.0}, "no store": {"updates_per_s_vs_zenoh": 3.0}}
+    ratios = {"updates_per_s_vs_mosquitto": None}
+    result.write_text(json.dumps({"name": "chain", "systems": systems, "ratios": ratios}))
+    monkeypatch.setattr(page, "PAGE", target)
+    monkeypatch.setattr("sys.argv", ["page", str(result)])
+    assert page.main() == 0
+    assert target.read_text().splitlines() == [kept, bare.format("2", "**3**")]
+
+
+def test_page_has_a_column_for_every_variant_of_the_bare_programs():
+    assert f"| target | {' | '.join(VARIANTS)} |\n" in page.PAGE.read_text()
 
 
 def test_ratio_without_a_value_is_neither_met_nor_missed():
