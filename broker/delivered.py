@@ -38,6 +38,11 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
         return self.flags >> QOS_SHIFT & 3
 
     @property
+    def is_new_value(self) -> bool:
+        """Whether it is a retained value that this device has not had, and not one from its own disk."""
+        return self.retained and (not self.rebuild or self.incarnation > 0)
+
+    @property
     def via(self) -> int:
         """The mark of the bridge that it came in through; 0 if none."""
         return self.flags >> VIA_SHIFT

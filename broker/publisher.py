@@ -230,6 +230,8 @@ class Publisher:
     def deliver(self, event: Deliver) -> None:
         """Deliver to this device's sessions what the mesh delivers, unless they have it already."""
         if event.rebuild:
+            if event.incarnation and self._filters.count:  # 0: values from this device's disk
+                self._deliver_new_values(event)
             return
         route, is_heard = self._broker.route, self._filters.count > 0
         routed = self._routed if event.origin == self._device else ()
@@ -252,6 +254,23 @@ class Publisher:
                 source=(event.origin, message.clock, event.late),
                 via=flags >> VIA_SHIFT,
             )
+
+    def _deliver_new_values(self, history: Deliver) -> None:
+        """Deliver the present retained values of a history: the mesh leaves out those that this device has had."""
+        for message in history.messages:
+            entry = self._mesh.retained.get(message.topic) if message.retained else None
+            if entry is not None and entry.version == (message.rank, message.clock, history.origin):
+                passed_ms = (time.monotonic_ns() - history.made_ns) // MS if history.made_ns else 0
+                self._broker.route(
+                    message.topic,
+                    message.payload,
+                    entry.qos,
+                    retained=True,
+                    properties=reduce_expiry(message.properties, passed_ms),
+                    source=(history.origin, message.clock, True),
+                    via=message.flags >> VIA_SHIFT,
+                    is_history=True,
+                )
 
     def on_turn_end(self, *, unfinished: bool = False) -> None:
         """Reset for the next turn. While own messages are `unfinished`, those that sessions have are remembered."""

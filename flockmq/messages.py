@@ -142,7 +142,7 @@ class MessageStream:
         self._retained = deque(retained)
         """They are bounded by the fleet's retained topics, and are never dropped."""
         self._versions = dict(versions)
-        """Of the retained values, until a newer one arrives."""
+        """Of the retained values from before, until a live one arrives."""
         self._waiting: deque[Message] = deque()
         self._waiting_bytes = 0
         self._arrived = asyncio.Event()
@@ -193,6 +193,10 @@ class MessageStream:
             if version <= self._versions[message.topic]:
                 return
             del self._versions[message.topic]
+        elif message.retained and not message.payload:
+            return  # an earlier deletion of a value that the program has not had
+        if version is not None and message.retained:
+            self._versions[message.topic] = version
         self._add(message)
 
     def _add(self, message: Message) -> None:

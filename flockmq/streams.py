@@ -113,7 +113,7 @@ class Streams:
             if each.rebuild:
                 # From before this node's start. The mesh delivers a retained value only if it is new here.
                 entry = self._node.retained_entry(each.topic)
-                if entry is None or entry.version != version or not each.payload:
+                if entry is None or entry.version != version:
                     continue
             qos = cast("QoS", each.qos)
             message = Message(each.topic, each.payload, qos, each.rebuild, each.origin)

@@ -323,7 +323,7 @@ class Backbone:
     def _on_delivered(self, batch: list[Delivered]) -> None:
         now_ns = time.monotonic_ns()
         for message in batch:
-            if message.rebuild:
+            if message.rebuild and not message.is_new_value:
                 continue
             if not self._claims.include(message.topic):
                 clock = message.clock if message.retained else 0

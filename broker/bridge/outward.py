@@ -248,6 +248,8 @@ class Outward:
         if message.retained and not self._encoder.mqtt5:
             self._note_expiry(message)
         if message.rebuild:
+            if message.is_new_value and message.via != self._via and not self._other_active:
+                self.send_retained(message.topic)
             return
         if message.via == self._via:
             if message.retained and message.topic in self.queue.retained_topics:

@@ -46,7 +46,7 @@ class Deliver(NamedTuple):
     incarnation: int
     messages: list[Message]
     rebuild: bool
-    """Whether this is history: it feeds the world model, but is not delivered to MQTT subscribers or counted again."""
+    """Whether this is history: it feeds the world model. Subscribers get only its retained values that are new here."""
     made_ns: int = 0
     """When they were published, on this device's monotonic clock; 0 if they do not expire."""
     late: bool = False

@@ -3,6 +3,8 @@
 import asyncio
 from collections import Counter
 
+from msgspec.structs import replace
+
 from flockmq.broker.bridge import inward as bridge_inward
 from flockmq.broker.bridge.claims import Claim
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
@@ -129,6 +131,14 @@ def value(topic, payload, clock, *, expiry_s=0, rebuild=False):
     made_ns = 10**12 if expiry_s else 0
     flags = 1 << QOS_SHIFT | FLAG_RETAINED
     return Delivered("b", 1, clock, 0, topic, payload, True, rebuild, flags, made_ns, properties)
+
+
+def test_value_that_a_new_gateway_learns_as_history_is_sent_and_one_from_its_disk_is_not():
+    both = (Filter("#", 0),)
+    outward = Outward(BridgeFilters(both, both), NothingRetained(), 7, lambda *_: None, Counter())
+    outward.on_delivered(value("learnt", b"1", 1, rebuild=True))
+    outward.on_delivered(replace(value("stored", b"1", 2, rebuild=True), incarnation=0))
+    assert outward.unsent_topics() == ["learnt"]
 
 
 def test_expired_value_is_deleted_at_an_older_broker_only_if_that_still_has_it(monkeypatch):

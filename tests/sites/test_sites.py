@@ -16,6 +16,7 @@ from flockmq.agent.payloads.junction import reading_of_counts
 from flockmq.agent.sites.elsewhere import READINGS_SERVICE, SERVICE
 from flockmq.broker.calls.calls import Calls
 from flockmq.broker.errors import CallFailed
+from flockmq.broker.links.link import Neighbour
 from flockmq.broker.permissions import client_may_publish
 from tests.foreign.brokers import foreign, needs_mosquitto, needs_nats
 from tests.sites.fleets import backbone, obstacle, site, wishes
@@ -305,3 +306,25 @@ def test_only_gateways_pass_on_messages_of_other_sites(tmp_path):
     for topic in (*services, "wanted/s-2"):
         assert not client_may_publish(f"flock/v1/south/{topic}", "s-2", None, secured=False)
     assert client_may_publish("flock/v1/south/call/s-1/lamp/s-2/1", "s-2", None, secured=False)
+
+
+@pytest.mark.slow
+@needs_mosquitto
+def test_new_gateway_tells_what_it_learns_of_its_site_after_it_was_asked(tmp_path):
+    """Its first link comes later than its connection to the broker, and brings the values as history."""
+
+    async def story():
+        async with (
+            foreign("mosquitto", tmp_path) as broker,
+            site(tmp_path, "north", [], ["n-2", "n-3"], port=broker.port) as others,
+            site(tmp_path, "north", ["n-1"], port=broker.port) as north,
+            site(tmp_path, "south", ["s-1"], port=broker.port) as south,
+            aiomqtt.Client("127.0.0.1", south["s-1"].node.port) as client,
+        ):
+            await client.subscribe("flock/v1/north/status/+", qos=1)
+            await first(client, lambda message: message.topic.matches("+/+/+/+/n-1"))
+            await until(lambda: not others["n-2"].node.joining, "a site that has a history")
+            north["n-1"].node.dial(Neighbour("n-2", "127.0.0.1", others["n-2"].node.port))
+            await first(client, lambda message: message.topic.matches("+/+/+/+/n-3"))
+
+    asyncio.run(story())

@@ -160,12 +160,13 @@ class Router:
         source: MessageSource | None = None,
         named: int = 0,
         via: int = 0,
+        is_history: bool = False,
     ) -> None:
         """Deliver a live message to the sessions that subscribed.
 
         RETAIN is 0 (3.3.1.3), except for bridges: they receive it as it was published, and nothing that they published
         themselves. Subscriptions of MQTT 5 can ask for the same. For `named`, see `Trie.match`. `via` is the mark
-        of the bridge that it came in through.
+        of the bridge that it came in through. Work queues get no history, since its jobs were done elsewhere.
         """
         targets, field = self.trie.match(topic, named)
         if not targets:
@@ -185,11 +186,11 @@ class Router:
         for session, granted, options in targets:
             if not isinstance(session, Session):
                 if isinstance(session, SharedSubscription):
-                    flags = qos << 1 | retained | expires
-                    self.shares.offer(session, flags, field, payload, properties, source)
+                    if not is_history:
+                        flags = qos << 1 | retained | expires
+                        self.shares.offer(session, flags, field, payload, properties, source)
                 elif session.wants(topic, qos, via) and classify(topic).route is not Route.UNICAST:
-                    # Calls are of no use later.
-                    readers.append(session)
+                    readers.append(session)  # calls are of no use later
                 continue
             if session.is_removed:  # its last filters are being removed
                 continue
