@@ -50,7 +50,7 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
 
 def batch_of(event: Deliver) -> list[Delivered]:
     """Return the messages that one event of the mesh delivers, in order."""
-    origin, incarnation, messages, rebuild, made_ns, _ = event
+    origin, incarnation, messages, rebuild, made_ns, _, _ = event
     return [
         Delivered(
             origin,

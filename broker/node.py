@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from flockmq.broker.identity.trust import TlsAt
     from flockmq.broker.identity.users import UsersAt
     from flockmq.broker.links.link import Neighbour
-    from flockmq.broker.mesh.events import Undelivered
+    from flockmq.broker.mesh.events import Event, Undelivered
     from flockmq.broker.mesh.retained.retained_map import Entry
     from flockmq.broker.payload import Payload
     from flockmq.broker.publisher import FindCurrent
@@ -246,6 +246,10 @@ class Node:
     def watch_undelivered(self, callback: Callable[[Undelivered], None]) -> None:
         """Call back with each own unicast message that was not acknowledged by its deadline."""
         self._turn.watch_undelivered(callback)
+
+    def watch_events(self, callback: Callable[[Event], None]) -> None:
+        """Call back with each event of the mesh before it is routed. What that logs is in the turn's commit."""
+        self._turn.event_watchers.append(callback)
 
     def watch_syncs(self, callback: Callable[[float], None]) -> None:
         """Call back with the duration of each disk sync, in seconds."""

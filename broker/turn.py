@@ -218,6 +218,8 @@ class Turn:
         self._prefixes: tuple[str, ...] = ()
         """How the topics begin that any of the subscribers wants."""
         self._undelivered_watchers: list[Callable[[Undelivered], None]] = []
+        self.event_watchers: list[Callable[[Event], None]] = []
+        """See `Node.watch_events`."""
         self._congestion_ended = asyncio.Event()
         self._messages = self._last_messages = 0
         """How many messages this turn and the last one have delivered."""
@@ -325,6 +327,8 @@ class Turn:
         events = self._mesh.events
         while events:
             event = events.popleft()
+            for watcher in self.event_watchers:
+                watcher(event)
             if not isinstance(event, Deliver):
                 self._events.append(event)
                 continue

@@ -18,7 +18,7 @@ from flockmq.broker.mesh.wire.bundle import (  # msgspec reads the types of what
 from flockmq.broker.mesh.wire.pieces import is_large
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.wire.bundle import Message
+    from flockmq.broker.mesh.wire.bundle import Header, Message
 
 __all__ = [
     "Changes",
@@ -51,6 +51,8 @@ class Deliver(NamedTuple):
     """When they were published, on this device's monotonic clock; 0 if they do not expire."""
     late: bool = False
     """Whether a neighbour has sent them again on request, so they may be older than what came before."""
+    header: Header | None = None
+    """Of the bundle that has brought them, or their last piece; None if they come from no stream."""
 
 
 class Replaced(NamedTuple):

@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from flockmq.broker.mesh.peer.peer import Peer, PeerStatistics
     from flockmq.broker.mesh.spread.log import Stored
     from flockmq.broker.mesh.spread.streams import SequenceWindow
-    from flockmq.broker.mesh.wire.bundle import Message, Position, Stream, UnicastId
+    from flockmq.broker.mesh.wire.bundle import Header, Message, Position, Stream, UnicastId
     from flockmq.broker.mesh.wire.tags import Authenticator
 
 __all__ = ["MeshStatistics", "RandomChoice", "RelayedUnicast", "State"]
@@ -355,11 +355,14 @@ class State:
         rebuild: bool = False,
         made_ns: int = 0,
         late: bool = False,
+        header: Header | None = None,
     ) -> None:
         """Deliver messages to this device's subscribers."""
         if messages:
             self.counters["rebuilt" if rebuild else "delivered"] += len(messages)
-            self.events.append(Deliver(origin, incarnation, messages, rebuild, made_ns, late))
+            self.events.append(
+                Deliver(origin, incarnation, messages, rebuild, made_ns, late, header)
+            )
 
     def statistics(self) -> MeshStatistics:
         """Return the counters since the start."""

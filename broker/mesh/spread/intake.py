@@ -122,7 +122,7 @@ class Intake:
         if self._guard.checks:
             state.store_proofs(stored, messages)
         made_ns = now_ns if header.lifetime_ms else 0
-        state.deliver(state.device, header.incarnation, messages, made_ns=made_ns)
+        state.deliver(state.device, header.incarnation, messages, made_ns=made_ns, header=header)
 
     def _complete_value(self, message: Message) -> list[Message]:
         """Store a large retained value of this device, whose last piece is on its way. Returns what to deliver."""
@@ -294,6 +294,7 @@ class Intake:
             rebuild=rebuild,
             made_ns=_made_ns(stored) if header.lifetime_ms else 0,
             late=stored.hops == RESENT,
+            header=header,
         )
 
     def _current(
@@ -359,6 +360,7 @@ class Intake:
                 rebuild=rebuild or self._guard.predates_join(header, now_ns),
                 made_ns=made_ns if large.lifetime_ms else 0,
                 late=stored.hops == RESENT,
+                header=header,
             )
 
     def _published_ns(self, stored: Stored, message: Message, now_ns: int, *, rebuild: bool) -> int:
