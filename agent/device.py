@@ -26,7 +26,7 @@ from flockmq.agent.network.device_node import (
 )
 from flockmq.agent.parts import Home, Parts
 from flockmq.agent.publishing.local_device import LocalDevice
-from flockmq.agent.sensors.device_sensors import make_sensors
+from flockmq.agent.sensors.configured import make_sensors
 from flockmq.agent.world.changes import WorldChanges
 from flockmq.agent.world.current import current_values
 from flockmq.agent.world.newest_readings import NewestReadings
@@ -61,8 +61,6 @@ __all__ = ["Device"]
 
 logger = logging.getLogger(__name__)
 
-_SENSOR_HAS: Final = ("observations", "ttl_ms")
-
 
 class _Listed(NamedTuple):
     """A part that devices may have."""
@@ -82,7 +80,8 @@ PARTS: Final = (
     _Listed("network", "network.device_network:DeviceNetwork"),
     _Listed("periodic", "publishing.periodic:PeriodicPublisher"),
     _Listed("reports", "publishing.device_reports:DeviceReports"),
-    _Listed("home assistant", "publishing.home_assistant:HomeAssistant"),
+    _Listed("former home assistant", "publishing.home_assistant_topics:FormerTopics"),
+    _Listed("home assistant", "publishing.home_assistant:HomeAssistant", lambda home: home.config.home_assistant),
     _Listed("observer", "reports.observing:Observing", lambda home: home.observer is not None),
     _Listed("history", "history.device_history:DeviceHistory", lambda home: home.config.history or home.config.http),
     _Listed("settings", "settings.device_settings:DeviceSettings"),
@@ -95,7 +94,7 @@ PARTS: Final = (
     _Listed("http", "http.device_http:DeviceHttp", lambda home: home.config.http),
     _Listed("open inference", "open_inference.device_open_inference:DeviceOpenInference",
             lambda home: home.config.http and _shares(home)),
-    _Listed("sensors", "sensors.device_sensors:DeviceSensors"),
+    _Listed("sensors", "sensors.device_sensors:DeviceSensors", lambda home: home.sensors),
 )
 """In the order of their start. A part may use those above it."""
 # fmt: on
@@ -135,17 +134,7 @@ class Device(Startable):
         self._is_started = False
         self._stopping: asyncio.Task[None] | None = None
         """Stops the device; None before `stop`."""
-        sensors = make_sensors(config)
-        if sensor is not None:
-            if isinstance(sensor, type) or not all(hasattr(sensor, each) for each in _SENSOR_HAS):
-                raise ConfigError(
-                    f"sensor={sensor!r:.80} is no sensor; pass an object with `observations` and `ttl_ms`"
-                )
-            if "" in sensors:
-                raise ConfigError(
-                    "there are a sensor= and a [sensor]; name the latter, or remove one"
-                )
-            sensors[""] = sensor
+        sensors = make_sensors(config, sensor)
         self.world = World(config.site, config.device)
         store = Store(
             Path(config.state),
@@ -218,7 +207,8 @@ class Device(Startable):
 
     def stop_sensors(self) -> None:
         """Stop the sensors only."""
-        self._parts.cancel("sensors")
+        if self._home.sensors:
+            self._parts.cancel("sensors")
 
     def clock(self) -> int:
         """Return the hybrid logical clock's time."""

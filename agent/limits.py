@@ -57,3 +57,11 @@ LAG_TOLERATED_NS: Final = 250_000_000
 """A quarter of a heartbeat interval. A later event loop also processes heartbeats late. Guess."""
 HEALTH_MAX: Final = 7
 """Makes every time-out at most eight times as long; memberlist's awareness multiplier."""
+
+# The device's own model
+DEADLINE_MS: Final = 1_000
+"""Maximum age of a reading when its inference starts. An inference message lives as long in the mesh (topics.md), so a
+later result would reach no other device."""
+STATE_AGE_MAX_MS: Final = 10_000
+"""Maximum age of the other devices' state in an inference. Three lifetimes of a reading in the mesh, so two may be
+lost. The traffic features use state that is half as old at most (agent/junctions/forecast.py). A guess with margin."""

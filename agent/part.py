@@ -6,7 +6,9 @@ and overrides what it needs. All is called on the device's event loop. `parts.py
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import msgspec
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
@@ -23,6 +25,7 @@ __all__ = [
     "Counted",
     "Current",
     "Decided",
+    "Drills",
     "Judged",
     "LinkChanged",
     "Listeners",
@@ -38,6 +41,7 @@ __all__ = [
 
 Listeners: TypeAlias = "Mapping[Any, Callable[..., None]]"
 Runs: TypeAlias = "Mapping[str, Callable[[], Awaitable[None]]]"
+Drills: TypeAlias = "Mapping[str, Callable[[str], None]]"
 Current: TypeAlias = "Iterable[tuple[str, bytes, int]]"
 
 
@@ -84,34 +88,42 @@ class Part:
     def routes(self, routes: HttpRoutes) -> None:
         """Add its routes to the HTTP server, if the device has one."""
 
+    def drills(self) -> Drills:
+        """Return what operators may ask for on the page, by name. Each gets the device or model that it is about."""
+        return {}
 
-class Batch(NamedTuple):
+
+class Event(msgspec.Struct, frozen=True):
+    """Something that one part tells the others. A named tuple would take three times the memory for each kind."""
+
+
+class Batch(Event, frozen=True):
     """Messages have arrived together, and the world has them."""
 
     messages: Sequence[Delivered]
     outcomes: Sequence[Outcome]
 
 
-class LinkChanged(NamedTuple):
+class LinkChanged(Event, frozen=True):
     """A link to a neighbour has gone up or down."""
 
     peer: str
     up: bool
 
 
-class Observed(NamedTuple):
+class Observed(Event, frozen=True):
     """A sensor of this device has given an observation."""
 
     observation: Observation
 
 
-class Counted(NamedTuple):
+class Counted(Event, frozen=True):
     """A sensor of this device adds to the fleet's counters, or obstacles have come into its sight."""
 
     counts: Sequence[tuple[str, int]]
 
 
-class ObstaclePublished(NamedTuple):
+class ObstaclePublished(Event, frozen=True):
     """An obstacle event of this device is stored."""
 
     key: str
@@ -119,14 +131,14 @@ class ObstaclePublished(NamedTuple):
     published_ns: int
 
 
-class Decided(NamedTuple):
+class Decided(Event, frozen=True):
     """The device's own model has given a result."""
 
     latency_ns: int
     """From the capture of the reading."""
 
 
-class Judged(NamedTuple):
+class Judged(Event, frozen=True):
     """A forecast was compared with what came true; errors are sums over `values` values."""
 
     error: float
@@ -134,7 +146,7 @@ class Judged(NamedTuple):
     values: int
 
 
-class ModelRuns(NamedTuple):
+class ModelRuns(Event, frozen=True):
     """A version of a model runs on this device."""
 
     name: str
@@ -142,17 +154,17 @@ class ModelRuns(NamedTuple):
     sha256: str
 
 
-class OffersChanged(NamedTuple):
+class OffersChanged(Event, frozen=True):
     """The device runs other models for others than before, so its resources cannot wait."""
 
 
-class Note(NamedTuple):
+class Note(Event, frozen=True):
     """Something that belongs to the events on the page."""
 
     text: str
 
 
-class Reported(NamedTuple):
+class Reported(Event, frozen=True):
     """The device has published its report, as it does each second."""
 
     report: Mapping[str, Any]

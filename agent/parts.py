@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from flockmq.agent.interfaces.sensor import Sensor
     from flockmq.agent.messages import Resources
     from flockmq.agent.observer import Observer
-    from flockmq.agent.part import Part
+    from flockmq.agent.part import Drills, Part
     from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.world.world import World
     from flockmq.broker.calls.calls import Calls
@@ -100,6 +100,11 @@ class _Guard:
         if (now_s := time.monotonic()) >= self.log_at_s:
             self.log_at_s = now_s + PAUSE_S_MAX
             logger.error("%s: %s has failed: %s", self.device, self.name, traceback_of(error))
+
+    def call(self, function: Callable[..., None], *arguments: object) -> None:
+        """Call a function of the part."""
+        with self:
+            function(*arguments)
 
     async def start(self) -> None:
         """Start the part and its tasks."""
@@ -264,3 +269,11 @@ class Parts:
         for guard in self._guards.values():
             with guard as part:
                 part.routes(routes)
+
+    def drills(self) -> Drills:
+        """Return the drills."""
+        found: dict[str, Callable[[str], None]] = {}
+        for guard in self._guards.values():
+            with guard as part:
+                found |= {name: partial(guard.call, run) for name, run in part.drills().items()}
+        return found

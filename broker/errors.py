@@ -16,6 +16,7 @@
     ├── UsersUnusable       the file of a device's users cannot be read or written
     ├── AuthorityUnusable   the fleet's authority cannot do what was requested
     ├── IdentityUnusable    this device's certificate or key cannot be used
+    ├── NotAdmitted         a peer or client may not connect with its certificate
     ├── EnrolmentFailed     a device was not enrolled
     ├── CallError           a call to another device returned no result
     │   ├── Unreachable     there is no route to the device
@@ -114,6 +115,20 @@ class AuthorityUnusable(FlockmqError):
 
 class IdentityUnusable(FlockmqError):
     """This device's certificate or key cannot be used. The text never contains the key."""
+
+
+class NotAdmitted(FlockmqError):
+    """A peer or client may not connect.
+
+    Args:
+        reason: Why; refused connections are counted by it.
+        who: Name and address, as far as they are known.
+        advice: What to do about it, for people.
+    """
+
+    def __init__(self, reason: str, who: str, advice: str = "") -> None:
+        super().__init__(f"{who}: {reason}{advice}")
+        self.reason = reason
 
 
 class EnrolmentFailed(FlockmqError):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.identity.trust import NotAdmitted
+from flockmq.broker.errors import NotAdmitted
 
 if TYPE_CHECKING:
     from flockmq.broker.identity.trust import Trust

@@ -7,7 +7,7 @@ from msgspec import Meta
 
 from flockmq.agent.config.sensors import Factory
 from flockmq.agent.config.types import ConfigTable, Id
-from flockmq.agent.infer.limits import DEADLINE_MS, STATE_AGE_MAX_MS
+from flockmq.agent.limits import DEADLINE_MS, STATE_AGE_MAX_MS
 
 __all__ = ["EDGE_TPU_PATTERN", "LearnConfig", "ModelConfig"]
 

@@ -42,7 +42,7 @@ class DeviceHttp(Part):
             world,
             history.journal,
             history.recorder,
-            home.observer,
+            home.parts.drills(),
             _operator(config, home.tls.trust if home.tls is not None else None),
             sites,
             learns=config.learn is not None,

@@ -7,25 +7,17 @@ with an error that names it; the device continues. Each number was measured, tak
 from dataclasses import dataclass, replace
 from typing import Final, Self
 
+from flockmq.agent.limits import DEADLINE_MS, STATE_AGE_MAX_MS
+
 __all__ = [
-    "DEADLINE_MS",
     "LATE_TRIES_MAX",
     "PUBLISHED_VALUES_MAX",
     "ROWS_MAX",
-    "STATE_AGE_MAX_MS",
     "TENSORS_MAX",
     "TEXT_CHARACTERS_MAX",
     "InferenceLimits",
     "LoopLimits",
 ]
-
-DEADLINE_MS: Final = 1_000
-"""Maximum age of a reading when its inference starts. An inference message lives as long in the mesh (topics.md), so a
-later result would reach no other device."""
-STATE_AGE_MAX_MS: Final = 10_000
-"""Maximum age of the other devices' state in an inference. Three lifetimes of a reading in the mesh, so two may be
-lost. The traffic features use state that is half as old at most (agent/junctions/forecast.py). A guess with margin."""
-
 
 ROWS_MAX: Final = 256
 """Rows of one inference. Small models gain little from larger batches, and the other readings wait meanwhile. Guess."""

@@ -250,7 +250,7 @@ class OwnModel:
         """Run the model if one of the values at `paths` is in a batch that the world has applied."""
         messages = [
             message
-            for message, outcome in zip(*batch, strict=True)
+            for message, outcome in zip(batch.messages, batch.outcomes, strict=True)
             if outcome is Outcome.APPLIED
             and any(matches(message.topic) for matches in self._followed)
         ]

@@ -1,4 +1,4 @@
-"""The part that finds a device's neighbours, and applies what the fleet's authority publishes."""
+"""The part that finds a device's neighbours, answers their traces, and applies what the fleet's authority publishes."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -13,12 +13,13 @@ from flockmq.agent.part import LinkChanged, Part, Reported
 from flockmq.agent.reports.report import identity_report
 from flockmq.broker.discovery.introduction import DEVICE_TOPIC, introduction
 from flockmq.broker.discovery.neighbourhood import Neighbourhood
-from flockmq.broker.identity.credentials import Credentials
+from flockmq.broker.tracing.service import serve_traces
 
 if TYPE_CHECKING:
     from flockmq.agent.part import Listeners, Runs
     from flockmq.agent.parts import Home
     from flockmq.broker.delivered import Delivered
+    from flockmq.broker.identity.credentials import Credentials
 
 __all__ = ["DeviceNetwork"]
 
@@ -32,12 +33,15 @@ class DeviceNetwork(Part):
         self.trust = tls.trust if tls is not None else None
         self.credentials: Credentials | None = None
         if tls is not None:
+            from flockmq.broker.identity.credentials import Credentials  # noqa: PLC0415 - only with an identity
+
             self.credentials = Credentials(home.node, tls.trust, config.site, tls.seals)
         host = config.broker.host if config.tls is None else config.tls.host
         self.neighbourhood = Neighbourhood(
             home.node, neighbourhood_settings(config), host, trust=self.trust
         )
         home.node.watch_links(lambda peer, up: home.parts.tell(LinkChanged(peer, up)))
+        serve_traces(home.node, home.calls, self._is_read)
 
     def listens(self) -> Listeners:
         return {Reported: self._on_reported, "model": self._on_model}
@@ -57,6 +61,10 @@ class DeviceNetwork(Part):
         report |= self.neighbourhood.report()
         if self.trust is not None and self.credentials is not None:
             report["identity"] = identity_report(self.trust, self.credentials)
+
+    def _is_read(self, topic: str) -> bool:
+        sensors = self._home.parts.get("sensors")
+        return sensors is not None and sensors.read(topic)
 
     def _on_model(self, message: Delivered, _: object) -> None:
         """Let any version follow one that the mesh has dropped, as its operator is revoked: nobody else can delete."""

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from flockmq.agent.config.addresses import parse_address
 from flockmq.broker.discovery.neighbourhood import NeighbourhoodSettings
-from flockmq.broker.identity.device_identity import identity_of
 from flockmq.broker.identity.users import Anonymous, Users, UsersAt
 from flockmq.broker.links.link import Neighbour
 from flockmq.broker.node import Node
@@ -52,6 +51,8 @@ def identity_from(config: Config) -> TlsAt | None:
     tls = config.tls
     if tls is None:
         return None
+    from flockmq.broker.identity.device_identity import identity_of  # noqa: PLC0415 - only with an identity
+
     folder, strength = Path(tls.identity), Strength(tls.tags)
     return identity_of(
         config.device,

@@ -11,12 +11,12 @@ import grpc
 from flockmq.agent.http.client import HttpClient, name_and_password
 from flockmq.agent.open_inference.errors import InferenceRefused, Reason
 from flockmq.broker.embedded.admission.logins import ConnectRefused
+from flockmq.broker.errors import NotAdmitted
 from flockmq.broker.identity.certificates import verify_member
 from flockmq.broker.identity.folder import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE
 from flockmq.broker.identity.identity import CertificateInvalid
 from flockmq.broker.identity.pem import read_authority, read_pem
 from flockmq.broker.identity.secret_file import read_secret
-from flockmq.broker.identity.trust import NotAdmitted
 from flockmq.broker.rights import Right, may
 
 if TYPE_CHECKING:

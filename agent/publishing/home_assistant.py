@@ -23,6 +23,8 @@ import orjson
 from flockmq.agent.config.addresses import is_loopback
 from flockmq.agent.interfaces.sensor import UNNAMED, WORKING_STATES, silent_sensors
 from flockmq.agent.part import Part
+from flockmq.agent.publishing.home_assistant_entities import DeviceEntities
+from flockmq.agent.publishing.home_assistant_topics import device_id, topics_below
 from flockmq.broker import topic_names
 from flockmq.broker.errors import Refused
 from flockmq.version import version
@@ -31,9 +33,8 @@ if TYPE_CHECKING:
     from flockmq.agent.config.config import HttpConfig
     from flockmq.agent.part import Runs
     from flockmq.agent.parts import Home
-    from flockmq.broker.node import Node
 
-__all__ = ["HomeAssistant", "home_assistant_topics"]
+__all__ = ["HomeAssistant"]
 
 INTERVAL_S: Final = 1.0
 """How often obstacles are compared with those published last. Also limits what a busy road writes to disks."""
@@ -65,16 +66,14 @@ class _Described(msgspec.Struct):
 
 
 class HomeAssistant(Part):
-    """Publishes what Home Assistant needs to know about one device.
-
-    Without `[home_assistant]`, earlier descriptions are deleted and nothing is published.
-    """
+    """Publishes what Home Assistant needs to know about a device with `[home_assistant]`."""
 
     def __init__(self, home: Home) -> None:
         self._here = home.here
         self._world = home.world
         config = home.config
-        self._prefix = config.home_assistant.prefix if config.home_assistant is not None else None
+        assert config.home_assistant is not None, "there is [home_assistant]"
+        self._prefix = config.home_assistant.prefix
         self._model = config.model.name if config.model is not None else None
         self._rules = [rule.name for rule in config.rule]
         self._hourly = [each.name for each in config.hourly]
@@ -95,42 +94,11 @@ class HomeAssistant(Part):
         report["crowds"] |= self._crowds
 
     async def _run(self) -> None:
-        """Delete what was published under earlier settings, and publish changes until cancelled."""
-        ends = _ends(self._here.site, self._here.device)
-        if self._prefix is None:
-            await self._delete_others(())
-        else:
-            config, obstacles, rules = (self._prefix + end for end in ends)
-            topics = (config, obstacles, rules) if self._rules else (config, obstacles)
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._delete_others(topics))
-                await self._publish_changes(config, obstacles, rules)
-
-    async def _delete_others(self, topics: tuple[str, ...]) -> None:
-        """Delete all but these topics, and again what a limit refuses.
-
-        A device that lost its disk gets the others from the mesh first.
-        """
-        here = self._here
-        node = here.node
-        while True:
-            was_joining = node.joining
-            found = home_assistant_topics(node, here.site, here.device)
-            deleted = [here.delete(topic) for topic in found if topic not in topics]
-            if all(deleted) and not was_joining:
-                return
-            await asyncio.sleep(INTERVAL_S)
-            while node.joining:  # noqa: ASYNC110 - only the mesh knows, and it takes a second
-                await asyncio.sleep(INTERVAL_S)
-
-    async def _publish_changes(
-        self, config_topic: str, obstacles_topic: str, rules_topic: str
-    ) -> None:
+        """Publish changes until cancelled."""
         here = self._here
         site, device = here.site, here.device
+        config_topic, obstacles_topic, rules_topic = topics_below(self._prefix, site, device)
         described = _description(site, device, self._model, obstacles_topic, self._page)
-        from flockmq.agent.publishing.home_assistant_entities import DeviceEntities  # noqa: PLC0415 - few devices need it
-
         before = self._described_before(config_topic)
         entities = DeviceEntities(site, device, self._rules, self._hourly, before)
         fixed = described["components"] | entities.of_rules() | entities.of_hourly()
@@ -180,7 +148,7 @@ class HomeAssistant(Part):
                 "name": f"Sensor {name}",
                 "device_class": "problem",
                 "entity_category": "diagnostic",
-                "unique_id": f"{_id(site, device)}_{_SENSOR}{name}",
+                "unique_id": f"{device_id(site, device)}_{_SENSOR}{name}",
                 "state_topic": topic_names.resources_topic(site=site, device=device),
                 "value_template": f"{{{{ 'OFF' if {state} in {WORKING_STATES} else 'ON' }}}}",
             }
@@ -193,7 +161,7 @@ class HomeAssistant(Part):
             f"{_RULE}{rule}_on": {
                 "platform": "binary_sensor",
                 "name": f"Rule {rule} is on",
-                "unique_id": f"{_id(site, device)}_{_RULE}{rule}_on",
+                "unique_id": f"{device_id(site, device)}_{_RULE}{rule}_on",
                 "state_topic": topic,
                 "value_template": f"{{{{ 'ON' if value_json['{rule}'] else 'OFF' }}}}",
             }
@@ -215,7 +183,7 @@ class HomeAssistant(Part):
             f"{_PICTURE}{name}": {
                 "platform": "image",
                 "name": f"Picture {name}",
-                "unique_id": f"{_id(site, device)}_{_PICTURE}{name}",
+                "unique_id": f"{device_id(site, device)}_{_PICTURE}{name}",
                 "image_topic": topic_names.picture_topic(site=site, device=device, sensor=name),
                 "content_type": "image/jpeg",
             }
@@ -271,30 +239,12 @@ def _former_entities(
     return dict(former[-FORMER_MAX:])
 
 
-def home_assistant_topics(node: Node, site: str, device: str) -> list[str]:
-    """Return the topics that a device has published for Home Assistant, under any prefix; descriptions first."""
-    ends = _ends(site, device)
-    values = node.retained_entries("#")
-    return sorted(topic for topic, payload, _ in values if payload and topic.endswith(ends))
-
-
-def _id(site: str, device: str) -> str:
-    """Return the device's id in Home Assistant. Ids of flockmq have no underscore, so it is unique."""
-    return f"flockmq_{site}_{device}"
-
-
 def _machine() -> str:
     """Return the kind of machine, such as `Raspberry Pi 4 Model B`, if the kernel tells."""
     try:
         return _MODEL_FILE.read_text(errors="replace").strip("\0 \n")[:64] or "edge AI device"
     except OSError:
         return "edge AI device"
-
-
-def _ends(site: str, device: str) -> tuple[str, str, str]:
-    """Return the topics of the description, the obstacles and the rules, after the prefix."""
-    start = f"/device/{_id(site, device)}"
-    return f"{start}/config", f"{start}/obstacles", f"{start}/rules"
 
 
 def _page(http: HttpConfig | None) -> str | None:
@@ -369,14 +319,14 @@ def _description(
             **available,
         }
     for key, component in components.items():
-        component["unique_id"] = f"{_id(site, device)}_{key}"
+        component["unique_id"] = f"{device_id(site, device)}_{key}"
     if model is None:
         components["model"] = {"platform": "sensor"}  # deletes the entity of an earlier model
     about = {"manufacturer": "flockmq", "model": _machine(), "sw_version": version()}
     if page is not None:
         about["configuration_url"] = page
     return {
-        "device": {"identifiers": [_id(site, device)], "name": device, **about},
+        "device": {"identifiers": [device_id(site, device)], "name": device, **about},
         "origin": {"name": "flockmq", "sw_version": version()},
         "components": components,
     }

@@ -9,7 +9,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from flockmq.agent.messages import CLASSES, OF_A_DEVICE
-from flockmq.agent.publishing.home_assistant import home_assistant_topics
+from flockmq.agent.publishing.home_assistant_topics import home_assistant_topics
 from flockmq.broker import topic_names
 
 if TYPE_CHECKING:

@@ -5,14 +5,17 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import TYPE_CHECKING
+
+from msgspec.structs import astuple
 
 from flockmq.agent.messages import Obstacle, PayloadInvalid, decode
 from flockmq.agent.part import Decided, Judged, LinkChanged, ModelRuns, ObstaclePublished, Part
 from flockmq.broker import topics
 
 if TYPE_CHECKING:
-    from flockmq.agent.part import Listeners
+    from flockmq.agent.part import Drills, Listeners
     from flockmq.agent.parts import Home
     from flockmq.broker.delivered import Delivered
 
@@ -31,14 +34,17 @@ class Observing(Part):
         observer = self._observer
         return {
             "obstacle": self._on_obstacle,
-            ObstaclePublished: lambda event: observer.obstacle_published(*event),
-            Decided: lambda event: observer.decided(*event),
-            Judged: lambda event: observer.forecast_judged(*event),
-            ModelRuns: lambda event: observer.model_active(*event),
+            ObstaclePublished: lambda event: observer.obstacle_published(*astuple(event)),
+            Decided: lambda event: observer.decided(event.latency_ns),
+            Judged: lambda event: observer.forecast_judged(*astuple(event)),
+            ModelRuns: lambda event: observer.model_active(*astuple(event)),
             LinkChanged: lambda link: observer.link_changed(
                 link.peer, link.up, time.monotonic_ns()
             ),
         }
+
+    def drills(self) -> Drills:
+        return {name: partial(self._observer.request_drill, name) for name in self._observer.drills}
 
     def _on_obstacle(self, message: Delivered, _: object) -> None:
         if message.origin == self._device:

@@ -15,9 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from flockmq.agent.config.factories import call_factory
-from flockmq.agent.errors import AgentError
-from flockmq.agent.interfaces.sensor import UNNAMED, KnowsName, Sensor
+from flockmq.agent.interfaces.sensor import UNNAMED
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_CHARACTERS_MAX
 from flockmq.agent.messages import Obstacle, PayloadInvalid, decode
 from flockmq.agent.part import Part
@@ -26,36 +24,14 @@ from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
 from flockmq.agent.sensors.observations import PublishingSensor
 from flockmq.agent.sensors.regular_readings import RegularReadings
 from flockmq.broker import topics
-from flockmq.broker.tracing.service import serve_traces
 
 if TYPE_CHECKING:
-    from flockmq.agent.config.config import Config
     from flockmq.agent.messages import Resources
     from flockmq.agent.part import Listeners, Runs
     from flockmq.agent.parts import Home
     from flockmq.broker.delivered import Delivered
 
-__all__ = ["DeviceSensors", "make_sensors"]
-
-
-def make_sensors(config: Config) -> dict[str, Sensor]:
-    """Create the sensors of device.toml, by name; that of one without a name is empty.
-
-    Raises:
-        AgentError: One of them cannot be used.
-    """
-    sensors: dict[str, Sensor] = {}
-    for each in config.sensors:
-        try:
-            made = call_factory(each.factory, config.device, each.options, Sensor)
-        except AgentError as error:
-            if not each.name:
-                raise
-            raise type(error)(f"sensor {each.name}: {error}") from error
-        if isinstance(made, KnowsName):
-            made.take_name(each.name)
-        sensors[each.name] = made
-    return sensors
+__all__ = ["DeviceSensors"]
 
 
 class DeviceSensors(Part):
@@ -78,8 +54,7 @@ class DeviceSensors(Part):
             for each in self._sensors.values()
             if isinstance(each.sensor, HearsClients)
         ]
-        messages = ClientMessages(home.node, hearing) if hearing else None
-        serve_traces(home.node, home.calls, lambda topic: bool(messages and messages.read(topic)))
+        self._messages = ClientMessages(home.node, hearing) if hearing else None
         inference = home.parts.get("inference")
         if inference is not None and inference.shared_inference is not None:
             for sensor in home.sensors.values():
@@ -87,14 +62,18 @@ class DeviceSensors(Part):
                     sensor.use(inference.shared_inference.models)
 
     def listens(self) -> Listeners:
-        return {"obstacle": self._resume} if self._sensors else {}
+        return {"obstacle": self._resume}
 
     def runs(self) -> Runs:
         runs = {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
-        return runs | {"regular readings": self._regular.run} if runs else runs
+        return runs | {"regular readings": self._regular.run}
 
     async def stop(self) -> None:
         await self._regular.write()
+
+    def read(self, topic: str) -> bool:
+        """Return whether a sensor reads what clients publish on a topic."""
+        return self._messages is not None and self._messages.read(topic)
 
     def _in_sight_of_others(self, name: str) -> int:
         """Return how many obstacles all sensors but one have in sight."""

@@ -18,9 +18,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
-from flockmq.broker.errors import MalformedPacket
+from flockmq.broker.errors import MalformedPacket, NotAdmitted
 from flockmq.broker.identity.tls import MIXED_UP, NOT_ADMITTED, explain
-from flockmq.broker.identity.trust import NotAdmitted, Trust
 from flockmq.broker.mesh.wire.frame import PROTOCOL
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.bodies import REFUSED_NOT_AUTHORIZED
@@ -28,6 +27,7 @@ from flockmq.broker.runtime.os_errors import error_text
 from flockmq.broker.topic_names import Id  # noqa: TC001 - msgspec reads the types of what came
 
 if TYPE_CHECKING:
+    from flockmq.broker.identity.trust import Trust
     from flockmq.broker.runtime.host_lookup import Lookup
 
 __all__ = [

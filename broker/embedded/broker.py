@@ -22,14 +22,13 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from flockmq.broker.embedded.admission.admission import Admission
 from flockmq.broker.embedded.admission.authentication import ClientAuthenticator
 from flockmq.broker.embedded.admission.logins import PasswordLogins
-from flockmq.broker.embedded.admission.tls_listener import TlsListener
 from flockmq.broker.embedded.connection import Connection
 from flockmq.broker.embedded.limits import Limits
 from flockmq.broker.embedded.sessions.router import Router
 from flockmq.broker.embedded.sessions.will_copies import WillCopies
 from flockmq.broker.embedded.statistics import BrokerStatistics
 from flockmq.broker.embedded.streams.byte_stream import ConnectionTable
-from flockmq.broker.embedded.streams.sockets import is_any_ipv6, listen_on
+from flockmq.broker.embedded.streams.sockets import is_any_ipv6, is_ipv4, listen_on
 from flockmq.broker.errors import CannotListen, NotStarted, PortInUse, Refused
 from flockmq.broker.identity.identity import Standing
 from flockmq.broker.identity.users import Anonymous, UsersAt
@@ -381,13 +380,16 @@ class EmbeddedBroker:
     async def _listen(self, name: str, host: str, port: int) -> _Listener:
         try:
             if name == _TLS and self._trust is not None:
+                from flockmq.broker.embedded.admission.tls_listener import TlsListener  # noqa: PLC0415 - a device without an identity saves 0.3 MB
+
                 tls = TlsListener(
                     self._trust, self._trust.server, self._connections, self._new_tls_connection
                 )
                 tls.listen(host, port)
                 return tls
             address: dict[str, Any] = {"host": host or None, "port": port}
-            if is_any_ipv6(host):  # asyncio would listen on IPv6 alone
+            # On `::`, asyncio would listen on IPv6 alone. For any address it starts a resolver, which takes 0.4 MB.
+            if is_any_ipv6(host) or is_ipv4(host):
                 address = {"sock": listen_on(host, port)}
             if name == _WEBSOCKET:
                 from flockmq.broker.embedded.streams.websocket import listen_for_websockets  # noqa: PLC0415 - it takes 20 ms

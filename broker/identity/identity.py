@@ -31,6 +31,7 @@ __all__ = [
     "NO_SITES",
     "Certificate",
     "CertificateInvalid",
+    "Holder",
     "Identity",
     "Moment",
     "Role",
@@ -113,6 +114,13 @@ class Certificate(NamedTuple):
     def fits(self, other: Certificate) -> bool:
         """Return whether both may belong to one site."""
         return not (self.site and other.site) or self.site == other.site
+
+
+class Holder(NamedTuple):
+    """An admitted member and its certificate, which is checked again while the connection lasts."""
+
+    identity: Identity
+    certificate: Certificate
 
 
 class Moment(NamedTuple):

@@ -18,7 +18,7 @@ import ssl
 from collections import Counter
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq.broker.errors import FlockmqError, IdentityUnusable
+from flockmq.broker.errors import IdentityUnusable, NotAdmitted
 from flockmq.broker.identity.expiry import ExpiryWatch, authority_life
 from flockmq.broker.identity.folder import (
     AUTHORITY_FILE,
@@ -28,6 +28,7 @@ from flockmq.broker.identity.folder import (
 )
 from flockmq.broker.identity.identity import (
     CertificateInvalid,
+    Holder,
     Identity,
     Role,
     Standing,
@@ -59,7 +60,7 @@ if TYPE_CHECKING:
     from flockmq.broker.signing.bundle_tags import BundleAuthenticator
     from flockmq.broker.signing.strength import Strength
 
-__all__ = ["Holder", "NotAdmitted", "TlsAt", "Trust", "TrustStatistics"]
+__all__ = ["TlsAt", "Trust", "TrustStatistics"]
 
 logger = logging.getLogger(__name__)
 
@@ -67,27 +68,6 @@ _REASONS_MAX: Final = 32
 """Reasons that are counted separately; a certificate of the fleet can be invalid in a dozen ways."""
 _NEIGHBOURS_MAX: Final = 256
 """Addresses of neighbours that are remembered: as many as an address book holds."""
-
-
-class NotAdmitted(FlockmqError):
-    """A peer or client may not connect.
-
-    Args:
-        reason: Why; refused connections are counted by it.
-        who: Name and address, as far as they are known.
-        advice: What to do about it, for people.
-    """
-
-    def __init__(self, reason: str, who: str, advice: str = "") -> None:
-        super().__init__(f"{who}: {reason}{advice}")
-        self.reason = reason
-
-
-class Holder(NamedTuple):
-    """An admitted member and its certificate, which is checked again while the connection lasts."""
-
-    identity: Identity
-    certificate: Certificate
 
 
 class TlsAt(NamedTuple):

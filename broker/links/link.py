@@ -19,9 +19,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 from flockmq.broker.embedded.limits import LINK_AHEAD_BYTES, LINK_SLICE_S
 from flockmq.broker.embedded.streams.sockets import read_rest
 from flockmq.broker.embedded.streams.time_slices import TimeSlices
-from flockmq.broker.errors import MalformedPacket
+from flockmq.broker.errors import MalformedPacket, NotAdmitted
 from flockmq.broker.identity.tls import NOT_ADMITTED, explain
-from flockmq.broker.identity.trust import NotAdmitted
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.bodies import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE
 from flockmq.broker.mqtt.client.packet_connection import KEEP_ALIVE_S, PacketConnection
@@ -33,7 +32,8 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from flockmq.broker.embedded.ingress import Pipe
-    from flockmq.broker.identity.trust import Holder, Trust
+    from flockmq.broker.identity.identity import Holder
+    from flockmq.broker.identity.trust import Trust
     from flockmq.broker.links.rhythm import Rhythm
 
 __all__ = [

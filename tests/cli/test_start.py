@@ -44,6 +44,10 @@ def test_unknown_command_is_compared_with_all(call):
             "numpy typer difflib tempfile websockets flockmq.broker.bridge.bridge flockmq.broker.bridge.hubs.hub",
         ),  # 12 MB, which devices without a model save, and time
         (
+            "flockmq.agent.device, flockmq.agent.network.device_network, flockmq.agent.publishing.periodic",
+            "flockmq.broker.identity.trust flockmq.agent.sensors.runner flockmq.agent.publishing.home_assistant",
+        ),  # 0.7 MB, which devices without an identity and a sensor save
+        (
             "flockmq.agent.device, flockmq.agent.inference.device_inference",
             "tempfile statistics importlib.resources flockmq.agent.infer.runtimes.tflite",
         ),  # 0.7 MB

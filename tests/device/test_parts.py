@@ -147,6 +147,21 @@ def test_observer_that_fails_is_named_like_any_part(tmp_path):
     asyncio.run(story())
 
 
+def test_drills_of_an_observer_are_those_of_a_part(tmp_path):
+    observer, asked = Observer(), []
+    observer.drills = ("kill", "cut")
+    observer.request_drill = lambda *drill: asked.append(drill) if "kill" in drill else bug()
+
+    async def story():
+        async with device_with(tmp_path, observer=observer) as device:
+            for run in device._parts.drills().values():
+                run("b")
+            assert asked == [("kill", "b")]
+            assert failed(device) == {"observer": "KeyError: 'a bug'"}
+
+    asyncio.run(story())
+
+
 def test_misspelt_topic_class_is_refused():
     part = Part()
     part.listens = lambda: {"sensors": bug}

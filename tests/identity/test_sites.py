@@ -7,13 +7,13 @@ import pytest
 from cryptography import x509
 
 import flockmq
-from flockmq.broker.errors import AuthorityUnusable
+from flockmq.broker.errors import AuthorityUnusable, NotAdmitted
 from flockmq.broker.identity import authority as authority_module
 from flockmq.broker.identity.authority import Authority
 from flockmq.broker.identity.credentials import Credentials, pem_payload
 from flockmq.broker.identity.identity import CertificateInvalid, Moment, Role
 from flockmq.broker.identity.limits import DAY_MS
-from flockmq.broker.identity.trust import NotAdmitted, Trust
+from flockmq.broker.identity.trust import Trust
 from flockmq.broker.mesh.wire.tags import UntrustedCertificate
 from flockmq.broker.signing.signers import Signers
 from flockmq.broker.topic_names import certificate_topic, revocation_topic

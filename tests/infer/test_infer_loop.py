@@ -9,7 +9,7 @@ import tiny_models
 
 from flockmq.agent.infer.backend import TensorInfo
 from flockmq.agent.infer.inference_client import InferenceClient
-from flockmq.agent.infer.limits import DEADLINE_MS, STATE_AGE_MAX_MS, LoopLimits
+from flockmq.agent.infer.limits import LoopLimits
 from flockmq.agent.infer.loop import Filled, InferenceLoop
 from flockmq.agent.infer.records import (
     InferenceResult,
@@ -18,6 +18,7 @@ from flockmq.agent.infer.records import (
     NoModel,
     WorkerLost,
 )
+from flockmq.agent.limits import DEADLINE_MS, STATE_AGE_MAX_MS
 from tests.waiting import DEADLINE_S
 
 MODEL = ModelInfo("00", 1, TensorInfo((1, 1), "float32"), TensorInfo((1, 1), "float32"))

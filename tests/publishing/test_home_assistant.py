@@ -25,6 +25,7 @@ from flockmq.agent.config.rules import RuleConfig
 from flockmq.agent.device import Device
 from flockmq.agent.errors import ConfigError, SensorError
 from flockmq.agent.publishing import home_assistant
+from flockmq.agent.publishing.home_assistant_topics import FormerTopics
 from flockmq.agent.publishing.home_assistant_values import (
     Kinds,
     Value,
@@ -45,6 +46,7 @@ OBSTACLE = {
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     monkeypatch.setattr("flockmq.agent.publishing.home_assistant.INTERVAL_S", 0.02)
+    monkeypatch.setattr("flockmq.agent.publishing.home_assistant_topics.AGAIN_S", 0.02)
 
 
 def config(directory, name="lot-1", prefix="homeassistant", **options):
@@ -440,8 +442,8 @@ def test_description_is_deleted_later_if_the_mesh_is_full(tmp_path):
         joining=False, retained_entries=lambda _: [(*each, 1) for each in retained.items()]
     )
     here = SimpleNamespace(node=node, site="town", device="lot-1", delete=delete)
-    made = part(here, config(tmp_path, prefix=None))
-    asyncio.run(made._run())
+    made = FormerTopics(SimpleNamespace(here=here, config=config(tmp_path, prefix=None)))
+    asyncio.run(made._delete())
     assert not retained
 
 

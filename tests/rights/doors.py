@@ -92,7 +92,7 @@ class Doors:
             for host in ("127.0.0.1", "0.0.0.0")[: 1 + self.secured]:
                 journal = SimpleNamespace(add=lambda *_: None)
                 parts = (
-                    Requests(self.node, None, None, journal, None).add_to,
+                    Requests(self.node, None, None, journal, {}).add_to,
                     LabelRoutes(SimpleNamespace(report=dict)).add_to,
                     InferenceRoutes(NoModels()).add_to,
                 )

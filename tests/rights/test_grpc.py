@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from flockmq.broker.errors import NotAdmitted
 from flockmq.broker.identity.authority import Authority
 from flockmq.broker.identity.identity import Role
-from flockmq.broker.identity.trust import NotAdmitted
 from flockmq.broker.rights import RIGHTS, Client, Right
 from tests.http.servers import login
 from tests.identity.fleet import T_MS, Fleet

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from flockmq.agent.http.page.rollbacks import Rollbacks
     from flockmq.agent.http.routes import HttpRoutes
     from flockmq.agent.models.publishing.operator_identity import OperatorIdentity
-    from flockmq.agent.observer import Observer
+    from flockmq.agent.part import Drills
     from flockmq.agent.sites.device_sites import DeviceSites
     from flockmq.agent.world.world import World
     from flockmq.broker.node import Node
@@ -58,7 +58,7 @@ class Page:
         world: The device's world.
         journal: What happened lately.
         recorder: The history of readings; None without `[history]`.
-        observer: May offer drills.
+        drills: What operators may ask for.
         operator: Signs when models are rolled back on the page; None: that is not possible.
         sites: Asks other sites; None: the page shows the own one only.
         learns: Whether people can teach the device labels.
@@ -70,7 +70,7 @@ class Page:
         world: World,
         journal: Journal,
         recorder: Recorder | None = None,
-        observer: Observer | None = None,
+        drills: Drills | None = None,
         operator: OperatorIdentity | None = None,
         sites: DeviceSites | None = None,
         *,
@@ -79,7 +79,7 @@ class Page:
         self._node = node
         self._world = world
         self._learns = learns
-        self._drills = observer.drills if observer is not None else ()
+        self._drills = tuple(drills or ())
         self.journal = journal
         self._rollbacks: Rollbacks | None = None
         if operator is not None:
@@ -91,7 +91,7 @@ class Page:
         answers = Answers(world.snapshot, Topics(node), recorded, node.writers_of)
         self._others = OtherSites(world.site, sites, node.clock)
         self._requests = Requests(
-            node, answers, self._others, self.journal, observer, self._rollbacks, recorder
+            node, answers, self._others, self.journal, drills or {}, self._rollbacks, recorder
         )
         self._live = Live(world, node.clock, self.journal, answers.watch)
         self._tickets: dict[str, _Ticket] = {}

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from flockmq.agent.http.page.other_sites import OtherSites
     from flockmq.agent.http.page.rollbacks import Rollbacks
     from flockmq.agent.http.routes import HttpRoutes
-    from flockmq.agent.observer import Observer
+    from flockmq.agent.part import Drills
     from flockmq.broker.node import Node
 
 __all__ = ["Requests", "check_reader"]
@@ -89,7 +89,7 @@ class Requests:
         answers: Answers questions about the device's own site.
         others: Knows other sites.
         journal: Notes what operators do.
-        observer: May offer drills.
+        drills: What operators may ask for.
         rollbacks: Rolls models back; None: this device has no operator's identity.
         recorder: The history of readings; None without `[history]`.
     """
@@ -100,7 +100,7 @@ class Requests:
         answers: Answers,
         others: OtherSites,
         journal: Journal,
-        observer: Observer | None,
+        drills: Drills,
         rollbacks: Rollbacks | None = None,
         recorder: Recorder | None = None,
     ) -> None:
@@ -108,7 +108,7 @@ class Requests:
         self._answers = answers
         self._others = others
         self._journal = journal
-        self._observer = observer
+        self._drills = drills
         self._rollbacks = rollbacks
         self._recorder = recorder
 
@@ -203,9 +203,9 @@ class Requests:
 
     async def _drill(self, request: web.Request) -> web.Response:
         client, ask = client_of(request), _read(request, _Drill)
-        if self._observer is None or ask.drill not in self._observer.drills:
+        if ask.drill not in self._drills:
             raise web.HTTPNotFound(text="only devices of a demo do this\n")
-        self._observer.request_drill(ask.drill, ask.subject)
+        self._drills[ask.drill](ask.subject)
         self._note(client, f"asked the demo to {ask.drill} {ask.subject[:32]}".strip())
         return web.Response(status=204)
 

@@ -6,8 +6,7 @@
 from typing import NamedTuple
 
 from flockmq.broker.embedded.admission.topic_access import TopicAccess
-from flockmq.broker.identity.identity import Identity, Role
-from flockmq.broker.identity.trust import Holder
+from flockmq.broker.identity.identity import Holder, Identity, Role
 from flockmq.broker.identity.users import User
 
 

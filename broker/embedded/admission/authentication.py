@@ -18,8 +18,8 @@ from flockmq.broker.embedded.admission.admitted_client import AdmittedClient
 from flockmq.broker.embedded.admission.logins import ConnectRefused, PasswordLogins
 from flockmq.broker.embedded.admission.topic_access import PUBLISH, PluginFailed, TopicAccess
 from flockmq.broker.embedded.streams.sockets import peer_address
+from flockmq.broker.errors import NotAdmitted
 from flockmq.broker.identity.tls import is_for_links
-from flockmq.broker.identity.trust import Holder, NotAdmitted, Trust
 from flockmq.broker.identity.users import ANYBODY, Anonymous, User
 from flockmq.broker.links.link import claimed_device
 from flockmq.broker.mqtt.bodies import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE, Connect
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from flockmq.broker.embedded.admission.plugins import Plugins
     from flockmq.broker.embedded.limits import Limits
     from flockmq.broker.embedded.statistics import Counters
+    from flockmq.broker.identity.identity import Holder
+    from flockmq.broker.identity.trust import Trust
 
 
 class ClientAuthenticator:

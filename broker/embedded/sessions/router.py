@@ -50,7 +50,7 @@ from flockmq.broker.embedded.statistics import Counters
 from flockmq.broker.embedded.streams.time_slices import TimeSlices
 from flockmq.broker.embedded.sys_topics import SysTopics
 from flockmq.broker.errors import Refused
-from flockmq.broker.identity.trust import Holder
+from flockmq.broker.identity.identity import Holder
 from flockmq.broker.identity.users import ANYBODY, Users
 from flockmq.broker.log.delivery_log import DeliveryLog
 from flockmq.broker.log.entry import Entry

@@ -54,6 +54,15 @@ def is_any_ipv6(host: str) -> bool:
     return ":" in host and not host.strip("0:")
 
 
+def is_ipv4(host: str) -> bool:
+    """Return whether a host is an IPv4 address."""
+    try:
+        socket.inet_pton(socket.AF_INET, host)
+    except (OSError, ValueError):
+        return False
+    return True
+
+
 def is_local(transport: asyncio.Transport) -> bool:
     """Return whether the peer is on this machine, since both ends have the same address."""
     here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")

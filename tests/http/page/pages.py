@@ -55,12 +55,12 @@ class Served(NamedTuple):
 
 
 @contextlib.asynccontextmanager
-async def served(directory, observer=None, recorder=None, **options):
+async def served(directory, drills=None, recorder=None, **options):
     """Serve the page of a device `a`."""
     node = await start("a", directory, **options)
     world = World(SITE, "a")
     node.subscribe(lambda batch: world.apply_batch(batch, time.monotonic_ns()))
-    page = Page(node, world, Journal(), recorder, observer)
+    page = Page(node, world, Journal(), recorder, drills)
     server = HttpServer(HttpConfig(port=0), node, [page.add_to])
     await server.start()
     try:

@@ -9,7 +9,6 @@ import pytest
 from flockmq.agent.http.page.files import FILES
 from flockmq.agent.http.page.limits import FRAMES_MAX
 from flockmq.agent.http.page.live import _Page
-from flockmq.agent.observer import Observer
 from flockmq.broker.identity.passwords import hash_password
 from flockmq.broker.identity.users import Anonymous, Users, UsersAt
 from tests.http.page.pages import heartbeat, link, obstacle, resources, served, status
@@ -167,21 +166,14 @@ def test_viewer_only_reads(tmp_path):
 
 
 def test_only_a_demo_offers_drills(tmp_path):
-    class Demo(Observer):
-        drills = ("kill",)
-        asked = None
-
-        def request_drill(self, drill, subject):
-            self.asked = drill, subject
-
     async def story(here, demo):
         assert (await here.ask("drill", drill="kill", subject="b"))[0] == (204 if demo else 404)
         assert (await here.ask("drill", drill="explode"))[0] == 404
 
     run(lambda here: story(here, demo=False), tmp_path)
-    demo = Demo()
-    run(lambda here: story(here, demo=True), tmp_path / "demo", observer=demo)
-    assert demo.asked == ("kill", "b")
+    killed = []
+    run(lambda here: story(here, demo=True), tmp_path / "demo", drills={"kill": killed.append})
+    assert killed == ["b"]
 
 
 @pytest.mark.parametrize("encoding", ["gzip", "identity"])
