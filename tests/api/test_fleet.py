@@ -40,6 +40,13 @@ def make(device, options):
 """
 
 
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    """A script gives up after some seconds, which a busy machine may need."""
+    monkeypatch.setattr(member, "LEAVE_S", DEADLINE_S)
+    monkeypatch.setattr(member, "VALUES_S", DEADLINE_S)
+
+
 @pytest.fixture
 def loop():
     """The event loop of the devices that a script connects to."""
@@ -81,7 +88,8 @@ def test_messages_published_just_before_the_end_arrive(kitchen, loop):
 
     stream = loop.run(listen())
     program = (
-        "import flockmq\n"
+        "import flockmq.member\n"
+        f"flockmq.member.LEAVE_S = {DEADLINE_S}\n"
         f"fleet = flockmq.connect('127.0.0.1:{kitchen.port}', timeout={DEADLINE_S})\n"
         "for number in range(100): fleet.publish('n', str(number))\n"
     )
@@ -145,7 +153,9 @@ def test_notebook_of_the_manual_runs(tmp_path, capsys):
             await until(lambda: robot.world.snapshot().all_readings, "a reading")
             await robot.node.publish(model_topic(site=SITE, name="occupancy"), payload(draft, 1))
             await robot.node.publish("robot-1/at", {"x_m": 0}, retained=True)
-            here = notebook.replace("127.0.0.1", f"127.0.0.1:{robot.node.port}")
+            here = notebook.replace(
+                '"127.0.0.1"', f'"127.0.0.1:{robot.node.port}", timeout={DEADLINE_S}'
+            )
             patient = here.replace("0.9]]", f"0.9]], timeout={DEADLINE_S}").replace("=5)", "=0.1)")
             await asyncio.to_thread(exec, patient, {})
 
@@ -169,8 +179,17 @@ def test_fleet_with_identities_wants_one(tmp_path, loop):
     with flockmq.connect(address, identity=fleet.join("desk"), timeout=DEADLINE_S) as desk:
         desk.publish("home/lamp", "on", retain=True)
     assert kitchen.retained_value("home/lamp") == b"on"
-    with pytest.raises(flockmq.NoDevice, match="pass identity="):
-        flockmq.connect(f"127.0.0.1:{kitchen.port}", timeout=1)
+    for timeout in (
+        0.5,
+        2,
+        8,
+        DEADLINE_S,
+    ):  # it tries for so long, and the first answer must come within that
+        with pytest.raises(flockmq.NoDevice) as refused:
+            flockmq.connect(f"127.0.0.1:{kitchen.port}", timeout=timeout)
+        if "no device answers" not in str(refused.value):
+            break
+    assert "pass identity=" in str(refused.value)
     loop.run(kitchen.stop())
 
 
@@ -191,7 +210,7 @@ def test_script_that_ends_waits_for_a_device_that_starts_again(loop, tmp_path):
     port, fleet = node.port, connect(node)
     loop.run(node.stop())
     fleet.publish("n", "last", qos=1, retain=True)
-    with patch.object(member, "LEAVE_S", DEADLINE_S), ThreadPoolExecutor() as threads:
+    with ThreadPoolExecutor() as threads:
         closed = threads.submit(fleet.close)
         node = loop.run(start(port))
         closed.result()
@@ -257,5 +276,5 @@ def test_retained_values_from_before_are_there_at_once(kitchen, loop):
         for number in range(50):
             fleet.publish(f"config/{number}", number, qos=1, retain=True)
     loop.run(until(lambda: not kitchen.joining, "a kitchen that has joined"))
-    with patch.object(member, "VALUES_S", DEADLINE_S), connect(kitchen) as fleet:
+    with connect(kitchen) as fleet:
         assert fleet._member.node.retained_count() >= 50

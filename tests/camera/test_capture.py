@@ -175,6 +175,7 @@ def test_camera_that_repeats_one_picture_is_away_until_another_comes(monkeypatch
     async def story(camera, frames):
         await until(lambda: camera.statistics().state == "away", "its problem")
         assert "its picture has not changed" in camera.statistics().last_problem
+        await asyncio.sleep(0)  # the last frame before may still be on its way to the loop
         given = len(frames)
         await until(lambda: source.opened > 3, "other attempts")
         assert camera.statistics().state == "away"

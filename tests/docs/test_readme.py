@@ -85,7 +85,7 @@ def test_two_machines_are_one_after_five_commands(tmp_path):
             assert "home/lamp retained on" in cellar.shell(f"{hear.lines[0]} -C 1")
             cellar.shell("flockmq pub home/door open --retain")
             assert "home/door" in kitchen.shell("flockmq sub home/door -C 1")
-            assert "up" in kitchen.shell("flockmq status | grep '^cellar '")
+            wait_for(kitchen, "flockmq status | grep '^cellar '", "up")
 
 
 def wait_for(machine, line, text):

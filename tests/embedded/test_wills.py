@@ -8,6 +8,7 @@ import pytest
 from flockmq.broker.embedded.limits import Limits
 from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC
 from flockmq.broker.mqtt import packets
+from flockmq.testing import run
 from tests.embedded.harness import client, connect_packet, running, socket_to
 from tests.embedded.restarts import SOON, restart, restarted, store
 from tests.node.fleet import chain
@@ -179,37 +180,41 @@ async def says_online(node, board) -> None:
 
 
 @pytest.mark.parametrize("is_online", [False, True])
-async def test_board_that_has_another_client_id_after_a_restart_is_not_shown_as_lost(
-    is_online,
-) -> None:
-    async with (
-        running() as node,
-        client(node, "board-1", will=WILL),
-        restart(node) as again,
-        client(again, "board-2", will=WILL) as board,
-    ):
-        if is_online:
-            await says_online(again, board)
-        own_bytes = len(WILL[0]) + len(WILL[1])
-        await until(lambda: again.broker._router.wills.size_bytes == own_bytes, "the old will")
-        assert (PUBLISHED in again.published) is not is_online
+def test_board_that_has_another_client_id_after_a_restart_is_not_shown_as_lost(is_online) -> None:
+    async def story() -> None:
+        async with (
+            running() as node,
+            client(node, "board-1", will=WILL),
+            restart(node) as again,
+            client(again, "board-2", will=WILL) as board,
+        ):
+            if is_online:
+                await says_online(again, board)
+            own_bytes = len(WILL[0]) + len(WILL[1])
+            await until(lambda: again.broker._router.wills.size_bytes == own_bytes, "the old will")
+            assert (PUBLISHED in again.published) is not is_online
+
+    run(story())  # on virtual time, since the board must be quicker than the will
 
 
 @pytest.mark.parametrize("is_silent", [False, True])
-async def test_board_whose_old_connection_is_half_open_is_not_shown_as_lost(is_silent) -> None:
+def test_board_whose_old_connection_is_half_open_is_not_shown_as_lost(is_silent) -> None:
     """Somebody who ends later is another one, and its will counts."""
-    limits = Limits(keep_alive_factor=0.5)
-    async with (
-        running(limits=limits) as node,
-        client(node, "board-1", keep_alive_s=is_silent, will=WILL) as old,
-    ):
-        await asyncio.sleep(0.002)  # clocks count milliseconds
-        async with client(node, "board-2", will=WILL) as board:
-            await says_online(node, board)
-            if is_silent:
-                await old.closed()
-            else:
-                old.writer.transport.abort()
-            own_bytes = len(WILL[0]) + len(WILL[1])
-            await until(lambda: node.broker._router.wills.size_bytes == own_bytes, "the will")
-            assert (PUBLISHED in node.published) is not is_silent
+
+    async def story() -> None:
+        async with (
+            running() as node,
+            client(node, "board-1", keep_alive_s=is_silent, will=WILL) as old,
+        ):
+            await asyncio.sleep(0.002)  # clocks count milliseconds
+            async with client(node, "board-2", will=WILL) as board:
+                await says_online(node, board)
+                if is_silent:
+                    await old.closed()
+                else:
+                    old.writer.transport.abort()
+                own_bytes = len(WILL[0]) + len(WILL[1])
+                await until(lambda: node.broker._router.wills.size_bytes == own_bytes, "the will")
+                assert (PUBLISHED in node.published) is not is_silent
+
+    run(story())

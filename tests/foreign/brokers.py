@@ -43,10 +43,20 @@ persistence_location {directory}/
 """
 
 
+RESERVED_MAX = 32
+"""More ports than one test needs."""
+_reserved = []
+
+
 def free_port():
-    with socket.socket() as sock:
-        sock.bind(("127.0.0.1", 0))
-        return sock.getsockname()[1]
+    """Return a port for a broker. It stays bound, so the kernel gives it to nobody else, also while that is stopped."""
+    if len(_reserved) == RESERVED_MAX:
+        _reserved.pop(0).close()
+    held = socket.socket()
+    _reserved.append(held)
+    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as brokers do, so both may bind it
+    held.bind(("127.0.0.1", 0))
+    return held.getsockname()[1]
 
 
 class Foreign:

@@ -136,8 +136,13 @@ def test_hub_gets_each_value_of_a_retained_topic_and_retains_only_the_last(tmp_p
             await publish(gateway, "out/door", [b"open"], retained=True)
             await publish(gateway, "out/door", [b"shut"], retained=True, qos=0)
             site.cables["a"].mend()
-            await until(lambda: site.hub.retained_value("out/kept/lamp"), "the last value")
-            await until(lambda: site.hub.retained_value("out/door"), "the door")
+            await until(
+                lambda: (
+                    {m.topic for m in site.at_hub.received if m.retained}
+                    >= {"out/kept/lamp", "out/door"}
+                ),
+                "the last values",
+            )
             assert site.received("out/kept/lamp")[:50] == numbers(0, 50)
             assert site.received("out/door")[:2] == [b"open", b"shut"]
             values = {m.payload for m in site.at_hub.received if m.retained and "out/" in m.topic}

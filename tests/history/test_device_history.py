@@ -1,9 +1,8 @@
 """What a device passes on to its history."""
 
-import asyncio
-
 from flockmq.agent.config.config import BrokerConfig, Config, HistoryConfig
 from flockmq.agent.device import Device
+from flockmq.testing import run
 
 
 def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
@@ -22,4 +21,4 @@ def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
             [minute] = recorder._waiting
             return minute.values["sensor/a/gas/ppm"]
 
-    assert tuple(asyncio.run(story())) == (10, 9_020 / 3, 9_000)
+    assert tuple(run(story())) == (10, 9_020 / 3, 9_000)

@@ -191,7 +191,7 @@ def test_label_that_is_not_shared_stays_on_its_device(tmp_path):
             newest = fleets.result(a).at_ms
             topic = topic_names.inference_topic(site=SITE, device="a", name="motion")
             await until(
-                lambda: any(json.loads(each)["at_ms"] == newest for each in heard.payloads(topic)),
+                lambda: any(json.loads(each)["at_ms"] >= newest for each in heard.payloads(topic)),
                 "the result at the other device",
             )
             everything = b" ".join(each.payload for each in heard.received)

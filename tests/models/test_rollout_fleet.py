@@ -141,8 +141,8 @@ def test_canary_without_inferences_releases_no_version(tmp_path, monkeypatch):
             await until(
                 lambda: idle in [(*state(each), reason(each)) for each in devices], "an idle canary"
             )
-            waiting = [("1", "waiting")] * 3
-            assert sorted(map(state, devices)) == [*waiting, ("2", "watched")]
+            expected = [("1", "waiting")] * 3 + [("2", "watched")]
+            await until(lambda: sorted(map(state, devices)) == expected, "three that wait")
             (faults / "fail").touch()
             async with readings(devices[0]):
                 held = [("1", "held")] * 3

@@ -227,6 +227,7 @@ def test_full_disk_ends_no_connection_and_repeats_no_message_of_qos_2(tmp_path, 
             monkeypatch.undo()
             await writing
             await until(lambda: pub.settled, "the acknowledgements")
+            await until(lambda: b"49" in there.payloads("t"), "the last one at the neighbour")
             assert there.payloads("t") == [b"%d" % number for number in range(50)]
             await pub.disconnect()
 

@@ -11,6 +11,7 @@ from flockmq.agent.messages import Alert
 from flockmq.agent.rules.webhook import Webhook
 from flockmq.broker.mqtt.client.tls import foreign_context
 from tests.foreign.certificates import Authority
+from tests.ports import closed_port
 from tests.rules.servers import server
 from tests.waiting import until
 
@@ -141,7 +142,7 @@ def test_alert_that_is_refused_does_not_delay_the_newest_for_long(monkeypatch):
 )
 def test_secret_in_the_address_is_in_no_problem(reply, problem):
     async def speak(reader, writer):
-        await reader.read(4096)
+        await reader.readuntil(b"}")  # closing with unread bytes would reset the connection
         writer.write(reply)
         writer.close()
 
@@ -153,8 +154,11 @@ def test_secret_in_the_address_is_in_no_problem(reply, problem):
             await until(lambda: webhook.problem, "a problem")
             assert webhook.problem.startswith(problem)
             assert "t0ken" not in webhook.problem
-        async with called(address, [alert(1, "on")]) as webhook:
-            await until(lambda: webhook.problem == "Connection refused", "another problem")
+        with closed_port() as closed:
+            async with called(
+                address.replace(f":{port}/", f":{closed}/"), [alert(1, "on")]
+            ) as webhook:
+                await until(lambda: webhook.problem == "Connection refused", "another problem")
 
     asyncio.run(story())
 
@@ -179,7 +183,6 @@ def test_webhook_with_a_certificate_of_an_own_authority(tmp_path):
                 await until(lambda: not waiting, "an answer")
             plain = address.replace("https", "http")
             async with called(plain, [alert(1, "on")]) as webhook:
-                await until(lambda: webhook.problem, "a problem")
-                assert "https://" in webhook.problem
+                await until(lambda: "https://" in webhook.problem, "the hint")
 
     asyncio.run(story())

@@ -35,7 +35,7 @@ def test_one_device_shows_all_sites(tmp_path):
                 for name, total in (("west", b"7"), ("west", b"9" * 400), ("young", b"1")):
                     summary = b'{"by":"x","at_ms":1,"counts":{"people":%s}}' % total
                     await client.publish(f"flock/v1/{name}/summary", summary, qos=1, retain=True)
-                    while name not in [each["name"] for each in listed]:
+                    while not {"north", "south", name} <= {each["name"] for each in listed}:
                         async with session.post(f"{address}/page/sites", data="{}") as answer:
                             listed = (await answer.json())["sites"]
             async with session.get(f"{address}/metrics/sites") as answer:

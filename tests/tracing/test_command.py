@@ -1,6 +1,5 @@
 """`flockmq trace` asks all devices of a mesh, and tells what is known of those that do not answer."""
 
-import asyncio
 import io
 import json
 import re
@@ -18,6 +17,7 @@ from flockmq.broker.embedded.admission.topic_access import PUBLISH, RECEIVE, Top
 from flockmq.broker.links.link import Neighbour
 from flockmq.broker.topic_names import call_topic, reply_topic
 from flockmq.broker.tracing.calls import CALL, SERVICE
+from flockmq.testing import run
 from tests.embedded.client5 import client5
 from tests.node.fleet import established, start
 from tests.ports import closed_port
@@ -66,7 +66,7 @@ def test_every_device_is_asked_or_explained(tmp_path):
             await broker.stop()
         return told, text
 
-    told, text = asyncio.run(scenario())
+    told, text = run(scenario())
     assert {name: each.get("state", "silent") for name, each in told.items()} == {
         "a": "answered",
         "b": "answered",
@@ -86,16 +86,14 @@ def test_every_device_is_asked_or_explained(tmp_path):
         assert re.search(line, text, re.IGNORECASE), text
 
 
-def test_broker_without_an_agent_is_named(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq.agent.cli.messages.trace.WAIT_S", 0.1)
-
+def test_broker_without_an_agent_is_named(tmp_path):
     async def scenario():
         node = await start("a", tmp_path)
         with pytest.raises(NoDevice, match="choose one started by `flockmq run`"):
             await traced(node)
         await node.stop()
 
-    asyncio.run(scenario())
+    run(scenario())
 
 
 def test_topic_is_checked_first():
@@ -118,12 +116,10 @@ def test_restricted_client_sees_no_traces():
             for each in ((PUBLISH, question), (RECEIVE, answer), (RECEIVE, other))
         ]
 
-    assert asyncio.run(scenario()) == [False, False, True]
+    assert run(scenario()) == [False, False, True]
 
 
-def test_viewer_is_told_that_it_may_not_trace(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq.agent.cli.messages.trace.ANSWER_S", 0.2)
-
+def test_viewer_is_told_that_it_may_not_trace(tmp_path):
     async def scenario():
         config = Config(
             device="a",
@@ -136,7 +132,7 @@ def test_viewer_is_told_that_it_may_not_trace(tmp_path, monkeypatch):
             with pytest.raises(NotAccepted, match="lets only operators and its own programs trace"):
                 await traced(device.node)
 
-    asyncio.run(scenario())
+    run(scenario())
 
 
 def test_readings_of_messages_count(tmp_path):
@@ -150,6 +146,6 @@ def test_readings_of_messages_count(tmp_path):
             await until(lambda: any(a._mesh.last_arrivals(LAMP)), "the message")
             return await traced(b)
 
-    told = asyncio.run(scenario())
+    told = run(scenario())
     assert told["b"]["answer"]["gets"] == ["the device itself"]
     assert "elsewhere" in {each["why"] for each in told["a"]["answer"]["reasons"]}

@@ -21,6 +21,7 @@ from flockmq.broker.mqtt.properties import (
     RECEIVE_MAXIMUM,
     SESSION_EXPIRY,
 )
+from flockmq.testing import run
 from tests.embedded.client5 import client5, publish5
 from tests.node.fleet import established, start
 from tests.ports import closed_port
@@ -275,5 +276,6 @@ def test_reason_is_named(prepare, topic, text, tmp_path):
         found = [Found(each.device, State.ANSWERED, answer=each) for each in answers]
         return "\n".join(lines_of(topic, found, time.time_ns() // 1_000_000))
 
-    told = asyncio.run(scenario())
+    runner = asyncio.run if prepare is plugin_refuses else run  # virtual time waits for no plugin
+    told = runner(scenario())
     assert re.search(text, told), told
