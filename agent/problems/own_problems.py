@@ -194,7 +194,7 @@ def _sensor(name: str, sensor: SensorState) -> Iterator[Found]:
     if sensor.state not in {"", *WORKING_STATES}:
         yield Found(
             "sensor", f"{name} is silent", sensor.last_problem or f"it is {sensor.state}",
-            f"check its power, cable and address; {_LOG}", about=name, for_s=sensor.quiet_s,
+            f"check its power, cable and address; {_LOG}", about=name, for_s=sensor.quiet_s or 0,
         )  # fmt: skip
     elif sensor.state != "delivering" and sensor.quiet_s:
         yield Found(

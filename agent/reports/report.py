@@ -7,20 +7,31 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from flockmq.agent.reports.report_fields import (
+    BridgeStatus,
+    HubStatus,
+    IdentityState,
+    LinkStatus,
+    NodeReport,
+    RetainedShare,
+    RetainedUse,
+    TagsState,
+)
 from flockmq.agent.world.outcomes import Outcome
 
 if TYPE_CHECKING:
     from flockmq.agent.world.world import World
     from flockmq.broker.identity.credentials import Credentials
     from flockmq.broker.identity.trust import Trust
+    from flockmq.broker.mesh.peer.peer import PeerStatistics
     from flockmq.broker.node import NodeStatistics, RetainedStatistics
 
-__all__ = ["device_report", "identity_report", "node_report"]
+__all__ = ["SHARES", "device_report", "identity_report", "node_report"]
 
 REVOKED_SHOWN: Final = 16
 """Revoked devices that are named; a person does not read more. Guess."""
 
-_SHARES: Final = ("programs", "flockmq", "control")
+SHARES: Final = ("programs", "flockmq", "control")
 """Groups of retained values, in the order of `broker.mesh.retained.room`."""
 _CLIENT_COUNTERS: Final = (
     "shed",
@@ -48,36 +59,26 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
     mesh = statistics.mesh
     counters = statistics.broker.counters
     clients = {f"clients_{name}": getattr(counters, name) for name in _CLIENT_COUNTERS}
-    return {
-        "device": mesh.device,
-        "incarnation": mesh.incarnation,
-        "uptime_s": round(uptime_s, 1),
-        "links": [
-            {
-                "name": peer.name,
-                "rtt_ms": None if peer.rtt_ms is None else round(peer.rtt_ms, 2),
-                "established": peer.established,
-                "queued_bundles": peer.queued_bundles,
-                "dropped": peer.dropped,
-                "bad_frames": peer.bad_frames,
-            }
-            for peer in mesh.peers
-        ],
-        "store_problem": statistics.store_problem,
-        "damaged_files": statistics.damaged_files,
-        "last_problem": statistics.last_problem,
-        "last_problem_ago_s": statistics.last_problem_ago_s,
-        "name_problem": statistics.name_problem,
-        "last_loss": statistics.last_gap,
-        "retained": _retained(statistics.retained),
-        "dial_failures": statistics.dial_failures,
-        "closed_links": statistics.closed_links,
-        "hubs": [hub._asdict() for hub in statistics.hubs],
-        "bridges": [bridge._asdict() for bridge in statistics.bridges],
-        "refused_tags": mesh.refused_tags,
-        "refused_messages": mesh.refused_messages,
-        "last_refused_message": mesh.last_refused_message,
-        "counters": {
+    report = NodeReport(
+        device=mesh.device,
+        incarnation=mesh.incarnation,
+        uptime_s=round(uptime_s, 1),
+        links=[_link(peer) for peer in mesh.peers],
+        store_problem=statistics.store_problem,
+        damaged_files=statistics.damaged_files,
+        last_problem=statistics.last_problem,
+        last_problem_ago_s=statistics.last_problem_ago_s,
+        name_problem=statistics.name_problem,
+        last_loss=statistics.last_gap,
+        retained=_retained(statistics.retained),
+        dial_failures=statistics.dial_failures,
+        closed_links=statistics.closed_links,
+        hubs=[HubStatus(**hub._asdict()) for hub in statistics.hubs],
+        bridges=[BridgeStatus(**bridge._asdict()) for bridge in statistics.bridges],
+        refused_tags=mesh.refused_tags,
+        refused_messages=mesh.refused_messages,
+        last_refused_message=mesh.last_refused_message,
+        counters={
             **mesh.counters,
             "retained": mesh.retained,
             "log_bundles": mesh.log_bundles,
@@ -89,23 +90,34 @@ def node_report(statistics: NodeStatistics, uptime_s: float) -> dict[str, Any]:
             "lost_for_good": statistics.gaps,
             **clients,
         },
-        "delivery_log": msgspec.to_builtins(statistics.broker.log),
-        "last_slow_client": counters.last_slow_consumer,
-        "last_dropped": counters.last_dropped_offline,
-        "last_shared_id": counters.last_shared_id,
-        "last_client_refused": counters.last_connection_refused,
-        "last_unfit": counters.last_unfit,
-        "last_forbidden": counters.last_forbidden,
-        "last_login_refused": counters.last_login_refused,
-        "crowds": {"MQTT sessions": statistics.broker.crowd},
-        "users": statistics.broker.users,
-        "users_problem": statistics.broker.users_problem,
+        delivery_log=statistics.broker.log,
+        last_slow_client=counters.last_slow_consumer,
+        last_dropped=counters.last_dropped_offline,
+        last_shared_id=counters.last_shared_id,
+        last_client_refused=counters.last_connection_refused,
+        last_unfit=counters.last_unfit,
+        last_forbidden=counters.last_forbidden,
+        last_login_refused=counters.last_login_refused,
+        crowds={"MQTT sessions": statistics.broker.crowd},
+        users=statistics.broker.users,
+        users_problem=statistics.broker.users_problem,
+    )
+    plain: dict[str, Any] = msgspec.to_builtins(report)
+    return plain
+
+
+def _link(peer: PeerStatistics) -> LinkStatus:
+    rtt_ms = None if peer.rtt_ms is None else round(peer.rtt_ms, 2)
+    return LinkStatus(
+        peer.name, rtt_ms, peer.established, peer.queued_bundles, peer.dropped, peer.bad_frames
+    )
+
+
+def _retained(statistics: RetainedStatistics) -> RetainedUse:
+    shares = {
+        name: RetainedShare(*each) for name, each in zip(SHARES, statistics.shares, strict=True)
     }
-
-
-def _retained(statistics: RetainedStatistics) -> dict[str, Any]:
-    shares = zip(_SHARES, statistics.shares, strict=True)
-    return statistics._asdict() | {"shares": {name: share._asdict() for name, share in shares}}
+    return RetainedUse(shares, *statistics[1:])
 
 
 def device_report(statistics: NodeStatistics, world: World, uptime_s: float) -> dict[str, Any]:
@@ -138,13 +150,13 @@ def device_report(statistics: NodeStatistics, world: World, uptime_s: float) -> 
     }
 
 
-def identity_report(trust: Trust, credentials: Credentials) -> dict[str, Any]:
+def identity_report(trust: Trust, credentials: Credentials) -> IdentityState:
     """Return the state of the device's identity, and how many peers were rejected, by reason."""
-    counted = trust.statistics()._asdict()
     tags = credentials.tag_statistics
-    return counted | {
-        "tags": tags._asdict() if tags is not None else None,
-        "revoked_devices": sorted(credentials.revoked_devices)[:REVOKED_SHOWN],
-        "refused_notices": credentials.refused,
-        "last_refused_notice": credentials.last_refused,
-    }
+    return IdentityState(
+        *trust.statistics(),
+        tags=TagsState(*tags) if tags is not None else None,
+        revoked_devices=sorted(credentials.revoked_devices)[:REVOKED_SHOWN],
+        refused_notices=credentials.refused,
+        last_refused_notice=credentials.last_refused,
+    )

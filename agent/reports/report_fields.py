@@ -6,6 +6,7 @@ Annotations are not postponed, since msgspec would evaluate them at each start, 
 """
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from flockmq.agent.payloads.problem import Problem
 from flockmq.broker.log.losses import LogStatistics
@@ -27,6 +28,7 @@ __all__ = [
     "LearningState",
     "LinkStatus",
     "ModelState",
+    "NodeReport",
     "RetainedShare",
     "RetainedUse",
     "RuleStatus",
@@ -149,10 +151,11 @@ class SensorState(msgspec.Struct, frozen=True):
     source: str = ""
     state: str = ""
     last_problem: str = ""
+    runs_on: str | UnsetType = UNSET
+    """Left out if the sensor reports nothing of itself."""
     counters: dict[str, int] = {}
-    runs_on: str = ""
-    quiet_s: float = 0
-    """Since its last observation, or since the start; 0 if that was a short time ago."""
+    quiet_s: float | UnsetType = UNSET
+    """Since its last observation, or since the start; left out if that was a short time ago."""
 
 
 class SilentReading(msgspec.Struct, frozen=True):
@@ -181,8 +184,10 @@ class BridgeStatus(msgspec.Struct, frozen=True):
     address: str = ""
     state: str = ""
     last_failure: str = ""
+    knows_bridges: bool = False
     waiting: int = 0
     counters: dict[str, int] = {}
+    mqtt: str = ""
 
 
 class HistoryStatus(msgspec.Struct, frozen=True):
@@ -261,18 +266,19 @@ class IdentityState(msgspec.Struct, frozen=True):
 
     fleet: str = ""
     name: str = ""
+    role: str = ""
     standing: str = ""
     days_left: float = 0.0
     revocations: int = 0
     revoked: int = 0
-    revoked_devices: list[str] = []
     graced: int = 0
     refused: dict[str, int] = {}
     last_refused: str = ""
+    expiring: tuple[str, ...] = ()
+    tags: TagsState | None = None
+    revoked_devices: list[str] = []
     refused_notices: int = 0
     last_refused_notice: str = ""
-    tags: TagsState | None = None
-    expiring: list[str] = []
 
 
 class TopologyStatus(msgspec.Struct, frozen=True):
@@ -329,29 +335,55 @@ class HourlyStatus(msgspec.Struct, frozen=True):
     """By name: what is wrong with it."""
 
 
-class DeviceReport(msgspec.Struct, frozen=True):
-    """A device's report."""
+class NodeReport(msgspec.Struct, frozen=True):
+    """The report of a broker and its mesh, with or without an agent."""
 
     device: str
     incarnation: int
     uptime_s: float
-    site: str | None = None
-    """None: a broker without an agent."""
-    links: tuple[LinkStatus, ...] = ()
+    links: list[LinkStatus] = []
+    store_problem: str = ""
+    """Why the device can store nothing; empty: it can."""
+    damaged_files: tuple[str, ...] = ()
+    last_problem: str = ""
+    last_problem_ago_s: float | None = None
+    name_problem: str = ""
+    last_loss: str = ""
+    retained: RetainedUse = RetainedUse()
     dial_failures: dict[str, str] = {}
     closed_links: dict[str, str] = {}
+    hubs: list[HubStatus] = []
+    bridges: list[BridgeStatus] = []
     refused_tags: dict[str, int] = {}
     refused_messages: dict[str, int] = {}
     last_refused_message: str = ""
+    counters: dict[str, int] = {}
+    delivery_log: LogStatistics = LogStatistics()
+    last_slow_client: str = ""
+    last_dropped: str = ""
+    last_shared_id: str = ""
+    last_client_refused: str = ""
+    last_unfit: str = ""
+    last_forbidden: str = ""
+    last_login_refused: str = ""
+    crowds: dict[str, str] = {}
+    """By table: who has taken all its places; empty if some are free."""
+    users: int | None = None
+    """Number of users with a password; None: the device has no users file."""
+    users_problem: str = ""
+
+
+class DeviceReport(NodeReport, frozen=True):
+    """A device's report: that of its node, and what its parts add."""
+
+    site: str | None = None
+    """None: a broker without an agent."""
     identity: IdentityState | None = None
     """None: no identity, so links are not encrypted."""
-    hubs: tuple[HubStatus, ...] = ()
-    bridges: tuple[BridgeStatus, ...] = ()
     http: HttpStatus | None = None
     """None: there is no HTTP server."""
     history: HistoryStatus | None = None
     """None: nothing is recorded."""
-    delivery_log: LogStatistics = LogStatistics()
     topology: TopologyStatus = TopologyStatus()
     known: dict[str, KnownDeviceStatus] = {}
     discovery: DiscoveryStatus = DiscoveryStatus()
@@ -374,35 +406,14 @@ class DeviceReport(msgspec.Struct, frozen=True):
     learning: LearningState | None = None
     together: TogetherStatus | None = None
     """None: the device shares no inference."""
-    counters: dict[str, int] = {}
     invalid: dict[str, int] = {}
     last_invalid: str = ""
-    store_problem: str = ""
-    """Why the device can store nothing; empty: it can."""
-    damaged_files: tuple[str, ...] = ()
-    last_problem: str = ""
-    last_problem_ago_s: float | None = None
-    name_problem: str = ""
     disk_free: float | None = None
     """Share of the disk with the state folder that is free; None: unknown."""
     problems: tuple[Problem, ...] | None = None
     """What is wrong in the fleet, the worst first; None: the device's release does not say."""
-    last_slow_client: str = ""
-    last_dropped: str = ""
-    last_shared_id: str = ""
-    last_client_refused: str = ""
-    last_unfit: str = ""
-    last_forbidden: str = ""
-    last_login_refused: str = ""
-    crowds: dict[str, str] = {}
-    """By table: who has taken all its places; empty if some are free."""
     left_out: dict[str, int] = {}
     """Values of devices that took too much memory here, by class and device."""
-    users: int | None = None
-    """Number of users with a password; None: the device has no users file."""
-    users_problem: str = ""
-    last_loss: str = ""
-    retained: RetainedUse = RetainedUse()
 
     def titled_sensors(self) -> list[tuple[str, SensorState]]:
         """Return all sensors, each with what to call it."""

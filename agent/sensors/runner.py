@@ -14,10 +14,12 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec import UNSET
+
 from flockmq.agent.errors import SensorError
 from flockmq.agent.interfaces.sensor import Reporting, SensorReport
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, REASON_CHARACTERS_MAX
-from flockmq.agent.reports.report_fields import SilentReading
+from flockmq.agent.reports.report_fields import SensorState, SilentReading
 from flockmq.broker.runtime.hidden_secrets import reason_of, traceback_of, without_secrets
 
 if TYPE_CHECKING:
@@ -134,7 +136,8 @@ class SensorRunner:
     @property
     def state(self) -> str:
         """`delivering` if all is well, `starting` before its first observation."""
-        return self._state or self._own_report().get("state") or self._default_state
+        own = None if self._state else self._own_report()
+        return self._state or (own and own.state) or self._default_state
 
     @property
     def _default_state(self) -> str:
@@ -147,30 +150,30 @@ class SensorRunner:
         """How many readings could not be published."""
         return self._counted["readings rejected"]
 
-    def report(self) -> dict[str, Any] | None:
+    def report(self) -> SensorState | None:
         """Return the sensor's state for `flockmq status`; None if there is nothing to report."""
         own, quiet_s = self._own_report(), time.monotonic() - self._heard_s
         is_quiet = quiet_s >= QUIET_S
         if not (own or self._state or self._counted or self._has_name or is_quiet):
             return None
-        found: dict[str, Any] = {
-            "source": type(self._sensor).__module__,
-            "state": self._default_state,
-        } | own
-        if is_quiet:
-            found["quiet_s"] = round(quiet_s)
-        problem = found.get("last_problem", "")
-        if self._state or not problem or found["state"] == "delivering":
-            found["last_problem"] = self._last_problem or problem
-        found["state"] = self._state or found["state"]
-        found["counters"] = dict(found.get("counters") or {}) | self._counted
-        return found
+        said = own or SensorReport(type(self._sensor).__module__, self._default_state, "", {})
+        problem = said.last_problem
+        if self._state or not problem or said.state == "delivering":
+            problem = self._last_problem or problem
+        return SensorState(
+            said.source,
+            self._state or said.state,
+            problem,
+            runs_on=own.runs_on if own else UNSET,
+            counters={**said.counters, **self._counted},
+            quiet_s=round(quiet_s) if is_quiet else UNSET,
+        )
 
-    def _own_report(self) -> dict[str, Any]:
-        """Return what the sensor reports of itself; nothing if its `report` is a method for something else."""
+    def _own_report(self) -> SensorReport | None:
+        """Return what the sensor reports of itself; None if its `report` is a method for something else."""
         sensor: object = self._sensor
         if not self._may_report or not isinstance(sensor, Reporting):
-            return {}
+            return None
         text = "%s: the sensor's report() is not used, because it gives no SensorReport: %s"
         try:
             found: object = sensor.report()
@@ -180,10 +183,10 @@ class SensorRunner:
             if not self._report_failed:
                 logger.warning(text, self._device, reason_of(error))
             self._report_failed = True
-            return {}
+            return None
         self._may_report = False
         logger.warning(text, self._device, without_secrets(repr(found)))
-        return {}
+        return None
 
     async def _observe(self) -> None:
         """Pass on the observations of one run of the sensor."""
@@ -214,8 +217,8 @@ class SensorRunner:
         self._counted["failures"] += 1
 
 
-def _checked(report: SensorReport) -> dict[str, Any]:
-    """Return the fields of a report, as programs that read the status expect them.
+def _checked(report: SensorReport) -> SensorReport:
+    """Return a report with fields as programs that read the status expect them.
 
     Raises:
         TypeError, ValueError: Its counters are no numbers by name.
@@ -228,7 +231,8 @@ def _checked(report: SensorReport) -> dict[str, Any]:
     counters: Mapping[Any, Any] = report.counters or {}
     if not isinstance(counters, Mapping):
         raise TypeError(f"its counters are {counters!r:.80}; give a dict of names and numbers")
-    return texts | {"counters": {str(name): int(number) for name, number in counters.items()}}
+    numbers = {str(name): int(number) for name, number in counters.items()}
+    return SensorReport(**texts, counters=numbers)
 
 
 class LoopShare:

@@ -14,6 +14,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from flockmq.agent.part import Part
+from flockmq.agent.reports.report_fields import BridgeStatus
 from flockmq.broker.topic_names import is_of_other_site, wanted_topic
 
 if TYPE_CHECKING:
@@ -95,7 +96,7 @@ class DeviceSites(Part):
 
     def report(self, report: dict[str, Any]) -> None:
         if self._backbone is not None:
-            report["bridges"].append(self._backbone.statistics()._asdict())
+            report["bridges"].append(BridgeStatus(**self._backbone.statistics()._asdict()))
 
     def _on_subscribed(self, topic_filter: str) -> None:
         """Look at what clients want if a filter names another site, or the summaries of all."""

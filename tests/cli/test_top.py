@@ -49,7 +49,7 @@ def world(**devices):
 def report(*neighbours):
     links = tuple(LinkStatus(name, 0.4, established=True) for name in neighbours)
     lost = Problem("device", "is lost", device="j-7", why="no route", do="start it", for_s=300)
-    return DeviceReport("a", 1, 60.0, "town", links=links, problems=(lost,))
+    return DeviceReport("a", 1, 60.0, site="town", links=links, problems=(lost,))
 
 
 @pytest.fixture

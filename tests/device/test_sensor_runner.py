@@ -3,6 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from flockmq import testing
@@ -56,7 +57,7 @@ def test_failed_sensor_restarts_after_growing_pauses(monkeypatch, caplog):
     seen, pauses, runner = run(Unplugged(*[gone] * 9), monkeypatch)
     assert seen == [0]
     assert pauses == [1, 2, 4, 8, 16, 32, PAUSE_S_MAX, PAUSE_S_MAX, PAUSE_S_MAX]
-    assert runner.report() == {
+    assert msgspec.to_builtins(runner.report()) == {
         "source": "tests.device.test_sensor_runner",
         "state": "ended",
         "last_problem": "OSError: [Errno 5] Input/output error",
@@ -95,8 +96,8 @@ def test_sensor_stays_off_after_sensor_error(monkeypatch):
         Sensor(SensorError("no camera 7; plug it in"), OSError()), monkeypatch
     )
     assert (seen, pauses) == ([2], [])
-    assert runner.report()["state"] == "failed"
-    assert runner.report()["last_problem"] == "no camera 7; plug it in"
+    assert runner.report().state == "failed"
+    assert runner.report().last_problem == "no camera 7; plug it in"
 
 
 def test_rejections_are_counted_and_each_reason_logged_once(caplog):
@@ -106,9 +107,9 @@ def test_rejections_are_counted_and_each_reason_logged_once(caplog):
         runner.reject("reading", "pose: NaN")
         runner.reject("sighting", "its id 'Row_1'")
     report = runner.report()
-    assert report["state"] == "starting"
-    assert report["counters"] == {"readings rejected": 6, "sightings rejected": 3}
-    assert report["last_problem"] == "sighting rejected: its id 'Row_1'"
+    assert report.state == "starting"
+    assert report.counters == {"readings rejected": 6, "sightings rejected": 3}
+    assert report.last_problem == "sighting rejected: its id 'Row_1'"
     assert len(caplog.records) == 3
 
 
@@ -124,7 +125,7 @@ def test_sensor_itself_says_why_it_is_away():
 
     runner = SensorRunner("lot-1", Camera(), None)
     runner.reject("reading", "standing: 3 values")
-    assert runner.report()["last_problem"] == "unplugged"
+    assert runner.report().last_problem == "unplugged"
 
 
 def test_report_includes_the_sensors_own():
@@ -133,7 +134,7 @@ def test_report_includes_the_sensors_own():
             return SensorReport("camera 0", "no frames", "unplugged", {"frames": 4}, "cpu")
 
     runner = SensorRunner("lot-1", Camera(), None)
-    assert runner.report() == {
+    assert msgspec.to_builtins(runner.report()) == {
         "source": "camera 0",
         "state": "no frames",
         "last_problem": "unplugged",
@@ -153,7 +154,7 @@ def test_sensor_may_have_a_method_report_for_something_else(given, caplog):
     runner = SensorRunner("lot-1", Gas(), None)
     runner.reject("reading", "too long")
     for _ in range(2):
-        assert runner.report()["state"] == "starting"
+        assert runner.report().state == "starting"
     assert sum("gives no SensorReport" in record.message for record in caplog.records) == 1
 
 
@@ -168,7 +169,7 @@ def test_report_that_failed_once_is_used_later(caplog):
     runner = SensorRunner("lot-1", sensor, None)
     assert [runner.report() for _ in range(2)] == [None, None]
     sensor.samples = 3
-    assert runner.report()["counters"] == {"samples": 3}
+    assert runner.report().counters == {"samples": 3}
     assert len(caplog.records) == 1
 
 
@@ -177,7 +178,7 @@ def test_sensor_may_report_no_counters():
         def report(self):
             return SensorReport("gas", "delivering", "", None)
 
-    assert SensorRunner("lot-1", Gas(), None).report()["counters"] == {}
+    assert SensorRunner("lot-1", Gas(), None).report().counters == {}
 
 
 @pytest.mark.parametrize("counters", [["frames", 4], {"frames": "many"}, 4])
@@ -187,7 +188,7 @@ def test_report_with_odd_counters_is_named_and_harms_nothing(counters, caplog):
             return SensorReport("gas", "delivering", None, counters)
 
     runner = SensorRunner("lot-1", Gas(), None, has_name=True)
-    assert runner.report()["counters"] == {}
+    assert runner.report().counters == {}
     assert runner.state == "starting"
     assert "the sensor's report() is not used" in caplog.text
 
@@ -195,7 +196,7 @@ def test_report_with_odd_counters_is_named_and_harms_nothing(counters, caplog):
 def test_sensor_that_gives_nothing_is_not_called_delivering(monkeypatch):
     monkeypatch.setattr("flockmq.agent.sensors.runner.QUIET_S", 0)
     report = SensorRunner("lot-1", Sensor(), None).report()
-    assert (report["state"], "quiet_s" in report) == ("starting", True)
+    assert (report.state, "quiet_s" in msgspec.to_builtins(report)) == ("starting", True)
 
 
 def test_sensor_whose_readings_are_all_rejected_does_not_deliver(monkeypatch):

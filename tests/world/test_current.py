@@ -10,11 +10,13 @@ import pytest
 from rich.console import Console
 
 from flockmq.agent.cli.client import Target
+from flockmq.agent.cli.device import world_fields
 from flockmq.agent.cli.device.world import WorldView, render
 from flockmq.agent.cli.device.world import world as show_world
 from flockmq.agent.config.config import BrokerConfig, Config
 from flockmq.agent.device import Device
 from flockmq.agent.local_topics import WORLD_TOPIC
+from flockmq.agent.messages import CLASSES
 from flockmq.agent.world.current import current_values, world_report
 from flockmq.agent.world.world import World
 from tests.world.world_inputs import (
@@ -105,6 +107,22 @@ def test_removed_device_disappears():
     assert world_report(world.snapshot(), 3 * S)["devices"].keys() == {"j-1"}
     world.apply(heartbeat("j-2", sequence=9), 4 * S)
     assert world.snapshot().alive(5 * S) == ("j-2",)
+
+
+@pytest.mark.parametrize(
+    ("view", "payload", "added"),
+    [
+        (world_fields.ObstacleView, "obstacle", {"device", "id"}),
+        (world_fields.ResourcesView, "resources", set()),
+        (world_fields.RunningView, "model-status", set()),
+        (world_fields.InferenceView, "inference", {"age_ms"}),
+        (world_fields.LinkView, "link", {"age_ms"}),
+        (world_fields.AlertView, "alert", set()),
+        (world_fields.HourlyView, "hourly", {"device", "name"}),
+    ],
+)
+def test_commands_read_only_fields_that_payloads_have(view, payload, added):
+    assert {*view.__struct_fields__} - {*CLASSES[payload].payload.__struct_fields__} == added
 
 
 def test_model_that_does_not_run_is_shown_with_its_state():

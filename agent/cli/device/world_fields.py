@@ -1,6 +1,7 @@
 """The fields of a device's world (`agent/world/current.py`) that `flockmq status --world` and `top` show.
 
-Missing ones count as empty.
+Missing ones count as empty, and no value has a range, so the world of any release can be shown. The types of payloads
+would refuse all of it for one field.
 """
 
 from typing import Any

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.http.metrics.families import count, counts, gauge, gauges
+from flockmq.agent.reports.report import SHARES
 
 if TYPE_CHECKING:
     from flockmq.agent.http.metrics.families import Families
@@ -14,8 +15,6 @@ if TYPE_CHECKING:
 
 __all__ = ["identity_metrics", "node_metrics"]
 
-_SHARES: Final = ("programs", "flockmq", "control")
-"""Groups of retained values, in the order of `broker.mesh.retained.room`."""
 _DROPPED: Final = {
     "slow subscriber": "shed",
     "absent subscriber": "dropped_offline",
@@ -128,7 +127,7 @@ def _mesh(node: NodeStatistics) -> Families:
     yield gauge("relay_log_bytes", "Bundles kept for devices that missed them", mesh.log_bytes)
     used = {
         name: max(share.topics / share.topics_max, share.size_bytes / share.bytes_max)
-        for name, share in zip(_SHARES, node.retained.shares, strict=True)
+        for name, share in zip(SHARES, node.retained.shares, strict=True)
     }
     yield gauges("retained_used_ratio", "Used room for retained values, by owner", "owner", used)
     yield count(
