@@ -226,3 +226,43 @@ def test_page_stands_still_and_can_be_read_also_without_a_connection(
         assert [each for each in texts if each[0] < 4.5] == []
 
     run(story, tmp_path)
+
+
+def test_page_shows_nothing_outdated_and_leaves_nothing_out(tmp_path):
+    """Its parts are given what is hard to stage on a device."""
+    script = """async () => {
+      const from = (name) => import(new URL(name, document.querySelector("script[type=module]").src));
+      const [{ Events, Verdict }, { Fleet }, { rounded }, { Chosen }] = await Promise.all(
+        ["panels.js", "fleet.js", "dom.js", "chosen.js"].map(from));
+      const copy = (id) => document.getElementById(id).cloneNode(true);
+      const [fleet, events, verdict] = [new Fleet(), new Events(copy("events")), new Verdict(copy("verdict"))];
+      for (const list of [events.list, verdict.others]) list.replaceChildren();
+      const problems = ["worst", "one", "other"].map((why) => ({ what: "the same", why }));
+      for (const [at, text] of [[1, "before the restart"], [2, "after it"]]) {
+        const figures = { links: {}, problems, rate: 0 };
+        fleet.apply({ full: true, now: at, fleet: {}, events: [[1, at, "device", "note", text]], figures });
+        events.update(fleet);
+      }
+      verdict.update(fleet);
+      localStorage.setItem("flockmq readings ", "{}");
+      const chosen = new Chosen(copy("chosen"));
+      chosen.about.textContent = "The device does not answer.";
+      await chosen.draw({ rows: [], units: {} }).catch(() => null);
+      return {
+        events: [...events.list.querySelectorAll("li > span")].map((each) => each.textContent),
+        problems: [...verdict.others.querySelectorAll("span")].map((each) => each.textContent),
+        small: [rounded(0.0004, 0), rounded(2.5e-8, 1e-8)],
+        chosen: [chosen.paths, chosen.about.textContent],
+      };
+    }"""
+
+    async def story(here, page):
+        await page.goto("/")
+        assert await page.evaluate(script) == {
+            "events": ["after it"],
+            "problems": ["One.", "Other."],
+            "small": ["0.0004", "0.000000025"],
+            "chosen": [[], ""],
+        }
+
+    run(story, tmp_path)

@@ -20,7 +20,7 @@ export class Chosen extends Polled {
     this.records = false;
     this.charted = 0;
     try {
-      this.paths = JSON.parse(localStorage.getItem(KEY)) ?? [];
+      this.paths = JSON.parse(localStorage.getItem(KEY)).filter((path) => typeof path === "string").slice(-MOST);
     } catch {
       this.paths = []; // the browser keeps nothing, or something else
     }
@@ -52,6 +52,7 @@ export class Chosen extends Polled {
   }
 
   async draw({ rows, units }) {
+    write(this.about, ""); // an error from before
     this.known = new Map(rows.map(([path, now, age]) => [path, [now, age, units[path]]]));
     show(this.list, this.paths, (path) => path, (path) => this.make(path), (item, path) => {
       const [now, age, unit] = this.known.get(path) ?? [];

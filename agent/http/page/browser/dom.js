@@ -101,7 +101,8 @@ export const value = (number) => (Number.isInteger(number) ? NUMBER : VALUE).for
 
 /** Return a mean, or an end of a scale, with the digits that matter beside the range of all values. */
 export function rounded(number, range) {
-  const digits = range > 0 ? Math.min(Math.max(2 - Math.floor(Math.log10(range)), 0), 6) : 3;
+  if (!(range > 0)) return value(number);
+  const digits = Math.min(Math.max(2 - Math.floor(Math.log10(range)), 0), 100); // toFixed takes no more
   return value(Number(number.toFixed(digits)));
 }
 

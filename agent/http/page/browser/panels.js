@@ -111,7 +111,8 @@ export class Events {
   update(fleet) {
     const { events, earlier, offset } = fleet;
     write(this.about, earlier ? `${whole(earlier)} earlier ones are not kept` : events.length ? "" : `none since this ${fleet.reader.other ? "page was opened" : "device started"}`);
-    show(this.list, events, ([number]) => String(number), ([, at, , level, text]) => {
+    // Numbers begin again when the device restarts.
+    show(this.list, events, ([number, at]) => `${number} ${at}`, ([, at, , level, text]) => {
       const time = new Date(at + offset);
       return h("li", { class: level },
         h("time", { datetime: time.toISOString(), title: time.toLocaleString(), text: moment(at + offset) }),
@@ -137,9 +138,9 @@ export class Verdict {
     const second = fleet.seconds.at(-1) ?? [];
     this.say(level, title, text);
     this.others.hidden = !others.length;
-    show(this.others, others, (problem) => problem.title, () => h("li", {}, h("b"), " ", h("span")), (item, problem) => {
-      write(item.firstChild, problem.title);
-      write(item.lastChild, problem.text);
+    show(this.others, others.keys(), (at) => at, () => h("li", {}, h("b"), " ", h("span")), (item, at) => {
+      write(item.firstChild, others[at].title);
+      write(item.lastChild, others[at].text);
     });
     const devices = [...fleet.states.values()];
     const up = devices.filter((state) => state === "up").length;
