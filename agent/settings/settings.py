@@ -34,7 +34,7 @@ from flockmq.broker.topics import classify
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
     from pathlib import Path
 
     from flockmq.agent.problems.found import Found
@@ -50,7 +50,7 @@ logger = logging.getLogger(__name__)
 SETTINGS_MAX: Final = 1_000
 """Settings of a site: 20 for each of 50 devices. Each change writes the history of all of them to the disk. Guess."""
 WAITING_MAX: Final = 256
-"""Messages that wait for the disk. Beyond that the oldest are skipped, and the newest of a setting counts anyway."""
+"""Messages that wait for the disk. Beyond that the oldest are skipped, and their topics are read again later."""
 
 
 class KnownSetting(msgspec.Struct, frozen=True):
@@ -101,6 +101,8 @@ class Settings:
         self._held: dict[str, _Held] = {}
         """By `Setting.key`, as all others here. Each device keeps the settings of all, for the history."""
         self._waiting: deque[tuple[str, bytes]] = deque(maxlen=WAITING_MAX)
+        self._skipped: dict[str, None] = {}
+        """Topics of the messages that found no room there; as many as the mesh retains."""
         self._task: asyncio.Task[None] | None = None
         """Stores what waits."""
         self._late_writes = LateWrites()
@@ -110,6 +112,8 @@ class Settings:
 
     def take(self, topic: str, payload: bytes) -> None:
         """Take in a message on a topic of class `setting`, `device-setting` or `outdone`."""
+        if len(self._waiting) == WAITING_MAX and self._node.retained_value(self._waiting[0][0]):
+            self._skipped[self._waiting[0][0]] = None
         self._waiting.append((topic, payload))
         if self._task is None or self._task.done():
             self._task = start_task(self._work(), f"{self._node.device} settings")
@@ -135,9 +139,9 @@ class Settings:
 
     # Inside.
 
-    def _recall(self) -> None:
-        """Use the stored settings that count, where there is none."""
-        for key in sorted(self._history.past().keys() - self._held.keys()):
+    def _recall(self, ended: Iterable[str] = ()) -> None:
+        """Use the stored settings that count, where there is none. Those that have `ended` may not be stored yet."""
+        for key in sorted({*self._history.past(), *ended} - self._held.keys()):
             floor = self._history.floor(key)
             for payload in self._history.taken(key):
                 with suppress(SettingUnusable, SignatureInvalid):  # it may be of another site now
@@ -150,9 +154,10 @@ class Settings:
 
     def _on_revocation(self) -> None:
         """End the settings of revoked operators."""
-        held = self._held.items()
-        self._held = {key: each for key, each in held if not self._is_revoked(key, each)}
-        self._recall()
+        ended = [key for key, each in self._held.items() if self._is_revoked(key, each)]
+        for key in ended:
+            del self._held[key]
+        self._recall(ended)
 
     def _is_revoked(self, key: str, held: _Held) -> bool:
         try:
@@ -162,8 +167,12 @@ class Settings:
         return False
 
     async def _work(self) -> None:
-        while self._waiting:
-            topic, payload = self._waiting.popleft()
+        while self._waiting or self._skipped:
+            if self._waiting:
+                topic, payload = self._waiting.popleft()
+            else:
+                topic, _ = self._skipped.popitem()
+                payload = self._node.retained_value(topic) or b""
             key = key_of(topic)
             if classify(topic).name == "outdone":  # behind the setting that has won
                 self._documents.rivals.take(topic, payload)

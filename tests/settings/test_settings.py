@@ -168,3 +168,17 @@ def test_setting_that_a_full_disk_did_not_take_is_stored_later(tmp_path, monkeyp
             await until((tmp_path / "a" / "settings.json").exists, "the file")
 
     asyncio.run(story())
+
+
+@pytest.mark.slow
+def test_hundreds_of_settings_that_arrive_together_all_count(tmp_path):
+    """So they arrive at a new device."""
+    setting = b'{"manifest":{"site":"town","name":"s-%d","counter":1,"made_ms":1,"value":1}}'
+
+    async def story():
+        async with running(tmp_path, "a") as a:
+            for number in range(300):
+                a.node.publish_nowait(f"flock/v1/town/setting/s-{number}", setting % number)
+            await until(lambda: len(a.world.snapshot().settings) == 300, "all of them")
+
+    asyncio.run(story())

@@ -15,6 +15,7 @@ from flockmq.agent.settings.setting import Setting
 from flockmq.agent.signed.documents import SignedDocuments, read_document
 from flockmq.agent.signed.history import PAST_MAX, ManifestHistory
 from flockmq.agent.signed.kinds import key_of, kind_of
+from flockmq.agent.signed.late_writes import LateWrites
 from flockmq.agent.signed.signer import Signer, trust_of
 from flockmq.broker.identity.credentials import pem_payload
 from flockmq.broker.identity.identity import Role
@@ -118,5 +119,22 @@ def test_world_shows_a_version_with_a_lower_counter_than_that_of_a_thief(fleet):
             await until(lambda: not a.world.snapshot().models, "its end")
             await a.node.publish(MODEL, signed(fleet, "anna", MODEL, 1))
             await until(lambda: a.world.snapshot().models, "the version of anna")
+
+    asyncio.run(story())
+
+
+def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet, monkeypatch):
+    async def slow_disk(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(LateWrites, "write", slow_disk)
+
+    async def story():
+        async with running(fleet, "a") as a:
+            await a.node.publish(SPEED, signed(fleet, "bert", SPEED, 1, 99))
+            await until(lambda: a.setting("speed") == 99, "the value of bert")
+            await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+            await until(lambda: a.report()["identity"]["revoked"], "the revocation")
+            assert a.setting("speed") is None
 
     asyncio.run(story())
