@@ -13,7 +13,7 @@ import asyncio
 import secrets
 import time
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from flockmq.broker.border import Border
 from flockmq.broker.delivered import Delivered
@@ -36,7 +36,7 @@ from flockmq.broker.topics import CALL_DEADLINE_MS
 from flockmq.broker.turn import Turn, TurnSchedule
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 
     from flockmq.broker.bridge.bridge import BridgeAt
     from flockmq.broker.bridge.hubs.hub import HubAt
@@ -148,6 +148,8 @@ class Node:
         self._hubs = [Hub(device, at, self.links, random) for at in hubs]
         self._bridges = [Bridge(device, at, self, random, secured=bool(tls)) for at in bridges]
         self.watch_links(self._on_link)
+        self.callers: dict[str, Callable[..., Awaitable[Any]]] = {}
+        """By site: `Calls.call` of the first `Calls` of this node, with which its bridges fetch readings."""
         self._tasks: list[asyncio.Task[None]] = []
         self.old_values: set[int] | None = None
         """Clocks of retained values that a bridge finds at its broker, however old, for whoever sets and empties it."""

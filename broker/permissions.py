@@ -69,8 +69,9 @@ def _writer(written_by: str) -> _Writer:
 KNOWN_TOPICS_MAX: Final = 20_000
 """Topics of all origins together that need no second check, at about 100 bytes each. Emptied when full: a check costs 3
 us."""
-OWN_SERVICES: Final = frozenset({"elsewhere", "elsewhere-readings"})
-"""Services that only devices call, not their programs: a gateway passes on what comes from other sites."""
+OWN_SERVICES: Final = frozenset({"elsewhere", "elsewhere-readings", "kept-readings"})
+"""Services that only devices call, not their programs: a gateway passes on what comes from other sites, and fetches
+readings."""
 _NONE: Final[frozenset[str]] = frozenset()
 _WRITERS: Final = {row.name: _writer(row.written_by) for row in TABLE}
 _RIGHTS: Final = {

@@ -24,6 +24,7 @@ from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
 from flockmq.agent.sensors.observations import PublishingSensor
 from flockmq.agent.sensors.regular_readings import RegularReadings
 from flockmq.broker import topics
+from flockmq.broker.log.kept_readings import KeptReadings
 
 if TYPE_CHECKING:
     from flockmq.agent.messages import Resources
@@ -55,6 +56,8 @@ class DeviceSensors(Part):
             if isinstance(each.sensor, HearsClients)
         ]
         self._messages = ClientMessages(home.node, hearing) if hearing else None
+        if keep_s := max((each.keep_s for each in home.config.sensors), default=0):
+            KeptReadings(home.node, home.calls, keep_s)
         inference = home.parts.get("inference")
         if inference is not None and inference.shared_inference is not None:
             for sensor in home.sensors.values():

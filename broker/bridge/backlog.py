@@ -2,7 +2,7 @@
 
 Every gateway of a bridge logs them, whether it is active or not. A message is done once the broker has answered, or
 another gateway has reported it (`progress.py`). The position in the log moves on past those that are done, so after a
-restart only those in flight are repeated.
+restart only those in flight are repeated. Readings that this gateway has missed come from their sources (`gaps.py`).
 
 A retained value that could not be sent with its message must follow all older messages on its topic. So its topic waits
 here until the log is read up to where it ended then.
@@ -18,14 +18,15 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from flockmq.broker.bridge.progress import stream_of
 from flockmq.broker.bridge.send_queue import Ticket
 from flockmq.broker.log.losses import Cause
 from flockmq.broker.mesh.limits import MS
-from flockmq.broker.topics import classify
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from flockmq.broker.bridge.gaps import Fetch, Gaps
     from flockmq.broker.bridge.progress import Progress
     from flockmq.broker.log.delivery_log import DeliveryLog
     from flockmq.broker.log.entry import Entry
@@ -50,14 +51,17 @@ class Backlog:
         log: Where they are.
         reader: Which they are.
         progress: What the gateways have sent.
-        is_kept: Whether they are those of filters with `keep`.
+        gaps: What is missing among them, if they are those of filters with `keep`; else None.
     """
 
     def __init__(
-        self, log: DeliveryLog, reader: Reader, progress: Progress, *, is_kept: bool
+        self, log: DeliveryLog, reader: Reader, progress: Progress, gaps: Gaps | None = None
     ) -> None:
         self.reader = reader
-        self.is_kept = is_kept
+        self.is_kept = gaps is not None
+        self.follows_kept_to = 0
+        """Messages of the backlog with `keep` before this position may be on its topics, so they go first."""
+        self._gaps = gaps
         self.retained: dict[str, int] = {}
         """Topics whose retained values must be sent, and from which position on; in that order."""
         self._log = log
@@ -74,21 +78,36 @@ class Backlog:
     async def run(self, on_read: Callable[[], None]) -> None:
         """Read ahead until cancelled, and call back after each time."""
         while True:
-            await self.reader.wait(self._read_to)
-            entries, self._read_to = await self.reader.read(
-                self._read_to, READ_MESSAGES, READ_BYTES
-            )
-            self._add(entries)
+            if self._gaps and (fetch := self._gaps.next_before(self._read_to)):
+                self._add(await self._gaps.read(fetch), fetch)
+            else:
+                await self._read_log()
             on_read()
             await asyncio.sleep(0)
             while self._is_full():
                 self._has_room.clear()
                 await self._has_room.wait()
 
+    async def _read_log(self) -> None:
+        """Read the next entries, but none behind a gap."""
+        await self.reader.wait(self._read_to)
+        entries, end = await self.reader.read(self._read_to, READ_MESSAGES, READ_BYTES)
+        if self._gaps and (fetch := self._gaps.next_before(end)):
+            end = max(self._read_to, fetch.missed.position)
+            entries = [entry for entry in entries if entry.position < end]
+        self._read_to = end
+        self._add(entries)
+
+    @property
+    def waiting(self) -> int:
+        """How many messages wait; a gap counts as one."""
+        return self.reader.waiting + (len(self._gaps.all) if self._gaps else 0)
+
     def behind_ms(self) -> int:
         """Return how long its oldest message has waited."""
         now_ms = self._log.entries.clock.now_ms()
-        return max(0, now_ms - self.reader.since_ms) if self.reader.waiting else 0
+        logged_ms = now_ms - self.reader.since_ms if self.reader.waiting else 0
+        return max(logged_ms, self._gaps.behind_ms() if self._gaps else 0)
 
     def has_before(self, position: int) -> bool:
         """Return whether a message that was logged before a position may not be taken yet."""
@@ -100,7 +119,7 @@ class Backlog:
         while self._head and len(self._taken) < TAKEN_MAX:
             entry = self._head[0].entry
             is_lost = 0 < entry.position < self.reader.position
-            if not is_lost and not self._is_sent_by_another(entry):
+            if not is_lost and not self._progress.leave_to_another(entry, is_kept=self.is_kept):
                 return self._head[0]
             self.take().finish(is_sent=False)
         return None
@@ -128,7 +147,9 @@ class Backlog:
         self.settle()
         while self._taken:
             ticket = self._taken.pop()
-            self._head.appendleft(Ticket(ticket.entry, ticket.logged_ms, ticket.read_ms))
+            self._head.appendleft(
+                Ticket(ticket.entry, ticket.logged_ms, ticket.read_ms, ticket.fetch)
+            )
             self._head_bytes += len(ticket.entry.payload)
 
     def settle(self) -> None:
@@ -136,10 +157,14 @@ class Backlog:
         done: list[Entry] = []
         while self._taken and self._taken[0].is_done:
             ticket = self._taken.popleft()
-            if ticket.entry.position:
-                done.append(ticket.entry)
+            entry = ticket.entry
+            if entry.position:
+                done.append(entry)
+            elif self._gaps and ticket.fetch:
+                self._gaps.on_done(ticket.fetch, entry)
             if ticket.is_sent:
-                self._progress.on_sent(self._stream_of(ticket.entry), ticket.entry.clock)
+                stream = stream_of(entry, is_kept=self.is_kept)
+                self._progress.on_sent(stream, entry.run, entry.clock)
         reader = self.reader
         if done:
             reader.advance(done)
@@ -168,11 +193,11 @@ class Backlog:
         """The position before which all messages are taken."""
         return self._head[0].entry.position if self._head else self._read_to
 
-    def _add(self, entries: list[Entry]) -> None:
+    def _add(self, entries: list[Entry], fetch: Fetch | None = None) -> None:
         now_ms, wall_ms = time.monotonic_ns() // MS, self._log.entries.clock.now_ms()
         for entry in entries:
             # One from before a reboot may seem to be from the future.
-            self._head.append(Ticket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms))
+            self._head.append(Ticket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms, fetch))
             self._head_bytes += len(entry.payload)
 
     def _take_unlogged(self, entry: Entry) -> bool:
@@ -185,14 +210,3 @@ class Backlog:
 
     def _is_full(self) -> bool:
         return len(self._head) * 2 >= READ_MESSAGES or self._head_bytes * 2 >= READ_BYTES
-
-    def _is_sent_by_another(self, entry: Entry) -> bool:
-        progress = self._progress
-        return progress.has_others and progress.is_sent_by_another(
-            self._stream_of(entry), entry.clock
-        )
-
-    def _stream_of(self, entry: Entry) -> str:
-        """Return the name of the stream in which all gateways get a message in the same order."""
-        lane = classify(entry.topic).priority * 8 + self.is_kept * 4
-        return f"{entry.origin} {lane + entry.retained * 2 + (entry.qos > 0)}"

@@ -32,20 +32,23 @@ from collections import Counter
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from flockmq.broker.bridge.backlog import Backlog
 from flockmq.broker.bridge.claim_topics import ClaimTopics
 from flockmq.broker.bridge.claims import CLAIM_MS, Claims
 from flockmq.broker.bridge.dialler import BridgeDialler, MqttVersion, end_session
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
+from flockmq.broker.bridge.gaps import CALL_S, Gaps
 from flockmq.broker.bridge.inward import Inward, InwardOwner
 from flockmq.broker.bridge.memory import pending_retained, sent_ranges
 from flockmq.broker.bridge.outward import Outward, OutwardOwner
 from flockmq.broker.bridge.progress import Progress
 from flockmq.broker.bridge.retained_query import RetainedQuery
 from flockmq.broker.bridge.retained_sync import RetainedSync
-from flockmq.broker.errors import Refused
+from flockmq.broker.errors import Refused, Unreachable
+from flockmq.broker.log.readings_call import SERVICE
+from flockmq.broker.log.runs import Runs
 from flockmq.broker.mesh.limits import MS
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.client.answers import read_puback, read_suback
@@ -57,12 +60,14 @@ from flockmq.broker.runtime.os_errors import error_text
 from flockmq.broker.runtime.tasks import start_task
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Awaitable, Callable
     from pathlib import Path
     from random import Random
 
     from flockmq.broker.delivered import Delivered
     from flockmq.broker.embedded.broker import EmbeddedBroker
+    from flockmq.broker.log.reader import Reader
+    from flockmq.broker.mesh.events import Event
     from flockmq.broker.mqtt.client.client import BrokerAddress, Client
 
 __all__ = ["Bridge", "BridgeAt", "BridgeStatistics", "Filter"]
@@ -117,13 +122,22 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
 
     old_values: set[int] | None
     """See `Node.old_values`."""
+    callers: dict[str, Callable[..., Awaitable[Any]]]
+    """See `Node.callers`."""
 
     @property
     def clients(self) -> EmbeddedBroker:
         """The broker, which has the delivery log."""
 
+    @property
+    def incarnation(self) -> int:
+        """A number that is higher after each boot."""
+
     def subscribe(self, callback: Callable[[list[Delivered]], None]) -> None:
         """Call back with every batch of messages that the mesh delivers."""
+
+    def watch_events(self, callback: Callable[[Event], None]) -> None:
+        """Call back with each event of the mesh before it is routed."""
 
 
 class Bridge:
@@ -155,7 +169,18 @@ class Bridge:
         self._filters = filters
         self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
         self._progress = Progress(self._sent.value)
-        self._backlogs = _backlogs(at.name, filters, via, owner.clients, self._progress)
+        self._log = log = owner.clients.log
+        if log.runs is None:  # one for all bridges
+            log.runs = Runs(device, lambda: owner.incarnation)
+            owner.watch_events(log.runs.on_event)
+        plain, kept = _readers(at.name, filters, via, owner.clients)
+        self._gaps = Gaps(log, kept, self._call_source, self._keeps_readings)
+        owner.watch_events(self._gaps.on_event)
+        self._backlogs = [
+            Backlog(log, plain, self._progress),
+            Backlog(log, kept, self._progress, self._gaps),
+        ]
+        self._backlogs[0].follows_kept_to = _when_keep_was_removed(filters, plain, kept)
         self._outward = Outward(
             filters, owner, via, self._on_sent, self._counters, self._pending.value, self._backlogs
         )
@@ -182,6 +207,7 @@ class Bridge:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._update_role_forever(), name=f"{self._device} bridge's role")
             group.create_task(self._store_forever(), name=f"{self._device} bridge's store")
+            group.create_task(self._gaps.watch_sources(), name=f"{self._device} bridge's gaps")
             for backlog in self._backlogs:
                 group.create_task(
                     backlog.run(self._outward.flush), name=f"{self._device} bridge's backlog"
@@ -200,6 +226,15 @@ class Bridge:
             self._client.disconnect()
             self._client = None
 
+    def _keeps_readings(self, device: str) -> bool:
+        return self._filters.keeps_some(f"flock/v1/{self._at.site}/sensor/{device}/+")
+
+    async def _call_source(self, device: str, request: bytes) -> bytes:
+        if (call := self._owner.callers.get(self._at.site)) is None:
+            raise Unreachable(device, SERVICE, f"{self._device} makes no calls at {self._at.site}")
+        answer = await call(device, SERVICE, request, timeout=CALL_S, binary=True, repeatable=True)
+        return bytes(answer)
+
     def _note_old(self, clock: int) -> None:
         if self._owner.old_values is not None:
             self._owner.old_values.add(clock)
@@ -216,6 +251,7 @@ class Bridge:
             out_refused=queue.rejected,
             claims_invalid=self._claims.invalid,
         )
+        counters.update({f"out_by_{name}": n for name, n in self._progress.left_to.items()})
         return BridgeStatistics(
             name=self._at.name,
             address=str(self._lookup),
@@ -344,9 +380,7 @@ class Bridge:
 
     def _is_stuck(self, now_ns: int) -> bool:
         """Return whether the oldest message of a backlog has been the same for a claim's lifetime."""
-        positions = [
-            backlog.reader.position for backlog in self._backlogs if backlog.reader.waiting
-        ]
+        positions = [backlog.reader.position for backlog in self._backlogs if backlog.waiting]
         if not set(positions) & set(self._moved[0]):
             self._moved = positions, now_ns
         return now_ns - self._moved[1] > CLAIM_MS * MS
@@ -439,7 +473,7 @@ class Bridge:
             elif not message.rebuild and message.origin == message.topic.split("/")[4]:
                 claim = self._claims.on_claim(message.origin, message.payload, time.monotonic_ns())
                 if claim is not None:
-                    self._progress.on_claim(claim.sent)
+                    self._progress.on_claim(message.origin, claim.sent, self._log.entries.end)
                 self._update_role()
         self._outward.flush()
 
@@ -447,15 +481,13 @@ class Bridge:
         self._inward.on_sent(topic, payload)
 
 
-def _backlogs(
-    name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker, progress: Progress
-) -> list[Backlog]:
-    """Return the backlog of the filters without `keep`, and that of the others, so that a week of those delays none.
+def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker) -> list[Reader]:
+    """Return the reader for the filters without `keep`, and that for the others, so that a week of those delays none.
 
     Both are always there, in this order, since messages may wait from before the filters were changed.
     """
 
-    def backlog(reader_name: str, *, is_kept: bool) -> Backlog:
+    def open_reader(reader_name: str, *, is_kept: bool) -> Reader:
         def wants(topic: str, qos: int, via: int) -> bool:
             is_logged = via != mark and filters.is_logged(topic, qos)
             return is_logged and (filters.keep_s(topic) > 0) is is_kept
@@ -464,9 +496,24 @@ def _backlogs(
         keep_s = max((each.keep_s for each in own), default=0.0)
         reader = broker.log_reader(reader_name, [each.topic_filter for each in own], keep_s)
         reader.wants = wants
-        return Backlog(broker.log, reader, progress, is_kept=is_kept)
+        return reader
 
-    return [backlog(name, is_kept=False), backlog(f"{name} (keep)", is_kept=True)]
+    return [open_reader(name, is_kept=False), open_reader(f"{name} (keep)", is_kept=True)]
+
+
+def _when_keep_was_removed(filters: BridgeFilters, plain: Reader, kept: Reader) -> int:
+    """Return where the log ended when a filter last lost its `keep`; 0 if nothing waits from before.
+
+    The filters with `keep` are stored for that, in the notes of the other reader.
+    """
+    before, position = plain.read_notes(tuple[list[str], int]) or ([], 0)
+    now = [each.topic_filter for each in filters.outward if each.keep_s]
+    if not set(before) <= set(now):
+        position = kept.end
+    if not kept.waiting or kept.position >= position:
+        position = 0
+    plain.store_notes((now, position) if now or position else None)
+    return position
 
 
 def _mark(name: str) -> int:

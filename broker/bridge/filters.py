@@ -7,6 +7,7 @@ Mosquitto does.
 
 from __future__ import annotations
 
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
@@ -16,7 +17,7 @@ from flockmq.broker.topic_names import topic_matcher, unfit_character
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["BridgeFilters", "Filter", "never_crosses", "without_covered"]
+__all__ = ["BridgeFilters", "Filter", "never_crosses", "overlap", "without_covered"]
 
 TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
 """Topics in the cache, which is emptied when full. While the broker is away, all retained ones are looked up each
@@ -81,6 +82,12 @@ class BridgeFilters:
     def keep_s(self, topic: str) -> float:
         """Return how long messages of any QoS on a topic wait for the broker; 0 if no filter says so."""
         return self._look_up(topic).keep_s
+
+    def keeps_some(self, topic_filter: str) -> bool:
+        """Return whether a filter with `keep` matches any topic that this one does."""
+        return any(
+            each.keep_s and overlap(each.topic_filter, topic_filter) for each in self.outward
+        )
 
     def is_logged(self, topic: str, qos: int) -> bool:
         """Return whether a message waits in the delivery log until the broker has it."""
@@ -147,6 +154,16 @@ def _covers(wide: str, narrow: str) -> bool:
         if other == "#" or level not in {"+", other}:
             return False
     return next(left, None) is None
+
+
+def overlap(one: str, other: str) -> bool:
+    """Return whether a topic can match both filters."""
+    for left, right in zip_longest(one.split("/"), other.split("/")):
+        if "#" in {left, right}:
+            return True
+        if None in {left, right} or (left != right and "+" not in {left, right}):
+            return False
+    return True
 
 
 def never_crosses(topic: str) -> bool:

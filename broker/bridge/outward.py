@@ -181,7 +181,7 @@ class Outward:
     @property
     def waiting(self) -> int:
         """How many messages the broker has not acknowledged."""
-        logged = sum(backlog.reader.waiting for backlog in self._backlogs)
+        logged = sum(backlog.waiting for backlog in self._backlogs)
         return logged + self.queue.count_without_ticket()
 
     def behind_ms(self) -> int:
@@ -371,8 +371,15 @@ class Outward:
         if not may_send or len(self.queue) >= IN_FLIGHT_MAX:
             return False
         entry = ticket.entry
-        if backlog.is_kept and self._backlogs[0].has_before(entry.position):
-            return False  # one of these may be on its topic, from before the filter had `keep`
+        plain, kept = self._backlogs
+        if (
+            plain.has_before(entry.position)
+            if backlog.is_kept
+            else kept.has_before(min(entry.position, plain.follows_kept_to))
+        ):
+            return (
+                False  # one of these may be on its topic, from before its filter got or lost `keep`
+            )
         backlog.take()
         topic, properties, is_present = entry.topic, entry.properties, False
         if entry.retained and not active:
@@ -402,6 +409,14 @@ class Outward:
         if active and filters.is_two_way(topic):
             # It would come back at the active device, which gets retained values anyway.
             self._counters["out_dropped"] += not entry.retained
+            return True
+        # After a newer value, subscribers would end with this one. And the active device compares values, too.
+        is_compared = not entry.incarnation
+        if (
+            active
+            and entry.retained
+            and (is_compared or self._owner.retained_clock(topic) != entry.clock)
+        ):
             return True
         if not backlog.note_if_too_old(ticket, filters.keep_s(topic) if backlog.is_kept else 0.0):
             if not entry.has_expired:
@@ -567,7 +582,8 @@ def _is_passed_over(ticket: Ticket, active: Claim) -> bool:
     """Return whether the active device will not report a message any more."""
     if active.behind_ms is None:
         return True
-    return active.has_all and _now_ms() - ticket.logged_ms >= active.behind_ms + PASSED_OVER_MS
+    since_ms = ticket.fetch.since_ms if ticket.fetch else ticket.logged_ms
+    return active.has_all and _now_ms() - since_ms >= active.behind_ms + PASSED_OVER_MS
 
 
 def _now_ms() -> int:

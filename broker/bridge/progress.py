@@ -4,20 +4,46 @@ It travels in their claims (`claims.py`): the streams that have moved on lately,
 speaks. One that stands by speaks when it starts, and when it is stuck at a message that nobody has reported. A gateway
 that has never heard another one says nothing, so it costs the mesh nothing.
 
-A gateway tells only what it has sent itself. If that came back to it, it would skip the messages of a device whose
-clock was set back, since they have the clocks of earlier ones.
+Decides: in doubt, a message is repeated. A range never reaches beyond a run (`log/runs.py`), so it has nothing that its
+gateway has missed. A gateway tells only what it has sent itself. A claim counts only for messages that were here before
+it, so a false one takes nothing from the future; and each message that is left out is counted for the claim's device.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from collections import Counter
+from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.bridge.sent_clocks import Ranges, SentClocks
+from flockmq.broker.bridge.sent_clocks import STREAMS_MAX, Ranges, SentClocks
+from flockmq.broker.log.runs import ALONE
+from flockmq.broker.mesh.wire.pieces import is_large
+from flockmq.broker.topics import classify
 
-__all__ = ["Progress"]
+if TYPE_CHECKING:
+    from flockmq.broker.log.entry import Entry
+
+__all__ = ["Progress", "stream_of"]
 
 UNTOLD_MAX: Final = 200
 """Messages after which the others are told at once. If this gateway dies, they repeat these, and those in flight."""
+OTHERS_MAX: Final = 8
+"""Gateways whose ranges are remembered, those that were heard last; more than one is unusual."""
+
+
+def stream_of(entry: Entry, *, is_kept: bool) -> str:
+    """Return the name of the stream in which all gateways get a message in the same order."""
+    is_repaired = entry.qos > 0 or is_large(entry.payload)
+    number = classify(entry.topic).priority * 8 + is_kept * 4 + entry.retained * 2 + is_repaired
+    return f"{entry.origin} {entry.incarnation} {number}"
+
+
+class _Other:
+    """What another gateway has said."""
+
+    def __init__(self) -> None:
+        self.sent = SentClocks()
+        self.heard: dict[str, int] = {}
+        """By stream: where the log ended when it was last named."""
 
 
 class Progress:
@@ -26,42 +52,66 @@ class Progress:
     def __init__(self, stored: Ranges) -> None:
         self._own = SentClocks()
         self._own.merge(stored)
-        self._by_others = SentClocks()
-        """Only this makes a message superfluous: what this gateway has sent is known exactly, from its log."""
-        self._moved: tuple[set[str], set[str]] = set(), set()
-        """Streams that have moved on since the last claim, and before it: one claim may be lost."""
+        self._open: dict[str, tuple[int, int, int]] = {}
+        """By stream: run, first and last clock of the range that grows."""
+        self._others: dict[str, _Other] = {}
+        """Only these make a message superfluous: what this gateway has sent is known exactly, from its log."""
+        self._moved: tuple[dict[str, int], dict[str, int]] = {}, {}
+        """From which clock on streams have moved since the last claim, and before it: one claim may be lost."""
         self._untold = 0
-        self.has_others = False
-        """Whether another gateway was heard since the start."""
+        self.left_to: Counter[str] = Counter()
+        """By gateway: the messages that were not sent since it had reported them."""
 
-    def on_sent(self, stream: str, clock: int) -> None:
-        """Note that the broker has a message, and all before it in its stream that this gateway had."""
-        self._own.add(stream, clock, clock)
-        self._moved[0].add(stream)
+    @property
+    def has_others(self) -> bool:
+        """Whether another gateway was heard since the start."""
+        return bool(self._others)
+
+    def on_sent(self, stream: str, run: int, clock: int) -> None:
+        """Note that the broker has a message, and all before it in its run."""
+        open_run, first, last = self._open.pop(stream, (ALONE, 0, 0))
+        if run == ALONE or run != open_run or clock < last:
+            first = clock
+        if len(self._open) >= STREAMS_MAX:
+            del self._open[next(iter(self._open))]
+        self._open[stream] = run, first, clock
+        self._own.add(stream, first, clock)
+        self._moved[0][stream] = min(clock, self._moved[0].get(stream, clock))
         self._untold += 1
 
-    def on_claim(self, ranges: Ranges) -> None:
-        """Note what another gateway says."""
-        self.has_others = True
-        self._by_others.merge(ranges)
+    def on_claim(self, device: str, ranges: Ranges, log_end: int) -> None:
+        """Note what another gateway says, while the log ends at a position."""
+        other = self._others.pop(device) if device in self._others else _Other()
+        self._others[device] = other
+        if len(self._others) > OTHERS_MAX:
+            oldest = next(iter(self._others))
+            del self._others[oldest], self.left_to[oldest]
+        other.sent.merge(ranges)
+        other.heard.update(dict.fromkeys(ranges, log_end))
+        if len(other.heard) > STREAMS_MAX:
+            other.heard = {name: end for name, end in other.heard.items() if name in other.sent}
 
-    def is_sent_by_another(self, stream: str, clock: int) -> bool:
-        """Return whether another gateway has reported a message."""
-        return self._by_others.includes(stream, clock)
+    def leave_to_another(self, entry: Entry, *, is_kept: bool) -> bool:
+        """Return whether another gateway has reported a message, and count it then."""
+        stream = stream_of(entry, is_kept=is_kept) if self._others else ""
+        for device, other in self._others.items():
+            was_here = entry.position < other.heard.get(stream, 0)
+            if was_here and other.sent.includes(stream, entry.clock):
+                self.left_to[device] += 1
+                return True
+        return False
 
     @property
     def is_due(self) -> bool:
         """Whether the others should be told before the next regular claim."""
-        return self.has_others and self._untold >= UNTOLD_MAX
+        return self._untold >= UNTOLD_MAX and self.has_others
 
     def tell(self, *, everything: bool) -> Ranges:
         """Return what the next claim says."""
         latest, before = self._moved
-        self._moved, self._untold = (set(), latest), 0
-        if not self.has_others:
-            return {}
-        return self._own.ranges(None if everything else latest | before)
+        self._moved, self._untold = ({}, latest), 0
+        return self._own.ranges(latest | before, everything=everything) if self._others else {}
 
     def ranges(self) -> Ranges:
-        """Return all that this gateway has sent."""
-        return self._own.ranges()
+        """Return what to store of all that this gateway has sent."""
+        return self._own.ranges({}, everything=True)

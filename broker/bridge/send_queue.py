@@ -31,6 +31,7 @@ from flockmq.broker.mqtt.properties import with_length
 if TYPE_CHECKING:
     from collections.abc import KeysView
 
+    from flockmq.broker.bridge.gaps import Fetch
     from flockmq.broker.log.entry import Entry
 
 __all__ = [
@@ -64,10 +65,12 @@ class Ticket:
     Its times are on the monotonic clock, so it gets no older when the wall clock is set.
     """
 
-    __slots__ = ("entry", "is_done", "is_sent", "logged_ms", "read_ms")
+    __slots__ = ("entry", "fetch", "is_done", "is_sent", "logged_ms", "read_ms")
 
-    def __init__(self, entry: Entry, logged_ms: int, read_ms: int) -> None:
+    def __init__(self, entry: Entry, logged_ms: int, read_ms: int, fetch: Fetch | None) -> None:
         self.entry = entry
+        self.fetch = fetch
+        """The gap that it is from; None if this device has logged it."""
         self.logged_ms, self.read_ms = logged_ms, read_ms
         self.is_done = self.is_sent = False
 

@@ -1,39 +1,35 @@
 """Which messages of the mesh a foreign broker has acknowledged, in a form that gateways can tell each other; no I/O.
 
 Gateways log the same messages in different orders, so a position in the log means nothing to another one. But within a
-*stream*, the messages that one device sends on one lane, all get them in the order of their clocks. So a range of
-clocks says which were sent. A pause ends a range: the gateway may have been off then, and another one has what it has
-missed.
-
-Known limits: what a gateway has missed counts as sent if it lies in a pause of less than PAUSE_MS, or in one that is
-shorter than the longest RANGES_MAX - 1 others of its stream. The mesh itself repairs short gaps at QoS 1. And if a
-device's clock is set back by an hour, a gateway that takes over within that hour skips what is left of it.
+*stream*, the messages that one device sends on one lane in one incarnation, all get them in the order of their clocks.
+So a range of clocks says which were sent. Ranges are joined only where they overlap. Beyond the limits some are
+forgotten, and their messages may be sent again.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
+from heapq import nlargest
+from operator import itemgetter
 from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
 
 from msgspec import Meta
 
-from flockmq.broker.mesh.clock import LOGICAL_BITS
-
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Mapping
 
 __all__ = ["Ranges", "SentClocks"]
 
-PAUSE_MS: Final = 10_000
-"""Longer than the interval of usual readings, so that they make one range. Guess."""
-RANGES_MAX: Final = 8
-"""Ranges of one stream. Beyond that, the shortest pause is closed, but not the latest. Guess."""
+RANGES_MAX: Final = 512
+"""Ranges of one stream: one for each message of two claims. Beyond that, the narrowest of the older half goes."""
+WIDEST: Final = 8
+"""Ranges of one stream that are told again and again, and stored. Guess."""
 STREAMS_MAX: Final = 2_000
-"""Four for each of 500 devices: at most 750 KB in a claim. Beyond that, the one that changed longest ago is forgotten,
-and its messages may be sent again."""
+ALL_RANGES_MAX: Final = 20_000
+"""Four streams for each of 500 devices, and 2 MB. Beyond that, the stream that changed longest ago is forgotten."""
 NAME_CHARACTERS_MAX: Final = 128
-"""The name of a stream is a device's id and a number."""
-_PAUSE: Final = PAUSE_MS << LOGICAL_BITS
+"""The name of a stream is a device's id and two numbers."""
+_FIRST, _LAST = itemgetter(0), itemgetter(1)
 
 Ranges: TypeAlias = dict[
     Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)], list[tuple[int, int]]
@@ -46,17 +42,25 @@ class SentClocks:
 
     def __init__(self) -> None:
         self._ranges: Ranges = {}
+        self._count = 0
+
+    def __contains__(self, stream: str) -> bool:
+        return stream in self._ranges
 
     def add(self, stream: str, first: int, last: int) -> None:
         """Note that the messages of a stream from one clock to another were sent."""
         ranges = self._ranges.pop(stream, None) or []
-        if len(self._ranges) >= STREAMS_MAX:
-            del self._ranges[next(iter(self._ranges))]
-        if ranges and ranges[-1][0] <= first <= ranges[-1][1] + _PAUSE:
-            ranges[-1] = ranges[-1][0], max(last, ranges[-1][1])
-        else:
-            ranges = _joined([*ranges, (first, last)])
+        self._count -= len(ranges)
+        start, end = bisect_left(ranges, first, key=_LAST), bisect_right(ranges, last, key=_FIRST)
+        if start < end:
+            first, last = min(first, ranges[start][0]), max(last, ranges[end - 1][1])
+        ranges[start:end] = [(first, last)]
+        if len(ranges) > RANGES_MAX:
+            ranges.remove(min(ranges[: RANGES_MAX // 2], key=_width))
         self._ranges[stream] = ranges
+        self._count += len(ranges)
+        while len(self._ranges) > STREAMS_MAX or self._count > ALL_RANGES_MAX:
+            self._count -= len(self._ranges.pop(next(iter(self._ranges))))
 
     def merge(self, others: Ranges) -> None:
         """Add what another gateway knows."""
@@ -67,31 +71,21 @@ class SentClocks:
 
     def includes(self, stream: str, clock: int) -> bool:
         """Return whether a message was sent."""
-        ranges = self._ranges.get(stream)
-        if ranges is None:
-            return False
-        after = bisect_right(ranges, clock, key=_first_of)
+        ranges = self._ranges.get(stream, ())
+        after = bisect_right(ranges, clock, key=_FIRST)
         return after > 0 and clock <= ranges[after - 1][1]
 
-    def ranges(self, streams: Iterable[str] | None = None) -> Ranges:
-        """Return a copy of the ranges of some streams, or of all."""
-        known = self._ranges
-        return {s: known[s][:] for s in (known if streams is None else streams) if s in known}
+    def ranges(self, since: Mapping[str, int], *, everything: bool) -> Ranges:
+        """Return the ranges of some streams from a clock on, and the widest and the last of these or of all streams."""
+        told: Ranges = {}
+        for stream in self._ranges if everything else since.keys() & self._ranges.keys():
+            ranges = self._ranges[stream]
+            if len(ranges) > WIDEST:
+                start = bisect_left(ranges, since[stream], key=_LAST) if stream in since else -1
+                ranges = sorted({*nlargest(WIDEST, ranges, key=_width), *ranges[start:]})
+            told[stream] = ranges[:]
+        return told
 
 
-def _joined(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Return ranges in order, without short pauses, and at most RANGES_MAX."""
-    joined: list[tuple[int, int]] = []
-    for first, last in sorted(ranges):
-        if joined and first <= joined[-1][1] + _PAUSE:
-            joined[-1] = joined[-1][0], max(last, joined[-1][1])
-        else:
-            joined.append((first, last))
-    if len(joined) > RANGES_MAX:
-        at = min(range(len(joined) - 2), key=lambda n: joined[n + 1][0] - joined[n][1])
-        joined[at : at + 2] = [(joined[at][0], joined[at + 1][1])]
-    return joined
-
-
-def _first_of(one: tuple[int, int]) -> int:
-    return one[0]
+def _width(one: tuple[int, int]) -> int:
+    return one[1] - one[0]

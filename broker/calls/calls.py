@@ -152,6 +152,7 @@ class Calls:
         node.links.receive_direct(self._on_direct)
         self._served = _served.setdefault(node, set())
         _own_sites.setdefault(node, site)
+        node.callers.setdefault(site, self.call)
 
     @overload
     async def call(

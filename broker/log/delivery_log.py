@@ -17,13 +17,14 @@ from flockmq.broker.log.clock import LogClock, Shift
 from flockmq.broker.log.entries import Entries
 from flockmq.broker.log.entry import Entry, decode_entries, slots_of
 from flockmq.broker.log.losses import Cause, Kind, Loss
-from flockmq.broker.log.reader import READER, Reader, StoredReader
+from flockmq.broker.log.reader import NOTES, READER, Reader, StoredReader
 from flockmq.broker.log.segments import Segments
 from flockmq.broker.log.stored import StoredLog
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from flockmq.broker.log.runs import Runs
     from flockmq.broker.log.stored import LogChanges
 
 __all__ = ["DeliveryLog"]
@@ -68,6 +69,10 @@ class DeliveryLog:
             (kind, name): Reader(kind, name, state, self.entries, self.lose)
             for (kind, name), state in states.items()
         }
+        for (kind, name), reader in self.readers.items():
+            reader.notes = values.get(f"{NOTES}{kind} {name}", b"")
+        self.runs: Runs | None = None
+        """Set on gateways."""
         self._has_lost = False
         self._count_waiting(batches)
 
@@ -95,6 +100,8 @@ class DeliveryLog:
         """Log a message for these readers. Its position, time and slots are filled in."""
         entries = self.entries
         entry.at_ms = now_ms = entries.clock.now_ms()
+        if self.runs is not None:
+            self.runs.stamp(entry)
         if not entries.has_room:
             for reader in readers:
                 if not reader.takes_unlogged(entry):

@@ -41,6 +41,12 @@ class Entry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """Those of MQTT 5, encoded. When it is read, the time that it has waited is subtracted from its expiry."""
     has_expired: bool = False
     """Set when it is read."""
+    incarnation: int = 0
+    """Of its origin. Only on gateways, and for kept readings at their source."""
+    run: int = 0
+    """On gateways: see `runs.py`."""
+    bundle: int = 0
+    """For kept readings at their source: the number of their bundle."""
 
     @property
     def size_bytes(self) -> int:

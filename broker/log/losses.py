@@ -15,7 +15,7 @@ class Kind(StrEnum):
     CLIENT = "client"
     BRIDGE = "bridge"
     PAST = "past"
-    """What `[store] keep` keeps for those who subscribe late."""
+    """What `[store] keep` keeps for those who subscribe late; with a name, what sensors keep for gateways."""
 
 
 class Cause(StrEnum):
@@ -25,6 +25,8 @@ class Cause(StrEnum):
     TOO_OLD = "they were older than its `keep`"
     NOT_STORED = "the disk took nothing more"
     DAMAGED = "a file of the log is damaged or missing"
+    SOURCE_LACKS = "it was cut off from their sensor, whose device no longer had them"
+    SOURCE_AWAY = "it was cut off from their sensor, whose device did not answer in time"
     MEMORY_FULL = "all queues together were full, and its own was the longest"
     TOO_MANY_SESSIONS = "there were too many sessions, and its own was the least used"
 

@@ -8,7 +8,8 @@ Assumes: one event loop. Its position may be moved on while it is read, when the
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+import logging
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
@@ -21,10 +22,16 @@ if TYPE_CHECKING:
     from flockmq.broker.log.entries import Entries
     from flockmq.broker.log.entry import Entry, Read
 
-__all__ = ["READER", "Reader", "StoredReader"]
+__all__ = ["NOTES", "READER", "Reader", "StoredReader"]
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 READER: Final = "reader "
 """The names of stored readers begin with this, followed by their kind and name."""
+NOTES: Final = "notes "
+"""The same for what their owners store with them."""
 MESSAGES_AT_ONCE: Final = 1000
 BYTES_AT_ONCE: Final = 1024 * 1024
 
@@ -79,6 +86,8 @@ class Reader:
         """Returns whether to log a message that matches its filters, by topic, QoS and the mark of a bridge."""
         self.takes_unlogged: Callable[[Entry], bool] = lambda _: False
         """Is offered a message that cannot be logged, and returns whether it keeps that itself."""
+        self.notes = b""
+        """What its owner has stored with it, encoded."""
         self._entries = entries
         self._lose = lose
         self.end = entries.end
@@ -112,10 +121,31 @@ class Reader:
         self._move(position, self.waiting, self.waiting_bytes, 0)
 
     async def wait(self, position: int) -> None:
-        """Return when there may be an entry at or after a position."""
-        while self.end <= position:
+        """Return when there may be an entry at or after a position, or at `wake`."""
+        if self.end <= position:
             self._logged = self._logged or asyncio.Event()
             await self._logged.wait()
+
+    def wake(self) -> None:
+        """End `wait`."""
+        if self._logged is not None:
+            self._logged.set()
+            self._logged = None
+
+    def read_notes(self, kind: type[T]) -> T | None:
+        """Return what its owner has stored with it; None if there is nothing, or it is damaged."""
+        try:
+            return msgspec.msgpack.decode(self.notes, type=kind) if self.notes else None
+        except ValueError:
+            logger.error("the notes of %s %s are damaged, and ignored", self.kind, self.name)
+            return None
+
+    def store_notes(self, notes: object) -> None:
+        """Store a value for its owner with this turn; an empty one takes no room."""
+        encoded = msgspec.msgpack.encode(notes) if notes else b""
+        if encoded != self.notes:
+            self.notes = encoded
+            self._entries.set_value(f"{NOTES}{self.kind} {self.name}", encoded or None)
 
     def advance(self, entries: Sequence[Entry]) -> int:
         """Note that these entries, its oldest, are done. Returns how many of them still waited."""
@@ -182,9 +212,7 @@ class Reader:
         self.waiting += 1
         self.waiting_bytes += size_bytes
         self.end = entry.position + 1
-        if self._logged is not None:
-            self._logged.set()
-            self._logged = None
+        self.wake()
 
     def store(self) -> None:
         """Store its state with this turn."""
@@ -197,6 +225,7 @@ class Reader:
         """Delete its stored state; nothing waits for it any more."""
         if self.is_stored:
             self._entries.set_value(self._key, None)
+            self.store_notes(None)
         self.is_stored, self.waiting, self.waiting_bytes = False, 0, 0
         self.position = self._entries.end
 

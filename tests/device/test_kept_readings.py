@@ -6,6 +6,7 @@ import pytest
 
 from flockmq.agent.config.config import load
 from flockmq.agent.errors import ConfigError
+from flockmq.broker.log.losses import Kind
 from flockmq.testing import LocalFleet, run, until
 from tests.node.fleet import Listener
 
@@ -32,6 +33,8 @@ def test_only_kept_readings_arrive_after_a_cut_and_the_world_takes_no_old_one(ke
             missing = set(made.payloads(TOPIC)) - set(at_gateway.payloads(TOPIC))
             assert len(missing) == 0 if keep else len(missing) >= 29
             assert gateway.world.snapshot().all_readings["barn", "meter"] == known
+            for_gateways = barn.node.clients.log.readers.get((Kind.PAST, "gateways"))
+            assert for_gateways.waiting >= len(made.payloads(TOPIC)) if keep else not for_gateways
 
     run(story())
 

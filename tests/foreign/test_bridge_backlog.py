@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from random import Random
 
 import pytest
 
@@ -12,10 +11,9 @@ from flockmq.broker.bridge import claims, outward
 from flockmq.broker.bridge.bridge import BridgeAt, Filter
 from flockmq.broker.bridge.progress import UNTOLD_MAX
 from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
-from flockmq.broker.bridge.sent_clocks import PAUSE_MS, RANGES_MAX, SentClocks
 from flockmq.broker.log import entries
 from flockmq.broker.log.losses import Cause
-from flockmq.broker.mesh.clock import LOGICAL_BITS, wall_ms_of
+from flockmq.broker.mesh.clock import wall_ms_of
 from flockmq.broker.mqtt.client import client as mqtt_client
 from flockmq.broker.mqtt.client.client import BrokerAddress
 from tests.foreign.brokers import Cable
@@ -104,6 +102,22 @@ def test_messages_wait_over_a_restart_and_a_change_of_the_filters(tmp_path):
             await until(lambda: bridge(gateway).waiting == 0, "every PUBACK")
             assert site.received("out/kept/x") == numbers(0, 12_000)
             assert site.received("out/fresh") == []
+
+    asyncio.run(scenario())
+
+
+def test_messages_keep_their_order_when_a_filter_loses_its_keep(tmp_path):
+    async def scenario():
+        async with site_without_hub(tmp_path) as site:
+            gateway = await site.start("a", KEPT)
+            await publish(gateway, "out/kept/x", numbers(0, 200))
+            for first in (200, 220):  # the second start must remember the change
+                await site.stop(gateway)
+                gateway = await site.start("a", PLAIN)
+                await publish(gateway, "out/kept/x", numbers(first, first + 20))
+            site.cables["a"].mend()
+            await until(lambda: bridge(gateway).waiting == 0, "every PUBACK")
+            assert site.received("out/kept/x") == numbers(0, 240)
 
     asyncio.run(scenario())
 
@@ -232,6 +246,7 @@ def test_gateway_that_was_off_repeats_nothing_that_another_has_sent(tmp_path):
             second = await site.start("b", KEPT)
             await until(lambda: bridge(second).waiting == 0, "the second one knows it")
             assert site.received("out/kept/x") == numbers(0, 500)
+            assert bridge(second).counters["out_by_a"] == 500
 
     asyncio.run(scenario())
 
@@ -255,22 +270,6 @@ def test_gateway_that_stands_by_sends_what_the_active_one_never_got(tmp_path, mo
             assert bridge(standby).state == "standby"
 
     asyncio.run(scenario())
-
-
-@pytest.mark.parametrize("seed", range(5))
-def test_ranges_have_all_that_was_sent_and_keep_the_longest_pause(seed):
-    chance, sent, now_ms, clocks = Random(seed), SentClocks(), 0, []
-    for number in range(300):
-        now_ms += DAY_S * 1000 if number == 100 else chance.choice([1, 1000, 3 * PAUSE_MS])
-        clocks.append(now_ms << LOGICAL_BITS)
-        sent.add("a 0", clocks[-1], clocks[-1])
-    told = SentClocks()
-    told.merge(sent.ranges())
-    assert len(told.ranges()["a 0"]) == RANGES_MAX
-    assert all(told.includes("a 0", clock) for clock in clocks)
-    unsent = clocks[0] - 1, (clocks[99] + clocks[100]) // 2, clocks[-1] + 1
-    assert not any(told.includes("a 0", clock) for clock in unsent)
-    assert not told.includes("b 0", clocks[0])
 
 
 @pytest.mark.parametrize(

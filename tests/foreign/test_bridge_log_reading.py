@@ -11,8 +11,9 @@ from flockmq.broker.bridge import backlog, outward
 from flockmq.broker.bridge.backlog import Backlog
 from flockmq.broker.bridge.claims import Claim, Claims
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
+from flockmq.broker.bridge.gaps import Gaps
 from flockmq.broker.bridge.outward import Outward
-from flockmq.broker.bridge.progress import Progress
+from flockmq.broker.bridge.progress import Progress, stream_of
 from flockmq.broker.delivered import Delivered
 from flockmq.broker.log.delivery_log import DeliveryLog
 from flockmq.broker.log.entry import Entry
@@ -38,9 +39,11 @@ class Gateway:
     def __init__(self):
         self.log, self.progress, self.counters = DeliveryLog(), Progress({}), Counter()
         readers = [self.log.open(Kind.BRIDGE, name) for name in ("plain", "kept")]
-        self.plain, self.kept = self.backlogs = [
-            Backlog(self.log, each, self.progress, is_kept=each.name == "kept") for each in readers
-        ]
+        self.plain = Backlog(self.log, readers[0], self.progress)
+        self.kept = Backlog(
+            self.log, readers[1], self.progress, Gaps(self.log, readers[1], None, None)
+        )
+        self.backlogs = [self.plain, self.kept]
         filters = BridgeFilters((Filter("both/#", 1),), OUT)
         self.outward = Outward(filters, self, 7, lambda *_: None, self.counters, (), self.backlogs)
         self.values, self.clock = {}, 0
@@ -52,9 +55,8 @@ class Gateway:
             self.values[topic] = payload, self.clock
         if qos:
             reader = (to or (self.kept if topic.startswith("kept") else self.plain)).reader
-            self.log.append(
-                [reader], Entry(0, 0, b"", topic, payload, 1, "x", self.clock, retained)
-            )
+            entry = Entry(0, 0, b"", topic, payload, 1, "x", self.clock, retained, incarnation=1)
+            self.log.append([reader], entry)
         flags = qos << QOS_SHIFT
         self.outward.on_delivered(
             Delivered("x", 1, self.clock, 0, topic, payload, retained, False, flags)
@@ -121,18 +123,6 @@ def test_clock_that_is_set_forward_makes_no_message_old(monkeypatch, is_noticed)
     asyncio.run(scenario())
 
 
-def test_what_a_gateway_has_sent_does_not_come_back_to_it():
-    """After a clock was set back, new messages have the clocks of those, and no gateway would send them."""
-    active, standby = Progress({}), Progress({})
-    active.on_claim({})
-    active.on_sent("x 1", 100)
-    standby.on_claim(active.tell(everything=True))
-    active.on_claim(standby.tell(everything=True))
-    assert standby.is_sent_by_another("x 1", 100)
-    assert not active.is_sent_by_another("x 1", 100)
-    assert not standby.ranges(), "nor is a wrong claim stored"
-
-
 def test_gateway_of_an_earlier_release_makes_another_drop_nothing_that_it_has_kept(monkeypatch):
     monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
 
@@ -159,6 +149,7 @@ def test_late_messages_of_a_standby_gateway_replace_no_value_at_the_broker(monke
         async with running() as gateway:
             gateway.outward.update_role(CAUGHT_UP)
             gateway.outward.open(gateway)
+            gateway.publish("plain/lamp", b"replaced", retained=True)
             gateway.publish("plain/lamp", b"value", retained=True)
             gateway.publish("kept/x", b"reading")
             gateway.publish("both/x", b"would come back")
@@ -177,9 +168,8 @@ def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_sent_it
             gateway.outward.update_role(Claim("active", connected=True, behind_ms=10**9))
             await gateway.work()
             assert gateway.outward.has_newer("both/lamp"), "in case that the other one dies"
-            gateway.progress.on_claim(
-                {gateway.plain._stream_of(gateway.plain.peek().entry): [(1, 1)]}
-            )
+            stream = stream_of(gateway.plain.peek().entry, is_kept=False)
+            gateway.progress.on_claim("b", {stream: [(1, 1)]}, gateway.log.entries.end)
             await gateway.work()
             assert not gateway.outward.has_newer("both/lamp")
 

@@ -26,6 +26,7 @@ class Node:
     has_stopped = False
 
     def __init__(self, room=1_000):
+        self.callers = {}
         self.links = self
         self.room = room
         self.sent = []

@@ -33,7 +33,9 @@ def render_backlogs(log: LogStatistics, console: Console) -> None:
 
 
 def _who(each: Waiting | Loss) -> str:
-    return "late subscribers" if each.kind == Kind.PAST else escaped(f"{each.kind} {each.name}")
+    if each.kind == Kind.PAST:
+        return escaped(each.name or "late subscribers")
+    return escaped(f"{each.kind} {each.name}")
 
 
 def _messages(each: Waiting | Loss) -> str:

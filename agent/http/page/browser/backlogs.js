@@ -23,5 +23,5 @@ export class Backlogs extends Polled {
   }
 }
 
-const who = ({ kind, name }) => (kind === "past" ? "late subscribers" : `${kind} ${name}`);
+const who = ({ kind, name }) => (kind === "past" ? name || "late subscribers" : `${kind} ${name}`);
 const time = (ms) => (ms ? moment(ms) : "before the start");

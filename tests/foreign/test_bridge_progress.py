@@ -1,0 +1,147 @@
+"""Tests that a gateway leaves out only what another one has really sent; without a network."""
+
+from random import Random
+
+import pytest
+
+from flockmq.broker.bridge import sent_clocks
+from flockmq.broker.bridge.progress import OTHERS_MAX, UNTOLD_MAX, Progress, stream_of
+from flockmq.broker.bridge.sent_clocks import WIDEST, SentClocks
+from flockmq.broker.log.entry import Entry
+from flockmq.broker.log.runs import Runs
+from flockmq.broker.mesh.clock import LOGICAL_BITS
+from flockmq.broker.mesh.events import Deliver, Gap
+from flockmq.broker.mesh.wire.bundle import Header, lane_of
+
+NOW_MS = 1_800_000_000_000
+
+
+class Gateway:
+    """Gets bundles of one message each from the device x."""
+
+    def __init__(self, name):
+        self.name, self.progress, self.runs = name, Progress({}), Runs(name, lambda: 1)
+        self.progress.on_claim("someone", {}, 1)
+        self.entries = []
+
+    def get(self, *numbers, qos=1, incarnation=1, ahead_ms=0, retained=False, in_bundle=1):
+        for number in numbers:
+            clock = NOW_MS + ahead_ms + number << LOGICAL_BITS
+            lane = lane_of(2, kept=qos > 0)
+            header = Header("x", lane, incarnation, number, in_bundle, clock, 0, 0)
+            self.runs.on_event(Deliver("x", incarnation, [None], rebuild=False, header=header))
+            position = len(self.entries) + 1
+            entry = Entry(position, NOW_MS, b"", "t", b"%d" % number, qos, "x", clock, retained)
+            self.runs.stamp(entry)
+            self.entries.append(entry)
+
+    def send(self):
+        for entry in self.entries:
+            self.progress.on_sent(stream_of(entry, is_kept=True), entry.run, entry.clock)
+        self.entries = []
+
+    def hear(self, other):
+        ranges = other.progress.tell(everything=True)
+        self.progress.on_claim(other.name, ranges, len(self.entries) + 1)
+        return ranges
+
+    def unsent(self):
+        leave = self.progress.leave_to_another
+        return [int(each.payload) for each in self.entries if not leave(each, is_kept=True)]
+
+
+@pytest.fixture
+def pair():
+    return Gateway("a"), Gateway("b")
+
+
+def test_short_gap_in_a_kept_stream_is_left_to_the_other_gateway(pair):
+    active, standby = pair
+    standby.get(*range(1, 10))
+    active.get(1, 2, 3)
+    active.runs.on_event(Gap("x", lane_of(2, kept=True), (1, 3), (1, 5)))
+    active.get(6, 7, 8)
+    active.send()
+    (ranges,) = standby.hear(active).values()
+    assert len(ranges) == 2
+    assert standby.unsent() == [4, 5, 9]
+    assert standby.progress.left_to == {"a": 6}
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_exactly_the_lost_ones_of_a_fresh_stream_are_left_to_the_other_gateway(pair, seed):
+    (active, standby), chance = pair, Random(seed)
+    all_numbers = range(1, UNTOLD_MAX)
+    arrived = [number for number in all_numbers if chance.random() < 0.8]
+    active.get(*sorted(arrived, key=lambda number: number + 3 * chance.random()), qos=0)
+    active.send()
+    standby.get(*all_numbers, qos=0)
+    standby.hear(active)
+    assert standby.unsent() == sorted({*all_numbers} - {*arrived})
+
+
+def test_fresh_bundle_that_came_in_part_ends_a_range(pair):
+    active, standby = pair
+    active.get(1, qos=0)
+    active.get(2, qos=0, in_bundle=2)
+    active.get(3, qos=0)
+    active.send()
+    (ranges,) = standby.hear(active).values()
+    assert len(ranges) == 3
+
+
+def test_messages_after_a_clock_was_set_back_do_not_count_as_sent(pair):
+    active, standby = pair
+    active.get(1, 2, 3)
+    active.send()
+    standby.get(1, 2, 3, incarnation=2)
+    standby.hear(active)
+    assert standby.unsent() == [1, 2, 3]
+
+
+def test_value_with_a_stamp_from_the_future_covers_no_later_one(pair):
+    active, standby = pair
+    for gateway in pair:
+        gateway.get(1, retained=True)
+        gateway.get(2, retained=True, ahead_ms=3_600_000)
+    active.send()
+    standby.get(3, retained=True)
+    standby.hear(active)
+    assert standby.unsent() == [3]
+
+
+def test_false_claim_takes_nothing_from_the_future_and_is_named_with_what_it_takes(pair):
+    gateway, honest = pair
+    gateway.get(1, 2)
+    stream = stream_of(gateway.entries[0], is_kept=True)
+    gateway.progress.on_claim("liar", {stream: [(0, 2**63)]}, len(gateway.entries) + 1)
+    gateway.get(3, 4)
+    honest.get(3)
+    honest.send()
+    gateway.hear(honest)
+    assert gateway.unsent() == [4]
+    assert gateway.progress.left_to == {"liar": 2, "b": 1}
+    assert not gateway.progress.ranges(), "nor is it passed on or stored"
+
+
+def test_many_holes_are_forgotten_and_never_closed(pair):
+    active, standby = pair
+    active.get(*range(1, 100), *range(101, 2_000, 2), qos=0)
+    active.send()
+    active.progress = Progress(active.progress.ranges())
+    active.hear(standby)
+    standby.get(*range(1, 2_000), qos=0)
+    (ranges,) = standby.hear(active).values()
+    assert len(ranges) == WIDEST + 1
+    unsent = standby.unsent()
+    assert unsent[0] == 100 and {*range(100, 2_000, 2)} <= {*unsent}
+
+
+def test_claims_take_bounded_memory(monkeypatch):
+    monkeypatch.setattr(sent_clocks, "ALL_RANGES_MAX", 100)
+    sent, progress = SentClocks(), Progress({})
+    for number in range(20):
+        sent.merge({f"x {number} 1": [(n, n) for n in range(10)]})
+        progress.on_claim(f"device-{number}", {}, 1)
+    assert [number for number in range(20) if f"x {number} 1" in sent] == [*range(10, 20)]
+    assert len(progress._others) == OTHERS_MAX
