@@ -23,6 +23,7 @@ import logging
 import ssl
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from flockmq.broker.embedded.admission.tls_handshake import shake_hands_as_client
 from flockmq.broker.identity.tls import HANGS_UP, MIXED_UP, explain
 from flockmq.broker.links.link import DialledPipe, NameTaken, Unwelcome
 from flockmq.broker.runtime.host_lookup import Lookup
@@ -219,7 +220,11 @@ class Dialler:
             async with asyncio.timeout(CONNECT_TIMEOUT_S) as limit:
                 if self.neighbour.name in self._fault_switch.silenced:
                     await asyncio.sleep(CONNECT_TIMEOUT_S + 1)
-                await self._lookup.connect(lambda: pipe, context, on_answer=on_answer)
+                if context is None:
+                    await self._lookup.connect(lambda: pipe, None, on_answer=on_answer)
+                else:
+                    plain = await self._lookup.connect(asyncio.Protocol, None, on_answer=on_answer)
+                    await shake_hands_as_client(plain, context, pipe)
         except ssl.SSLError as error:
             pipe.abandon()
             if self._trust is not None:

@@ -221,9 +221,10 @@ class DialledPipe(PacketConnection):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Pass on what the neighbour sent before the connection closed, from either end. Then clean up."""
-        if self._attached and exc is not None and self._trust is None:
+        if self._attached and exc is not None:
             assert self._transport is not None, "the link was up"
-            self.take_packets(read_rest(self._transport))
+            # With TLS the rest was read before, but may wait for its time slice.
+            self.take_packets(read_rest(self._transport) if self._trust is None else b"")
         if self._attached:
             self._attached = False
             self._owner.link_detached(self._peer, self)

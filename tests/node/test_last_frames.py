@@ -8,12 +8,14 @@ import pytest
 
 import flockmq
 from flockmq.broker.runtime.event_loop import loop_factory
+from flockmq.broker.runtime.wall_clock import wall_ms
 from flockmq.loop_thread import LoopThread
+from tests.identity.fleet import Fleet
 from tests.waiting import until
 
 
-async def start():
-    node = flockmq.Node("dies", port=0)
+async def start(options):
+    node = flockmq.Node("dies", port=0, **options)
     await node.start()
     return node
 
@@ -31,10 +33,18 @@ async def publish_and_die(node):
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, loop_factory()])
-def test_last_frames_on_a_dialled_link_arrive(new_loop):
+@pytest.mark.parametrize("is_tls", [False, True])
+def test_last_frames_on_a_dialled_link_arrive(new_loop, is_tls, tmp_path):
+    fleet = Fleet(tmp_path, now_ms=wall_ms())
+
+    def options(name):
+        return (
+            {"identity": fleet.join(name), "tls_host": "127.0.0.1", "tls_port": 0} if is_tls else {}
+        )
+
     async def story(elsewhere, other):
-        near = flockmq.Neighbour("dies", "127.0.0.1", other.port)
-        async with flockmq.Node("busy", port=0, neighbours=[near]) as node:
+        near = flockmq.Neighbour("dies", "127.0.0.1", other.link_port)
+        async with flockmq.Node("busy", port=0, neighbours=[near], **options("busy")) as node:
             await node.publish("first", "words", qos=1, retain=True)
             await until(lambda: other.retained_value("first"), "a link")
             elsewhere.run(publish_and_die(other))  # this loop is blocked meanwhile
@@ -47,6 +57,6 @@ def test_last_frames_on_a_dialled_link_arrive(new_loop):
     elsewhere = LoopThread("dies")
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            runner.run(story(elsewhere, elsewhere.run(start())))
+            runner.run(story(elsewhere, elsewhere.run(start(options("dies")))))
     finally:
         elsewhere.close()

@@ -1,4 +1,4 @@
-"""The TLS handshake of an accepted connection, after which a client's last words can be read.
+"""The TLS handshake of an accepted connection or a dialled link, after which the peer's last words can be read.
 
 If a client closes with unread messages, its system resets the connection. The next write fails, but what the client
 sent before, such as DISCONNECT, can still be read from the socket. asyncio's TLS protocol reports the end only once the
@@ -136,15 +136,39 @@ async def shake_hands(
     """
     loop = asyncio.get_running_loop()
     transport, early = await loop.connect_accepted_socket(_Early, connection)
+    await _secure(transport, early.take(), context, timeout_s, make_protocol, server_side=True)
+
+
+async def shake_hands_as_client(
+    transport: asyncio.Transport, context: ssl.SSLContext, protocol: asyncio.Protocol
+) -> None:
+    """Secure a connection that was just dialled, and give it to a protocol. No host name is checked.
+
+    Raises:
+        OSError: The handshake has failed, and the connection is closed.
+    """
+    await _secure(transport, b"", context, None, lambda: protocol, server_side=False)
+
+
+async def _secure(
+    transport: asyncio.Transport,
+    early: bytes,
+    context: ssl.SSLContext,
+    timeout_s: float | None,
+    make_protocol: Callable[[], asyncio.Protocol | ByteStream],
+    *,
+    server_side: bool,
+) -> None:
+    loop = asyncio.get_running_loop()
     if transport.is_closing():
         raise ConnectionResetError
     try:
         before = _BeforeTls(transport)
         # Called once `start_tls` has set the TLS protocol, and before that one is read into.
-        loop.call_soon(before.begin, early.take())
+        loop.call_soon(before.begin, early)
         first = _Early()
         secured = await loop.start_tls(
-            transport, first, context, server_side=True, ssl_handshake_timeout=timeout_s
+            transport, first, context, server_side=server_side, ssl_handshake_timeout=timeout_s
         )
         assert secured is not None, "the handshake has succeeded"
         before.secured = secured
