@@ -43,6 +43,7 @@ from flockmq.agent.payloads.counted import Count, Hourly
 from flockmq.agent.payloads.junction import JunctionReading
 from flockmq.agent.payloads.lesson import Lesson
 from flockmq.agent.payloads.resources import Offer, Resources
+from flockmq.agent.text.printable import one_line
 from flockmq.agent.text.written_values import may_have_long_number, read_json
 from flockmq.broker.json_text import to_builtins, write_json
 from flockmq.broker.signing.model_envelope import ENVELOPE_BYTES_MAX
@@ -385,7 +386,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
             raise PayloadInvalid(
                 f"{class_name}: it begins with a byte-order mark; save the file as UTF-8 without one"
             ) from None
-        reason = _one_line(str(error))
+        reason = _reason(error)
         if "$.at_ms" in reason:
             reason += "; send milliseconds since 1970"
         raise PayloadInvalid(f"{class_name}: {reason}") from None
@@ -446,7 +447,7 @@ def encode(message: Payload) -> bytes:
         # A copy: what orjson returns keeps the page that it was written into for as long as it lives (measured: 4 KB).
         payload = bytes(memoryview(orjson.dumps(message, default=to_builtins)))
     except TypeError as error:
-        raise PayloadInvalid(f"{name}: {_one_line(str(error))}") from None
+        raise PayloadInvalid(f"{name}: {_reason(error)}") from None
     decode(name, payload)
     if b'_m":null' in payload:
         raise PayloadInvalid(f"{name}: a coordinate is NaN or infinite")  # orjson writes null
@@ -465,10 +466,10 @@ def encode_reading(reading: object) -> bytes:
             text = write_json(read_json(text))
         payload = text.encode()
     except (TypeError, ValueError, RecursionError) as error:
-        raise PayloadInvalid(f"sensor: {_one_line(str(error))}") from None
+        raise PayloadInvalid(f"sensor: {_reason(error)}") from None
     decode("sensor", payload)
     return payload
 
 
-def _one_line(text: str) -> str:
-    return " ".join(text.split())[:REASON_CHARACTERS_MAX]
+def _reason(error: Exception) -> str:
+    return one_line(error)[:REASON_CHARACTERS_MAX]

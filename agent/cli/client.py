@@ -9,7 +9,9 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import ExitStack, asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+import msgspec
 
 from flockmq.agent.cli.arguments import TLS_PORT, address_of
 from flockmq.agent.cli.device_client import HUNG_UP, ConnectionEnded, DeviceClient
@@ -28,12 +30,14 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
     from pathlib import Path
 
-    from flockmq.agent.cli.backbone_tls import BackboneTls
-    from flockmq.agent.cli.fleet_tls import FleetTls
+    from flockmq.agent.cli.fleet_tls import BackboneTls, FleetTls
     from flockmq.agent.cli.password import Login
+    from flockmq.broker.identity.trust import Trust
 
-__all__ = ["Target", "connect", "first_payload", "target_of"]
+__all__ = ["WAIT_S", "Target", "connect", "decoded", "first_payload", "target_of"]
 
+
+T = TypeVar("T")
 
 TIMEOUT_S: Final = 10.0
 """Time to connect. A device on the same network answers at once, unless it is very busy."""
@@ -41,6 +45,8 @@ LOGIN_TIMEOUT_S: Final = 30.0
 """Time to connect with a password, which is slow to verify (`admission_s` in broker/embedded/limits.py)."""
 _VERSION_TOPIC: Final = "$SYS/broker/version"
 """Where flockmq since 0.2.0, Mosquitto and others say at once what they are."""
+WAIT_S: Final = 10.0
+"""A device answers at once, and publishes its report every second, unless it is very busy."""
 UNNAMED_S: Final = 3.0
 """How long a broker that does not say this may take for a device's report. Release 0.1.0 has it at once."""
 _UNSUPPORTED_VERSION: Final = 132
@@ -80,6 +86,14 @@ class Target(NamedTuple):
         """Connect; see `connect`."""
         return connect(self)
 
+    def at_backbone(self) -> Target:
+        """Return the same address and identity for the broker where sites meet."""
+        if self.identity is None:
+            return self
+        from flockmq.agent.cli.fleet_tls import BackboneTls
+
+        return self._replace(tls=BackboneTls(_trust_of(self.identity)))
+
     def progress(
         self, describe: Callable[[], tuple[str, float | None]]
     ) -> AbstractContextManager[None]:
@@ -105,10 +119,8 @@ def target_of(
     tls = None
     if identity is not None:
         from flockmq.agent.cli.fleet_tls import FleetTls
-        from flockmq.broker.identity.credentials import system_moment
-        from flockmq.broker.identity.trust import Trust
 
-        tls = FleetTls(Trust(identity, system_moment), device)
+        tls = FleetTls(_trust_of(identity), device)
     elif device is not None:
         raise ConfigError("--expect is checked by TLS; add --identity with your identity folder")
     login = None
@@ -117,6 +129,13 @@ def target_of(
 
         login = read_login(user, password_file)
     return Target(*address, tls, login, identity)
+
+
+def _trust_of(identity: Path) -> Trust:
+    from flockmq.broker.identity.credentials import system_moment
+    from flockmq.broker.identity.trust import Trust
+
+    return Trust(identity, system_moment)
 
 
 @asynccontextmanager
@@ -212,6 +231,14 @@ async def first_payload(target: Target, topics: Sequence[str], wait_s: float) ->
         f"the broker on {target} is {name or 'no device'}, so it is not flockmq's; "
         "set the address of the device with --host and --port"
     )
+
+
+def decoded(payload: bytes, kind: type[T], problem: str) -> T:
+    """Decode a device's answer, or raise `NoDevice` with `problem`, in which `{}` stands for the reason."""
+    try:
+        return msgspec.json.decode(payload, type=kind)
+    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
+        raise NoDevice(problem.replace("{}", str(error))) from None
 
 
 def _closed(target: Target, error: ConnectionEnded, reason: str, *, mqtt5: bool) -> NoDevice:

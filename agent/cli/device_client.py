@@ -30,8 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Sequence
     from types import TracebackType
 
-    from flockmq.agent.cli.backbone_tls import BackboneTls
-    from flockmq.agent.cli.fleet_tls import FleetTls
+    from flockmq.agent.cli.fleet_tls import BackboneTls, FleetTls
 
 __all__ = ["HUNG_UP", "ConnectionEnded", "DeviceClient", "Message"]
 

@@ -1,4 +1,4 @@
-"""Checks, for a command, the certificate of the device that it has reached."""
+"""Checks, for a command, the certificate of the device that it has reached, or of the broker where sites meet."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from flockmq.broker.errors import NotAdmitted
 if TYPE_CHECKING:
     from flockmq.broker.identity.trust import Trust
 
-__all__ = ["FleetTls"]
+__all__ = ["BackboneTls", "FleetTls"]
 
 
 class FleetTls:
@@ -45,3 +45,19 @@ class FleetTls:
             self.refused = str(error)
             raise ConnectionError(str(error)) from None
         self.device = holder.identity.name
+
+
+class BackboneTls:
+    """Takes the place of `FleetTls` for a broker whose certificate the fleet's authority has signed.
+
+    Args:
+        trust: Your identity.
+    """
+
+    device = refused = ""
+
+    def __init__(self, trust: Trust) -> None:
+        self.context = trust.client_for_brokers()
+
+    def check(self, certificate: Any, where: str) -> None:
+        """Accept the broker: the handshake has checked its certificate and host name."""

@@ -1,6 +1,7 @@
 """Formats and prints lines of text, and JSON for programs."""
 
 import sys
+import time
 from collections.abc import Callable
 from contextlib import redirect_stdout
 
@@ -8,7 +9,7 @@ import msgspec
 
 from flockmq.agent.text.printable import printable
 
-__all__ = ["count_of", "print_json", "print_line", "print_result", "printable"]
+__all__ = ["count_of", "hour_text", "print_json", "print_line", "print_result", "printable"]
 
 
 def print_line(text: str) -> None:
@@ -40,3 +41,11 @@ def print_result(command: Callable[[], object], *, as_json: bool) -> None:
 def count_of(number: int, noun: str) -> str:
     """Return a number with its noun: "1 device", "2 devices"."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def hour_text(from_ms: int) -> str:
+    """Return the hour that began at a time in milliseconds since 1970."""
+    try:
+        return time.strftime("%Y-%m-%d %H:00 UTC", time.gmtime(from_ms // 1000))
+    except (OverflowError, ValueError, OSError):
+        return f"{from_ms} ms"

@@ -16,7 +16,7 @@ from msgspec import Meta
 
 from flockmq.agent.config.addresses import is_loopback, parse_address
 from flockmq.agent.config.brokers import BridgeConfig, CrossingConfig, HubConfig, foreign_problem
-from flockmq.agent.config.errors import Explainer, one_line
+from flockmq.agent.config.errors import Explainer
 from flockmq.agent.config.file import read_table
 from flockmq.agent.config.history import HistoryConfig
 from flockmq.agent.config.hourly import HOURLY_MAX, HourlyConfig, hourly_problem
@@ -44,6 +44,7 @@ from flockmq.agent.config.types import ID_PATTERN, ID_WORDS, ConfigTable, FarPor
 from flockmq.agent.config.values import normalize_values
 from flockmq.agent.errors import ConfigError
 from flockmq.agent.limits import RULES_MAX
+from flockmq.agent.text.printable import one_line
 from flockmq.broker.discovery.topology import FAR_MAX, NEAR_MAX, Kind
 from flockmq.broker.links.rhythm import KBIT_S_MAX, KBIT_S_MIN
 from flockmq.broker.topic_names import TopicError, check_topic_name

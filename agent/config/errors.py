@@ -15,7 +15,7 @@ from flockmq.agent.text.written_values import TableNotation
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-__all__ = ["Explainer", "number_meant", "one_line"]
+__all__ = ["Explainer", "number_meant"]
 
 _KINDS: Final = {
     "int": "a whole number",
@@ -40,11 +40,6 @@ def number_meant(word: str) -> str:
     """Return how TOML and JSON write a number such as `.5`, `5.` or `007`; empty if it is none."""
     number = TableNotation(is_local=False).number(word)
     return "" if number is None else repr(number)
-
-
-def one_line(text: object) -> str:
-    """Return text without line breaks."""
-    return " ".join(str(text).split())
 
 
 class Explainer:

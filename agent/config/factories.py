@@ -10,8 +10,8 @@ import importlib
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
-from flockmq.agent.config.errors import one_line
 from flockmq.agent.errors import AgentError, ConfigError
+from flockmq.agent.text.printable import one_line
 from flockmq.broker.runtime.hidden_secrets import hide_secrets, reason_of
 from flockmq.earlier_names import current_name
 

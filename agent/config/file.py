@@ -6,8 +6,9 @@ import re
 import tomllib
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.agent.config.errors import number_meant, one_line
+from flockmq.agent.config.errors import number_meant
 from flockmq.agent.errors import ConfigError
+from flockmq.agent.text.printable import one_line
 from flockmq.broker.errors import TextUnusable
 from flockmq.broker.runtime.text_file import read_text
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.agent.pictures.limits import AGED_MAX
 from flockmq.agent.text.names import as_id
+from flockmq.broker.identity.limits import DAY_MS
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,7 +22,6 @@ __all__ = ["NAME", "Album", "Kept"]
 NAME: Final = r"\d{13}_[a-z0-9-]{1,32}_[a-z0-9-]{1,32}_[a-z0-9-]{1,32}\.jpg"
 _BLOCK: Final = 4096
 """Files take whole blocks of the disk."""
-_DAY_MS: Final = 86_400_000
 
 
 class Kept(NamedTuple):
@@ -82,7 +82,7 @@ class Album:
 
     def forget_aged(self, now_ms: int) -> None:
         """Delete some of the pictures that are too old."""
-        until_ms = now_ms - self._days * _DAY_MS
+        until_ms = now_ms - self._days * DAY_MS
         for path in self._files()[:AGED_MAX]:
             if int(path.stem.partition("_")[0]) < until_ms:
                 path.unlink(missing_ok=True)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 import orjson
 
 from flockmq.agent.limits import PAYLOAD_BYTES_MAX, READING_LEVELS_MAX
+from flockmq.agent.text.printable import one_line
 from flockmq.agent.text.written_values import (
     Notation,
     names_an_id,
@@ -244,5 +245,5 @@ def _clean(value: Any, levels: int, place: str, read: Callable[[str, str], Any])
 
 
 def _shown(value: object) -> str:
-    text = " ".join(str(value).split())
+    text = one_line(value)
     return text if len(text) <= SHOWN_CHARACTERS_MAX else f"{text[:SHOWN_CHARACTERS_MAX]}…"

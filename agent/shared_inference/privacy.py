@@ -21,6 +21,7 @@ from flockmq.agent.noise import noise
 from flockmq.agent.shared_inference.serving.served_model import Refusal
 from flockmq.agent.shared_inference.tensors import Packed
 from flockmq.broker.errors import SecretUnusable
+from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.identity.secret_file import write_file
 
 if TYPE_CHECKING:
@@ -34,7 +35,6 @@ __all__ = ["Budget", "Privacy"]
 logger = logging.getLogger(__name__)
 
 FILE: Final = "privacy.json"
-DAY_MS: Final = 86_400_000
 FLOATS: Final = "[ask.privacy] needs a model with 8-bit tensors"
 SPENT: Final = "today's privacy budget is spent"
 BLOCKS: Final = 100

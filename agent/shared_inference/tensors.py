@@ -16,6 +16,7 @@ from msgspec import Meta
 
 from flockmq.agent.infer.backend import TensorInfo, is_finite, quantise
 from flockmq.agent.shared_inference.limits import HEAD_BYTES_MAX
+from flockmq.agent.text.printable import one_line
 
 if TYPE_CHECKING:
     import numpy.typing as npt
@@ -168,4 +169,4 @@ def split(body: bytes, kind: type[HeadT]) -> tuple[HeadT, bytes]:
     try:
         return msgspec.json.decode(body[LENGTH.size : end], type=kind), body[end:]
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise TensorInvalid(" ".join(str(error).split())[:200]) from None
+        raise TensorInvalid(one_line(error)[:200]) from None

@@ -15,7 +15,6 @@ __all__ = [
     "replica_name",
     "task_set_of",
     "to_count",
-    "to_task_set",
     "with_room_for_a_replica",
 ]
 
@@ -54,14 +53,6 @@ def task_set_of(message: TaskSet) -> OrSet:
     """Return the set that a device published."""
     return OrSet(
         {element: frozenset(dots) for element, dots in message.elements.items()}, message.context
-    )
-
-
-def to_task_set(tasks: OrSet) -> TaskSet:
-    """Return the message for a set. It is always the whole set, since the context also records removals."""
-    return TaskSet(
-        elements={element: tuple(sorted(dots)) for element, dots in sorted(tasks.elements.items())},
-        context=dict(tasks.context),
     )
 
 

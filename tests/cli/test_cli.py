@@ -218,7 +218,7 @@ def test_invalid_report_is_a_one_line_error(monkeypatch):
 
 @needs_mosquitto
 def test_status_of_another_broker_is_a_one_line_error(tmp_path, monkeypatch):
-    monkeypatch.setattr("flockmq.agent.cli.device.status.WAIT_S", DEADLINE_S)
+    monkeypatch.setattr("flockmq.agent.cli.device.report.WAIT_S", DEADLINE_S)
 
     async def told():
         async with foreign("mosquitto", tmp_path) as broker:

@@ -51,8 +51,12 @@ def test_unknown_command_is_compared_with_all(call):
             "flockmq.agent.device, flockmq.agent.inference.device_inference",
             "tempfile statistics importlib.resources flockmq.agent.infer.runtimes.tflite",
         ),  # 0.7 MB
+        ("flockmq.agent.cli.device.report", "rich"),  # for `status --json`
+        ("flockmq.agent.cli.messages.sub", "aiomqtt paho"),
+        ("flockmq.agent.cli.ca.authority", "zeroconf"),
+        ("flockmq.agent.cli.setting.settings", "cryptography"),
         (
-            "flockmq.agent.cli.device.status",
+            "flockmq.agent.cli.device.report, flockmq.agent.cli.device.status",
             "numpy lz4 sqlite3 flockmq.broker.identity.trust flockmq.broker.embedded.limits",
         ),
     ],

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from flockmq.agent.cli.client import Target, connect
-from flockmq.agent.cli.device.status import status
+from flockmq.agent.cli.device.report import status
 from flockmq.agent.cli.fleet_tls import FleetTls
 from flockmq.agent.cli.messages.pub import pub
 from flockmq.agent.cli.password import Login

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from flockmq.agent.cli.client import Target
-from flockmq.agent.cli.device.status import status
+from flockmq.agent.cli.device.report import status
 from flockmq.agent.local_topics import NODE_TOPIC
 from flockmq.agent.reports.report import node_report
 from flockmq.broker.mesh.wire import frame

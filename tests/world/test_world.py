@@ -12,7 +12,6 @@ from flockmq.agent.world.replicas import (
     replica_name,
     task_set_of,
     to_count,
-    to_task_set,
 )
 from flockmq.agent.world.world import Outcome, World
 from flockmq.broker import topic_names, topics
@@ -36,6 +35,7 @@ from tests.world.world_inputs import (
     reading,
     status,
     tasks,
+    to_task_set,
 )
 
 

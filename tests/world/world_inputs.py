@@ -3,8 +3,7 @@
 from msgspec.structs import replace
 
 from flockmq.agent import messages
-from flockmq.agent.messages import encode, encode_reading
-from flockmq.agent.world.replicas import to_task_set
+from flockmq.agent.messages import TaskSet, encode, encode_reading
 from flockmq.broker import topic_names, topics
 from flockmq.broker.delivered import Delivered
 
@@ -137,3 +136,11 @@ def alert(device, name, value, state="on", rule="gas", at=0, by="j-1"):
 
 def deletion(of, at):
     return replace(of, payload=b"", clock=clock(at))
+
+
+def to_task_set(tasks):
+    """Return the message for a set. It is always the whole set, since the context also records removals."""
+    return TaskSet(
+        elements={element: tuple(sorted(dots)) for element, dots in sorted(tasks.elements.items())},
+        context=dict(tasks.context),
+    )

@@ -20,7 +20,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq.agent.cli.arguments import TLS_PORT
-from flockmq.agent.cli.ca.own_device import check_own_device, make_own_device
 from flockmq.agent.cli.client import Target, connect
 from flockmq.agent.cli.fleet_tls import FleetTls
 from flockmq.agent.cli.text import count_of, print_json, print_line
@@ -83,6 +82,8 @@ KEEP_RETRY_S: Final = 10.0
 
 def init(directory: Path, fleet: str, device: str | None = None) -> None:
     """Create the authority of a new fleet, and a first device on this machine if `device` names one."""
+    from flockmq.agent.cli.ca.own_device import check_own_device, make_own_device  # noqa: PLC0415 - 0.1 s
+
     if device is not None:
         check_own_device(device)
     Authority.create(directory, fleet, wall_ms())

@@ -15,7 +15,6 @@ from shlex import quote
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.cli.arguments import TLS_PORT
-from flockmq.agent.cli.backbone_tls import BackboneTls
 from flockmq.agent.cli.ca.authority import (
     OPERATOR_LIFE,
     catch_up,
@@ -26,6 +25,7 @@ from flockmq.agent.cli.ca.backbone_rules import mosquitto_rules
 from flockmq.agent.cli.ca.kept_edits import MADE, with_edits
 from flockmq.agent.cli.ca.nats import CLUSTER_FILE, NODES_MIN, SITES_FILE, nats_files
 from flockmq.agent.cli.client import Target, connect
+from flockmq.agent.cli.fleet_tls import BackboneTls
 from flockmq.agent.cli.text import print_line
 from flockmq.agent.config.addresses import parse_address
 from flockmq.agent.config.paths import temporary_folder

@@ -182,7 +182,7 @@ def status(
 
         run_async(do_sites(target, as_json=json))
         return
-    from flockmq.agent.cli.device.status import status as do_status
+    from flockmq.agent.cli.device.report import status as do_status
 
     raise typer.Exit(run_async(do_status(target, as_json=json, only_check=check)))
 

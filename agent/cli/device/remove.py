@@ -1,6 +1,6 @@
 """`flockmq fleet remove`: asks a device to delete what is retained of a device that will not return.
 
-`agent/publishing/link_topics.py` decides which topics those are.
+`agent/publishing/removal.py` decides which topics those are.
 """
 
 from __future__ import annotations

@@ -1,35 +1,26 @@
-"""`flockmq status`: says whether everything is fine, then shows a device's links, peers, sensor and models.
-
-The device publishes the report, retained, on its own broker. Any program on the device can publish there too, and
-another version may write other fields, so missing fields count as empty.
-"""
+"""What `flockmq status` prints: whether everything is fine, then a device's links, peers, sensor and models."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-import msgspec
 from rich.table import Table
 
-from flockmq.agent.cli.client import first_payload
 from flockmq.agent.cli.device.status_backlogs import render_backlogs
-from flockmq.agent.cli.device.status_hourly import render_hourly
 from flockmq.agent.cli.problem_text import answer, duration, in_full
-from flockmq.agent.cli.tables import console_for_tables, escaped
-from flockmq.agent.cli.text import count_of, print_line
-from flockmq.agent.errors import NoDevice
-from flockmq.agent.local_topics import NODE_TOPIC, STATUS_TOPIC
+from flockmq.agent.cli.tables import escaped
+from flockmq.agent.cli.text import count_of, hour_text
 from flockmq.agent.problems.report_problems import report_problems
-from flockmq.agent.reports.report_fields import DeviceReport
 
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from flockmq.agent.cli.client import Target
     from flockmq.agent.reports.report_fields import (
         BridgeStatus,
         ContentState,
+        DeviceReport,
         HistoryStatus,
+        HourlyStatus,
         HttpStatus,
         HubStatus,
         IdentityState,
@@ -38,10 +29,8 @@ if TYPE_CHECKING:
         WorkerStatus,
     )
 
-__all__ = ["fetch_report", "read_report", "render", "status"]
+__all__ = ["render", "render_problems"]
 
-WAIT_S: Final = 10.0
-"""A device publishes its report every second, unless it is very busy."""
 SOURCES: Final = {"configured": "configuration", "seed": "asking a seed", "mdns": "mDNS"}
 """How a device learned of another, in words."""
 ROUTINE: Final = frozenset({
@@ -51,57 +40,6 @@ ROUTINE: Final = frozenset({
     "unicast_relayed", "unicast_sent", "values_requested", "values_sent", "wants",
 })  # fmt: skip
 """Counters of the mesh's normal work, which only `--json` and the metrics have."""
-
-
-async def status(target: Target, *, as_json: bool, only_check: bool = False) -> int:
-    """Print a device's latest report, and return the exit status: 1 if it only checks, and there are problems.
-
-    Raises:
-        NoDevice: No flockmq broker answers, or the report is another device's.
-    """
-    report, payload = await fetch_report(target)
-    if as_json:
-        print_line(payload.decode())
-    elif only_check:
-        render_problems(report, console_for_tables())
-    else:
-        render(report, console_for_tables())
-    return int(only_check and bool(report_problems(report)))
-
-
-async def fetch_report(target: Target) -> tuple[DeviceReport, bytes]:
-    """Return a device's latest report, decoded and as received.
-
-    Raises:
-        NoDevice: No flockmq broker answers, or the report is another device's.
-    """
-    payload = await first_payload(target, [STATUS_TOPIC, NODE_TOPIC], WAIT_S)
-    if payload is None:
-        raise NoDevice(
-            f"the broker on {target} has published no {STATUS_TOPIC} within {WAIT_S:.0f} s, so it is not flockmq's; "
-            "set the address of the device with --host and --port"
-        )
-    return read_report(target, payload), payload
-
-
-def read_report(target: Target, payload: bytes) -> DeviceReport:
-    """Decode a report.
-
-    Raises:
-        NoDevice: It is invalid, or another device's.
-    """
-    try:
-        report = msgspec.json.decode(payload, type=DeviceReport)
-    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise NoDevice(
-            f"the broker on {target} sent an invalid device report: {error}; does another program publish there?"
-        ) from None
-    if target.tls is not None and target.tls.device != report.device:
-        raise NoDevice(
-            f"the certificate on {target} belongs to {target.tls.device}, but the report to {report.device}; "
-            "does another program publish there?"
-        )
-    return report
 
 
 def render_problems(report: DeviceReport, console: Console) -> None:
@@ -306,7 +244,8 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
         console.print(
             f"rule {escaped(name)}: {acts}, {count_of(rule.values, 'value')}, {rule.on} on"
         )
-    render_hourly(report.hourly, console)
+    if report.hourly is not None:
+        _render_hourly(report.hourly, console)
     _render_models(report, console)
     if report.learning is not None:
         learning = report.learning
@@ -320,6 +259,13 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
             console.print(f"no Edge TPU in use: {escaped(report.edge_tpu)}")
     if report.together is not None:
         _render_together(report.together, console)
+
+
+def _render_hourly(hourly: HourlyStatus, console: Console) -> None:
+    latest = "" if hourly.last_ms is None else f", the latest for {hour_text(hourly.last_ms)}"
+    for name, problem in hourly.values.items():
+        state = f"[yellow]{escaped(problem)}[/yellow]" if problem else f"counts{latest}"
+        console.print(f"hourly {escaped(name)}: {state}")
 
 
 def _render_models(report: DeviceReport, console: Console) -> None:

@@ -10,11 +10,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from rich.table import Table
 
-from flockmq.agent.cli.client import first_payload
-from flockmq.agent.cli.device.status_hourly import hour_text
+from flockmq.agent.cli.client import WAIT_S, decoded, first_payload
 from flockmq.agent.cli.device.world_fields import WorldView
 from flockmq.agent.cli.tables import console_for_tables, escaped
-from flockmq.agent.cli.text import print_line
+from flockmq.agent.cli.text import hour_text, print_line
 from flockmq.agent.errors import NoDevice
 from flockmq.agent.interfaces.sensor import silent_sensors
 from flockmq.agent.local_topics import WORLD_TOPIC
@@ -27,8 +26,6 @@ if TYPE_CHECKING:
 
 __all__ = ["WorldView", "read_world", "render", "world"]
 
-WAIT_S: Final = 10.0
-"""The device answers a subscription at once, unless it is very busy."""
 JUNCTION_FIELDS: Final = frozenset({*JunctionReading.__struct_fields__, "age_ms"})
 VALUES_CHARACTERS_MAX: Final = 200
 """Characters of a reading or result that are shown; `--json` shows all of it."""
@@ -58,12 +55,8 @@ def read_world(target: Target, payload: bytes) -> WorldView:
     Raises:
         NoDevice: It is invalid.
     """
-    try:
-        return msgspec.json.decode(payload, type=WorldView)
-    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise NoDevice(
-            f"{WORLD_TOPIC} on {target} is not a device's world: {error}; does another program publish there?"
-        ) from None
+    problem = f"{WORLD_TOPIC} on {target} is not a device's world: {{}}; does another program publish there?"
+    return decoded(payload, WorldView, problem)
 
 
 def render(view: WorldView, console: Console) -> None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from flockmq.agent.cli.arguments import LOOPBACK
 from flockmq.agent.cli.client import Target
-from flockmq.agent.cli.device.status import fetch_report
+from flockmq.agent.cli.device.report import fetch_report
 from flockmq.agent.cli.doctor.finding import Finding, check_port
 from flockmq.agent.cli.doctor.state_folder import check_state_folder
 from flockmq.agent.cli.problem_text import headline

@@ -6,10 +6,9 @@ import asyncio
 import time
 from typing import TYPE_CHECKING
 
-import msgspec
 from rich.table import Table
 
-from flockmq.agent.cli.client import first_payload
+from flockmq.agent.cli.client import WAIT_S, decoded, first_payload
 from flockmq.agent.cli.tables import console_for_tables, escaped
 from flockmq.agent.cli.text import print_line
 from flockmq.agent.errors import NoDevice
@@ -22,9 +21,6 @@ if TYPE_CHECKING:
     from flockmq.agent.cli.client import Target
 
 __all__ = ["history", "print_history"]
-
-WAIT_S = 10.0
-"""The device answers a subscription at once, unless it is very busy."""
 
 
 def history(target: Target, name: str | None, *, as_json: bool) -> None:
@@ -41,10 +37,8 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
     if as_json:
         print_line(payload.decode())
         return
-    try:
-        models = msgspec.json.decode(payload, type=dict[str, list[PastVersion]])
-    except ValueError as error:
-        raise NoDevice(f"{VERSIONS_TOPIC} on {target} is no device's history: {error}") from None
+    problem = f"{VERSIONS_TOPIC} on {target} is no device's history: {{}}"
+    models = decoded(payload, dict[str, list[PastVersion]], problem)
     print_history(models, name, ("model", "version"))
 
 

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
-from flockmq.agent.cli.backbone_tls import BackboneTls
 from flockmq.agent.cli.model.package_names import find_package
 from flockmq.agent.cli.model.wait import wait_for_version
 from flockmq.agent.cli.text import count_of, print_line
@@ -29,8 +28,6 @@ from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.signed.retained import fetch_retained
 from flockmq.agent.signed.signer import Signer
 from flockmq.broker.errors import IdentityUnusable
-from flockmq.broker.identity.credentials import system_moment
-from flockmq.broker.identity.trust import Trust
 from flockmq.broker.topic_names import model_topic
 
 if TYPE_CHECKING:
@@ -125,9 +122,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> Publishe
 def _publish_to_sites(package: Package, target: Target, settings: PublishSettings) -> Published:
     """Publish at the broker where sites meet; return what the first site gets."""
     _check_options(settings)
-    if target.identity is not None:
-        trust = Trust(target.identity, system_moment)
-        target = target._replace(tls=BackboneTls(trust))
+    target = target.at_backbone()
     draft = package.draft
     rollout = msgspec.structs.replace(draft.rollout, **settings.rollout)
     draft = msgspec.structs.replace(draft, rollout=rollout)

@@ -8,7 +8,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.cli.client import connect
-from flockmq.agent.cli.device.status import read_report
+from flockmq.agent.cli.device.report import read_report
 from flockmq.agent.cli.device.world import read_world
 from flockmq.agent.cli.top.picture import draw
 from flockmq.agent.cli.top.topic_rates import INTERVALS, TopicRates

@@ -42,6 +42,7 @@ from flockmq.agent.infer.backend import (
 )
 from flockmq.agent.infer.limits import TENSORS_MAX
 from flockmq.agent.limits import REASON_CHARACTERS_MAX
+from flockmq.agent.text.printable import one_line
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -245,7 +246,7 @@ class OnnxBackend(Backend):
 
 def _reason(problem: Exception) -> str:
     """Return an error without its status code and the C++ function that raised it."""
-    text = _STATUS.sub("", " ".join(str(problem).split()))
+    text = _STATUS.sub("", one_line(problem))
     if _SOURCE_LINE.match(text):
         text = _after_parameters(text)
     return text[:REASON_CHARACTERS_MAX] or type(problem).__name__

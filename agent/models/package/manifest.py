@@ -32,6 +32,8 @@ from flockmq.agent.limits import AT_MS_MAX
 from flockmq.agent.models.limits import DELTAS_MAX
 from flockmq.agent.models.transfer.content import Content
 from flockmq.agent.payloads.base import Id, Sha256, Version
+from flockmq.agent.text.printable import one_line
+from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.topics import COUNTER_MAX
 
 __all__ = [
@@ -86,7 +88,6 @@ STAGES_MAX: Final = 8
 EXPIRY_DAYS_MAX: Final = 400
 """A year and a month, enough for an operator who publishes once a year. This limits how long a stolen key with an
 expired certificate can still be used."""
-_DAY_MS: Final = 86_400_000
 
 Share: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
 Value: TypeAlias = Annotated[float, Meta(ge=-1e30, le=1e30)]
@@ -355,7 +356,7 @@ class Manifest(Draft, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         """Refuse contradictions."""
         super().__post_init__()
-        if not self.made_ms < self.expires_ms <= self.made_ms + EXPIRY_DAYS_MAX * _DAY_MS:
+        if not self.made_ms < self.expires_ms <= self.made_ms + EXPIRY_DAYS_MAX * DAY_MS:
             raise ValueError(
                 f"it expires {self.expires_ms - self.made_ms} ms after it was signed, which is not between 0 and "
                 f"{EXPIRY_DAYS_MAX} days"
@@ -476,7 +477,7 @@ def read_manifest(data: bytes) -> Manifest:
         data.decode()  # msgspec does not check the text of fields that it skips
         return _read(data)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise ManifestInvalid(" ".join(str(error).split())[:200]) from None
+        raise ManifestInvalid(one_line(error)[:200]) from None
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
