@@ -160,6 +160,8 @@ class Outward:
         """When retained values changed that another device should have sent, by topic."""
         self._acknowledged: set[str] | None = None
         """Topics whose retained values were acknowledged since `remember_acknowledged`; None: disabled."""
+        self.given: set[str] | None = None
+        """Topics whose values a broker that had lost its data has acknowledged since; None once all are compared."""
         self._hang_up_s = -UPGRADE_S
         """When the broker last disconnected."""
         self._upgrade_until_s = 0.0
@@ -315,8 +317,10 @@ class Outward:
             self.flush()
             return
         message = self.queue.on_acknowledged(packet_id)
-        if message is not None and message.retained and self._acknowledged is not None:
-            self._acknowledged.add(message.topic)
+        if message is not None and message.retained:
+            for topics in (self._acknowledged, self.given):
+                if topics is not None:
+                    topics.add(message.topic)
         self.flush()
 
     def flush(self) -> None:

@@ -3,8 +3,8 @@
 First the messages arrive that the broker has queued for this device, in order. Then the bridge queries what the broker
 retains (`retained_query.py`). `inward.py` decides which value wins: the mesh's if the broker has not received it yet,
 else the broker's. If the broker has no value at all and the topic is sent out, it gets the mesh's. This does not apply
-to topics that cross in both directions if the broker has kept this device's session, and so its data: the value was
-then deleted there.
+to topics that cross in both directions if the broker has kept this device's session, and so its data, since it got the
+value: that was then deleted there.
 
 While this device stays active and its session is kept, the broker has everything that was sent. Then only values that
 enter are queried, since the broker queues no QoS 0 messages for an absent client, and only a limited number of others.
@@ -93,8 +93,6 @@ class RetainedSync:
         self._query = query
         self._broker_has_all = False
         """Whether the broker has received all values of the mesh, except those that `Outward` has still to send."""
-        self._has_kept_data = True
-        """Whether the broker has kept this device's session at each connection since all values were compared."""
         self.may_query = True
         """Whether the broker allows a second connection."""
         self._is_asking = False
@@ -119,8 +117,8 @@ class RetainedSync:
 
     async def run(self, client: Client) -> None:
         """Exchange messages over a connection and compare retained values, until cancelled or disconnected."""
-        self._has_kept_data &= client.session_present
-        self._broker_has_all &= client.session_present
+        if not client.session_present:
+            self._broker_has_all, self._outward.given = False, set()
         with suppress(ConnectionError):  # the bridge is notified by `Handler.lost`
             await self._run(client)
 
@@ -162,14 +160,14 @@ class RetainedSync:
         values = await self._take_newer(entering)
         if self._broker_has_all:
             return
-        sent, is_two_way = self._filters.outward_qos, self._filters.is_two_way
+        sent = self._filters.outward_qos
         entries = [self._owner.retained_entries(f.topic_filter) for f in self._filters.outward]
         topics = [
             topic
             async for topic in _in_slices([topic for each in entries for topic, *_ in each])
             if sent(topic) is not None
             and topic not in values
-            and not (self._has_kept_data and is_two_way(topic))
+            and not self._was_deleted_there(topic)
         ]
         answers = await self._run_query(topics) or {}
         async for topic in _in_slices(topics):
@@ -177,7 +175,12 @@ class RetainedSync:
             if not self._outward.has_newer(topic) and self._differs(client, topic, answers):
                 self._outward.send_retained(topic)
         self._outward.flush()
-        self._broker_has_all = self._has_kept_data = True
+        self._broker_has_all, self._outward.given = True, None
+
+    def _was_deleted_there(self, topic: str) -> bool:
+        """Return whether a value that the broker lacks was deleted there, and not lost with its data."""
+        given = self._outward.given
+        return self._filters.is_two_way(topic) and (given is None or topic in given)
 
     def _differs(self, client: Client, topic: str, answers: dict[str, bytes | None]) -> bool:
         """Return whether the broker's answer to the last query is not the mesh's value."""

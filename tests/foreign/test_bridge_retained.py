@@ -142,7 +142,7 @@ async def change_at_broker(broker):
 def test_changes_during_a_disconnection_reach_the_other_side_and_the_meshs_win(tmp_path, kind):
     async def scenario():
         async with (
-            foreign(kind, tmp_path) as broker,
+            foreign(kind, tmp_path, ack_wait_s=2) as broker,
             Cable(broker) as cable,
             bridged(tmp_path, cable.port) as node,
         ):
@@ -156,6 +156,37 @@ def test_changes_during_a_disconnection_reach_the_other_side_and_the_meshs_win(t
             await until_both_have(node, broker, AFTER)
 
     asyncio.run(scenario())
+
+
+def test_deleted_value_does_not_return_if_the_first_comparison_was_interrupted(
+    tmp_path, monkeypatch
+):
+    """Its deletion may come late: nats-server repeats after 30 s what it sent into a lost connection."""
+    quiet_s = retained_sync.QUIET_S
+    monkeypatch.setattr(retained_sync, "QUIET_S", DEADLINE_S)
+
+    async def scenario():
+        async with (
+            foreign("mosquitto", tmp_path) as broker,
+            Cable(broker) as cable,
+            bridged(tmp_path, cable.port) as node,
+        ):
+            await set_in_mesh(node, {"both/x": b"old", "out/x": b"old"})
+            await until(
+                lambda: node.statistics().bridges[0].counters.get("out") == 2, "both values"
+            )
+            await until(lambda: not node.statistics().bridges[0].waiting, "their PUBACKs")
+            cable.cut()
+            await until(lambda: node.statistics().bridges[0].state == "away", "the disconnection")
+            await set_at_broker(broker, {"both/x": b"", "out/x": b""}, qos=0)
+            monkeypatch.setattr(retained_sync, "QUIET_S", quiet_s)
+            cable.mend()
+            async with asyncio.timeout(DEADLINE_S):
+                while "out/x" not in (values := await values_at_broker(broker)):
+                    pass
+            return values
+
+    assert asyncio.run(scenario()) == {"out/x": b"old"}
 
 
 @pytest.mark.slow
