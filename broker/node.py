@@ -325,7 +325,8 @@ class Node:
     ) -> int:
         """Publish a message as `publish_nowait` does, and return once it is stored.
 
-        It then survives a power cut, unless `durability` says less. Waits while a neighbour that reads is far behind.
+        It then survives a power cut, unless `durability` says less. Waits while a neighbour that reads is far behind,
+        and for a while if a reader of the delivery log is.
 
         Raises:
             StoreFailed: The disk could not be written.
@@ -335,6 +336,8 @@ class Node:
         )
         await self.committed()
         await self._turn.wait_while_congested()
+        if qos and (ended := self._broker.log.pace.ended) is not None:
+            await ended.wait()
         return clock
 
     async def committed(self) -> None:

@@ -168,6 +168,7 @@ class Backlog:
         reader = self.reader
         if done:
             reader.advance(done)
+            self._log.pace.on_read(reader)
         if reader.waiting and not self._head and not self._taken and self._read_to >= reader.end:
             reader.lose_rest(self._read_to)
 

@@ -341,8 +341,9 @@ class Bridge:
         elif kind == packets.SUBACK:
             codes = read_suback(body, mqtt5=self._mqtt5)
             failures = [code for code in codes if code >= FAILURE]
-            self._inward.is_subscribed = not failures
-            self._subscribed = None if failures else self._dialler.version
+            if not failures:
+                self._inward.on_subscribed()
+            self._subscribed = self._dialler.version if self._inward.is_subscribed else None
             if failures and self._client is not None:
                 reason = f": {reason_text(failures[0])}" if self._mqtt5 else ""
                 text = f"the broker rejects a subscription{reason}; see its access rules"

@@ -3,8 +3,8 @@
 Messages enter in order, and each is acknowledged once it is stored. While the mesh accepts no more, they wait without
 an acknowledgement; if many wait, the connection is not read. These are counted and dropped: messages that the mesh
 cannot carry, those on devices' or brokers' own topics, those that a program on this device could not publish (other
-devices would reject them), and the bridge's own echoes. So are those that match no filter: the broker's session keeps
-the subscriptions of filters that were configured before.
+devices would reject them), the bridge's own echoes, and copies (`copies.py`). So are those that match no filter: the
+broker's session keeps the subscriptions of filters that were configured before.
 
 Retained values on topics that cross in both directions: if the mesh has changed a value that the broker has not
 received yet, the mesh's is newer, and on its way. Otherwise the broker's is newer. Live messages report changes. Since
@@ -25,8 +25,9 @@ import time
 from collections import Counter, deque
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
+from flockmq.broker.bridge.copies import Copies, identifier_of, without_identifiers
 from flockmq.broker.bridge.echo import Echoes
-from flockmq.broker.bridge.filters import without_covered
+from flockmq.broker.bridge.filters import overlap, without_covered
 from flockmq.broker.bridge.properties import are_equal, without_times
 from flockmq.broker.errors import MalformedPacket, Refused, StoreFailed, TooLong
 from flockmq.broker.mesh.limits import MS
@@ -88,7 +89,7 @@ class _Incoming(NamedTuple):
     """A message that waits for the mesh."""
 
     topic: str
-    """Empty if the mesh cannot carry the message."""
+    """Empty if the mesh cannot carry the message, or it is a copy."""
     payload: bytes
     qos: int
     retained: bool
@@ -145,6 +146,9 @@ class Inward:
         self._may_publish = may_publish
         self._note_old = note_old
         self._echoes = Echoes()
+        self._copies = Copies()
+        self._subscribing = 0
+        """SUBSCRIBE packets that the broker has not accepted."""
         self._last_hashes: dict[str, int] = {}
         """Hash of the last retained value from the broker, by topic that only enters."""
         self._client: Client | None = None
@@ -171,24 +175,45 @@ class Inward:
         self._client = client
         self.may_resend = True
         self._omits_own = omits_own
-        most = client.connack.maximum_qos
-        kept = without_covered(self._filters.inward)
-        filters = [(entry.topic_filter, min(entry.qos, most)) for entry in kept]
-        self.is_subscribed = is_subscribed or not filters
+        self.is_subscribed = is_subscribed or not self._filters.inward
         self.may_repeat = not self.is_subscribed
         if not self.is_subscribed:
+            self._subscribe(client)
+        self._publish_waiting()
+
+    def _subscribe(self, client: Client) -> None:
+        """Subscribe with one packet, and with one more for each filter that needs an identifier."""
+        kept, connack = without_covered(self._filters.inward), client.connack
+        by_identifier: dict[int, list[tuple[str, int]]] = {}
+        for entry in kept:
+            name, qos, identifier = entry.topic_filter, entry.qos, 0
+            if client.mqtt5 and connack.has_identifiers and not name.startswith("$"):
+                alike = [each.qos for each in kept if overlap(name, each.topic_filter)]
+                if len(alike) > 1:  # any copy may come first, so all need the highest QoS
+                    qos, identifier = max(alike), identifier_of(name)
+            by_identifier.setdefault(identifier, []).append((name, min(qos, connack.maximum_qos)))
+        self._subscribing = len(by_identifier)
+        for packet_id, (identifier, filters) in enumerate(by_identifier.items(), start=1):
             client.write(
                 packets.encode_subscribe(
-                    1, filters, mqtt5=client.mqtt5, no_local=True, retain_as_published=True
+                    packet_id,
+                    filters,
+                    mqtt5=client.mqtt5,
+                    no_local=True,
+                    retain_as_published=True,
+                    identifier=identifier,
                 )
             )
-            names = {entry.topic_filter for entry in kept}
-            covered = [f.topic_filter for f in self._filters.inward if f.topic_filter not in names]
-            if (
-                covered and client.connack.session_present
-            ):  # earlier releases have subscribed to them
-                client.write(packets.encode_unsubscribe(2, covered, mqtt5=client.mqtt5))
-        self._publish_waiting()
+        names = {entry.topic_filter for entry in kept}
+        covered = [f.topic_filter for f in self._filters.inward if f.topic_filter not in names]
+        if covered and connack.session_present:  # earlier releases have subscribed to them
+            packet_id = len(by_identifier) + 1
+            client.write(packets.encode_unsubscribe(packet_id, covered, mqtt5=client.mqtt5))
+
+    def on_subscribed(self) -> None:
+        """Note that the broker has accepted all filters of a SUBSCRIBE."""
+        self._subscribing -= 1
+        self.is_subscribed = self._subscribing <= 0
 
     def close(self) -> None:
         """Drop what waits: the connection has closed, or another device is active.
@@ -199,6 +224,7 @@ class Inward:
         for message in self._incoming:
             if message.retained:
                 self._last_hashes.pop(message.topic, None)  # the mesh does not have this value
+        self._copies = Copies()
         self._incoming.clear()
         self._incoming_bytes = 0
         self._unacknowledged.clear()
@@ -234,6 +260,9 @@ class Inward:
             MalformedPacket: It is invalid, or its QoS is above the subscription's.
         """
         is_too_long = oversized
+        body, identifiers = (
+            without_identifiers(flags, body) if mqtt5 and not oversized else (body, [])
+        )
         try:
             # The topic of an oversized packet is found in the same way in both versions.
             topic, payload, packet_id, properties = _parse(
@@ -252,6 +281,8 @@ class Inward:
             topic, payload, qos, retained, packet_id, properties, received_ns, is_too_long
         )
         is_late = flags & packets.FLAG_DUP > 0 and not self.may_resend
+        if identifiers and self._copies.is_copy(topic, payload, identifiers):
+            message = message._replace(topic="", payload=b"", retained=False)
         self._enqueue(message._replace(is_late=is_late))
 
     def remember_received(self, *, enabled: bool) -> None:

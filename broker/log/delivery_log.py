@@ -17,6 +17,7 @@ from flockmq.broker.log.clock import LogClock, Shift
 from flockmq.broker.log.entries import Entries
 from flockmq.broker.log.entry import Entry, decode_entries, slots_of
 from flockmq.broker.log.losses import Cause, Kind, Loss
+from flockmq.broker.log.pace import Pace
 from flockmq.broker.log.reader import NOTES, READER, Reader, StoredReader
 from flockmq.broker.log.segments import Segments
 from flockmq.broker.log.stored import StoredLog
@@ -61,6 +62,9 @@ class DeliveryLog:
         self.entries = Entries(segments, batches, clock)
         self.bytes_max = segments.bytes_max
         """How large it may be on its disk."""
+        self.pace = Pace(lambda: self.bytes_max)
+        self.device = ""
+        """Whose publishers that slows."""
         self.losses: list[Loss] = _decode(values, _LOSSES, list[Loss]) or []
         """The latest last."""
         self.on_lost: Callable[[Kind, str, int], None] = lambda *_: None
@@ -93,6 +97,7 @@ class DeliveryLog:
         if reader.is_stored:  # so that positions go on, even if no file is left
             self.entries.set_value(_END, _encode(self.entries.end))
         reader.forget()
+        self.pace.forget(reader)
         if not self.readers:
             self.entries.release(self.entries.end)
 
@@ -113,6 +118,8 @@ class DeliveryLog:
             reader.on_logged(entry, size_bytes)
         entry.slots = slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
         entries.add(entry, size_bytes)
+        if entry.qos and entry.origin == self.device:
+            self.pace.on_published(readers)
 
     def lose(
         self, kind: Kind, name: str, messages: int, times_ms: tuple[int, int], cause: Cause

@@ -161,6 +161,7 @@ def encode_subscribe(
     mqtt5: bool = False,
     no_local: bool = False,
     retain_as_published: bool = False,
+    identifier: int = 0,
 ) -> bytes:
     """Encode a SUBSCRIBE.
 
@@ -171,12 +172,16 @@ def encode_subscribe(
         no_local: Whether the broker sends nothing that the client itself has published. Does not apply to shared
             subscriptions, where it is a protocol error (3.8.3-4).
         retain_as_published: Whether it keeps RETAIN as it was published.
+        identifier: The subscription identifier; 0: none.
     """
     fields = []
     for name, qos in filters:
         is_local = no_local and not name.startswith("$share/")
         options = is_local << 2 | retain_as_published << 3 if mqtt5 else 0
         fields.append(string_field(name) + bytes((qos | options,)))
+    if mqtt5 and identifier:
+        block = properties.encode_properties([(properties.SUBSCRIPTION_ID, identifier)])
+        return _packet(SUBSCRIBE << 4 | 2, packet_id.to_bytes(2, "big") + block + b"".join(fields))
     return _numbered(SUBSCRIBE << 4 | 2, packet_id, b"".join(fields), mqtt5=mqtt5)
 
 

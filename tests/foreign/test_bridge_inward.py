@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from flockmq.broker.bridge import inward as bridge_inward
-from flockmq.broker.bridge.filters import BridgeFilters, Filter, without_covered
+from flockmq.broker.bridge.filters import BridgeFilters, Filter, overlap, without_covered
 from flockmq.broker.bridge.inward import INCOMING_BYTES_MAX, INCOMING_MAX, Inward
 from flockmq.broker.errors import Refused, StoreFailed, TooLong
 from flockmq.broker.mqtt import packets
@@ -104,6 +104,14 @@ def receive(inward, topic, payload, number=0, *, retained=False):
     parser.feed(packet)
     ((_, flags, body),) = parser.packets()
     inward.on_publish(flags, body)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "overlaps"),
+    [("a/+", "+/b", True), ("a/#", "+", True), ("a/+", "a", False), ("a/+", "b/+", False)],
+)
+def test_filters_overlap_if_a_topic_matches_both(one, other, overlaps):
+    assert overlap(one, other) is overlap(other, one) is overlaps
 
 
 def test_message_is_acknowledged_once_it_is_stored():

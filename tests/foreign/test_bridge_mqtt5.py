@@ -445,3 +445,30 @@ def test_broker_that_is_starting_is_not_taken_for_an_old_one(tmp_path, failures)
             client.close()
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("kind", [pytest.param("mosquitto", marks=needs_mosquitto), "node"])
+def test_message_that_matches_two_filters_enters_once(tmp_path, kind):
+    """Mosquitto sends a copy for each filter, and a node one for all."""
+    sent = [("a/b", b"same"), ("a/b", b"same"), ("a/c", b"1"), ("c/b", b"2"), ("d", b"3")] * 2
+
+    async def scenario():
+        async with contextlib.AsyncExitStack() as stack:
+            if kind == "node":
+                broker = await start("hub", tmp_path)
+                stack.push_async_callback(broker.stop)
+            else:
+                broker = await stack.enter_async_context(foreign(kind, tmp_path))
+            inward = (Filter("a/+", 0), Filter("+/b", 1), Filter("d", 1))
+            node = await stack.enter_async_context(bridged(tmp_path, broker.port, inward))
+            outside = await stack.enter_async_context(machine(broker))
+            heard = Listener(node)
+            await until(lambda: status(node).state == "active", "the bridge")
+            for topic, payload in sent:
+                await outside.publish(topic, payload, 1, properties=for_paho(1_000))
+            await until(lambda: len(heard.payloads("d")) == 2, "the last message")
+            entered = [each for each in heard.received if each.via]
+            assert [(each.topic, each.payload) for each in entered] == sent
+            assert all(each.properties[5:] == encoded() for each in entered)
+
+    asyncio.run(scenario())

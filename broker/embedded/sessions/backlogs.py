@@ -67,6 +67,8 @@ class Backlogs:
         self._match = match
         self._flush = flush
         self._filling: dict[Session, asyncio.Task[None]] = {}
+        self._queued: dict[Session, int] = {}
+        """The lengths of the queues of sessions with a reader, when they were last written."""
 
     def restore(self, sessions: Mapping[str, Session]) -> None:
         """Give stored sessions their readers. An earlier release may have removed a session since."""
@@ -90,6 +92,7 @@ class Backlogs:
         if session.reader is not None:
             self._log.close(session.reader)
             session.reader = None
+            self._queued.pop(session, None)
         session.uses_log = False
 
     def past_of(self, session: Session, topic_filter: str, options: int) -> Past:
@@ -108,13 +111,21 @@ class Backlogs:
         return Past(live_filter(topic_filter), options, since_ms, self._log.entries.end)
 
     def fill(self, session: Session) -> None:
-        """Read more for a session that `wants_more`, unless that has begun."""
-        if session not in self._filling:
+        """Note whether the client of a session reads. Read more if it `wants_more`, unless that has begun."""
+        if session.reader is not None and session.output is not None:
+            queued = len(session.queue.messages)
+            if queued < self._queued.get(
+                session, queued + 1
+            ):  # at first it may have had no time to
+                self._log.pace.on_read(session.reader)
+            self._queued[session] = queued
+        if session.wants_more and session not in self._filling:
             task = self._filling[session] = start_task(self._fill(session), "reading the log")
             task.add_done_callback(partial(self._on_filled, session))
 
     def close(self) -> None:
         """Read no more."""
+        self._log.pace.close()
         for task in self._filling.values():
             task.cancel()
 
@@ -148,6 +159,7 @@ class Backlogs:
             # The reader was moved on meanwhile if the log is full.
             entries = [entry for entry in found.entries if entry.position >= reader.position]
             reader.advance(entries)
+            self._log.pace.on_read(reader)
             self._deliver(session, entries)
         if reader is None or not reader.waiting:
             self.forget(session)

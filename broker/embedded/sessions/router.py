@@ -138,9 +138,9 @@ class Router:
             has_neighbours=ingress.has_neighbours,
         )
         self.log = DeliveryLog(log)
-        self.log.on_lost = self._count_lost
+        self.log.on_lost, self.log.device = self._count_lost, device
         self.backlogs = Backlogs(self.log, self.trie.match, self._flush_session)
-        self.writes.fill = self.backlogs.fill
+        self.writes.fill, self.log.pace.hold = self.backlogs.fill, self.writes.hold_for_log
         self.reader_filters = 0  # those in the trie that are no subscriptions
         self._last_refusal = ""
         self._copies_max = limits.copies_max  # or 0 while memory is short

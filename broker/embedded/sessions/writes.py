@@ -26,7 +26,7 @@ class WriteScheduler:
     """
 
     def __init__(self, request_flush: Callable[[], None], slices: TimeSlices) -> None:
-        self.lagging: set[Output] = set()  # connections that publishers wait for; see `Session`
+        self.lagging: set[Output | None] = set()  # whom publishers wait for; None: the log
         self.fill: Callable[[Session], None] = lambda _: None  # reads the log for a session
         self._request_flush = request_flush
         self._slices = slices
@@ -97,7 +97,7 @@ class WriteScheduler:
                 self._held_back.append(session)
             if session.replies.awaits_sync:
                 self._awaiting_sync[session] = None
-            if (session.uses_log or session.pasts) and session.wants_more:
+            if session.uses_log or session.pasts:
                 self.fill(session)
             if session.can_write_more:
                 if messages:
@@ -128,6 +128,17 @@ class WriteScheduler:
         self.lagging.discard(output)
         if not self.lagging:
             self._release_acknowledgements()
+
+    def hold_for_log(self, holds: bool) -> None:  # noqa: FBT001 - a callback
+        """Hold acknowledgements back for a reader of the delivery log (`log/pace.py`), or no longer."""
+        if holds:
+            self.lagging.add(None)
+            return
+        # At once, since the next message may begin another wait before the next flush.
+        self.lagging.discard(None)
+        self._awaiting_sync.update(dict.fromkeys(self._held_back))
+        self._held_back.clear()
+        self.on_synced(self._durable)
 
     def _merge_early_writes(self) -> None:
         for session in self._early_writes:

@@ -55,6 +55,8 @@ class Connack(NamedTuple):
     """The highest QoS at which it accepts messages."""
     reason: str = ""
     """Its reason string, if any."""
+    has_identifiers: bool = True
+    """Whether it supports subscription identifiers."""
 
 
 class Disconnect(NamedTuple):
@@ -78,6 +80,7 @@ def read_connack(body: bytes) -> Connack:
         properties.number_of(found, properties.RETAIN_AVAILABLE, 1) == 1,
         properties.number_of(found, properties.MAXIMUM_QOS, 2),
         str(found.get(properties.REASON_STRING, "")),
+        properties.number_of(found, properties.SUBSCRIPTION_ID_AVAILABLE, 1) == 1,
     )
 
 

@@ -1,0 +1,101 @@
+"""A fast publisher waits for a reader that reads, and not for one that does not; on virtual time."""
+
+import asyncio
+import contextlib
+from types import SimpleNamespace
+
+import pytest
+
+from flockmq.broker.log.losses import Cause
+from flockmq.broker.log.pace import LOOK_S, STALLED_S, WAIT_S_MAX, Pace
+from flockmq.broker.mqtt import packets
+from flockmq.broker.node import Node
+from flockmq.broker.store.commits import Durability
+from flockmq.broker.store.store import Store
+from flockmq.testing import run, until
+from tests.embedded.harness import client
+from tests.log.logs import numbered
+
+LOG_BYTES = 2_000_000
+COUNT, SIZE = 200, 100_000
+"""Twice what a session's queue and the log hold together."""
+
+
+@contextlib.asynccontextmanager
+async def small_node(folder):
+    node = Node("a", Store(folder, log_bytes_max=LOG_BYTES), port=0, durability=Durability.PROCESS)
+    await node.start()
+    try:
+        async with client(SimpleNamespace(port=node.port, broker=node), "all") as subscriber:
+            await subscriber.subscribe("#", 1)
+            yield node, subscriber
+    finally:
+        await node.stop()
+
+
+async def as_program(node):
+    for number in range(COUNT):
+        await node.publish("t", numbered(number, SIZE), qos=1)
+
+
+async def as_client(node):
+    async with client(SimpleNamespace(port=node.port, broker=node), "fast") as raw:
+        for number in range(COUNT):
+            raw.send(packets.encode_publish("t", numbered(number, SIZE), 1, packet_id=1))
+            await raw.expect(packets.PUBACK)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("publish", [as_program, as_client])
+def test_slow_subscriber_loses_nothing_to_a_fast_publisher(tmp_path, publish):
+    async def story():
+        async with small_node(tmp_path) as (node, subscriber):
+            publishing = asyncio.create_task(publish(node))
+            for number in range(COUNT):
+                assert await subscriber.take(1) == [numbered(number, SIZE)]
+                await asyncio.sleep(0.1)
+            await publishing
+            assert node.clients.log.losses == []
+
+    run(story())
+
+
+@pytest.mark.slow
+def test_subscriber_that_never_reads_stops_no_publisher(tmp_path):
+    async def story():
+        async with small_node(tmp_path) as (node, _):
+            log = node.clients.log
+            await as_client(node)
+            waits = []
+            log.pace.hold = waits.append
+            await node.publish("t", b"later", qos=1)
+            assert not waits
+            await until(lambda: log.losses, "a full log")
+            assert [(each.name, each.cause) for each in log.losses] == [("all", Cause.LOG_FULL)]
+
+    run(story())
+
+
+class Behind:
+    """A reader with a backlog."""
+
+    waiting_bytes = LOG_BYTES // 2
+
+
+def test_reader_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long():
+    async def story():
+        pace, reader = Pace(lambda: LOG_BYTES), Behind()
+        pace.on_read(reader)
+        reader.waiting_bytes += 1_000
+        pace.on_published([reader])
+        assert pace.ended is None
+        reader.waiting_bytes += LOG_BYTES // 10
+        for _ in range(int(STALLED_S / WAIT_S_MAX)):
+            pace.on_published([reader])
+            assert pace.ended is not None
+            await asyncio.sleep(WAIT_S_MAX + 3 * LOOK_S)
+            assert pace.ended is None
+        pace.on_published([reader])
+        assert pace.ended is None
+
+    run(story())
