@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from flockmq.broker.bridge.hubs.hub import HubAt
     from flockmq.broker.embedded.admission.admission import Admission
     from flockmq.broker.embedded.client_list import ClientRow
+    from flockmq.broker.embedded.ingress import KnownWills
     from flockmq.broker.identity.trust import TlsAt
     from flockmq.broker.identity.users import UsersAt
     from flockmq.broker.links.link import Neighbour
@@ -484,6 +485,11 @@ class Node:
     def retained_count(self) -> int:
         """Return how many values are retained, including those that stay on this device."""
         return self._publisher.retained_count()
+
+    @property
+    def known_wills(self) -> KnownWills:
+        """What the mesh knows about wills. Programs of release 0.3.0 may read it."""
+        return self._publisher.known_wills
 
     def has_neighbours(self) -> bool:
         """Return whether there is a link now."""

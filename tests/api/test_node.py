@@ -364,6 +364,19 @@ def test_completion_offers_what_programs_need():
     asyncio.run(story())
 
 
+def test_names_that_are_not_offered_are_there_as_in_release_0_3_0():
+    names = """admission awaits_value border client_publish clients clock committed fault_switch has_neighbours
+    incarnation joining judge_again known_wills links old_values publish_nowait request_flush retained_clock
+    retained_count retained_entries retained_matching retained_properties rise_above show_current statistics subscribe
+    watch_links watch_syncs watch_undelivered websocket_port"""
+
+    async def story():
+        async with flockmq.Node("kitchen", port=0) as node:
+            return [name for name in names.split() if name not in object.__dir__(node)]
+
+    assert asyncio.run(story()) == []
+
+
 def test_late_answer_is_a_timeout():
     async def story():
         async with flockmq.Node("kitchen", port=0) as node:

@@ -120,7 +120,7 @@ def test_certificate_names_the_site_once_sites_can_meet(tmp_path):
         assert (before, invite._site_of(authority, invited)) == ("", "north")
 
 
-INVITE = ("ca", "invite", "lot-3", "--listen", "127.0.0.1", "--port", "0")
+INVITE = ("fleet", "invite", "lot-3", "--listen", "127.0.0.1", "--port", "0")
 
 
 @pytest.fixture
@@ -131,7 +131,7 @@ def here(tmp_path, monkeypatch):
 
 @contextlib.contextmanager
 def inviting(*arguments):
-    """Run `flockmq ca invite lot-3`; give the process, its code and its port."""
+    """Run `flockmq fleet invite lot-3`; give the process, its code and its port."""
     with running(*INVITE, *arguments) as process:
         process.stdout.readline()
         found = re.search(
@@ -188,6 +188,18 @@ def test_first_device_is_made_with_the_fleet_and_known_to_the_next(tmp_path, mon
     again = call("ca", "init", "--device", "kitchen", "--directory", "other")
     assert_one_line(again, "identity already contains an identity")
     assert not (tmp_path / "other").exists()
+
+
+@pytest.mark.parametrize(("group", "site"), [("ca", "home"), ("fleet", "")])
+def test_scripts_of_earlier_releases_invite_to_home_whatever_site_is_here(
+    monkeypatch, call, group, site
+):
+    """Without a site, the new device gets that of the device here."""
+    invited = []
+    monkeypatch.setattr(invite, "invite", lambda _, whom, *__, **___: invited.append(whom.site))
+    for options in ((), ("--site", "north")):
+        assert call(group, "invite", "lot-3", *options)[0] == 0
+    assert invited == [site, "north"]
 
 
 def result_of(process):

@@ -158,6 +158,7 @@ def issue(
 
 @ca_app.command()
 def invite(
+    context: typer.Context,
     name: NewMember,
     role: MemberRole = RoleName.DEVICE,
     minutes: Annotated[
@@ -167,7 +168,7 @@ def invite(
         str,
         typer.Option(
             help="Site, for the device.toml of the new device; also for its certificate after `fleet backbone`. "
-            "By default that of the device here, or home."
+            "By default home, but with `fleet invite` that of the device here."
         ),
     ] = "",
     seed: Annotated[
@@ -200,8 +201,11 @@ def invite(
     """
     from flockmq.agent.cli.ca.invite import Invited
     from flockmq.agent.cli.ca.invite import invite as do_invite
+    from flockmq.agent.cli.ca.own_device import OWN_SITE
     from flockmq.broker.identity.identity import Role
 
+    if context.parent is not None and context.parent.info_name == "ca":
+        site = site or OWN_SITE  # scripts of releases up to 0.3.0 get it whatever device is here
     hosts = [host_of("--host", each) for each in host or []]
     invited = Invited(name, Role(role), site, hosts, seed or [], days, backbone)
     do_invite(directory, invited, host_of("--listen", listen, port), port, minutes, as_json=json)
