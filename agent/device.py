@@ -11,9 +11,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from functools import cached_property
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from flockmq.agent.config.config import Config, load
 from flockmq.agent.errors import ConfigError
@@ -27,7 +28,6 @@ from flockmq.agent.network.device_node import (
 from flockmq.agent.parts import Home, Parts
 from flockmq.agent.publishing.local_device import LocalDevice
 from flockmq.agent.sensors.configured import make_sensors
-from flockmq.agent.world.changes import WorldChanges
 from flockmq.agent.world.current import current_values
 from flockmq.agent.world.newest_readings import NewestReadings
 from flockmq.agent.world.world import World
@@ -38,8 +38,6 @@ from flockmq.broker.errors import StoreFailed
 from flockmq.broker.runtime.seconds import timeout_ms
 from flockmq.broker.runtime.startable import Startable, warn_not_started
 from flockmq.broker.store.store import Store
-from flockmq.link_watch import LinkWatch
-from flockmq.streams import Streams
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -53,13 +51,17 @@ if TYPE_CHECKING:
     from flockmq.agent.observer import Observer
     from flockmq.agent.publishing.device_reports import DeviceReports
     from flockmq.agent.shared_inference.shared_models import Answered
-    from flockmq.agent.world.changes import ChangeKind, ChangeStream
+    from flockmq.agent.world.changes import ChangeKind, ChangeStream, WorldChanges
     from flockmq.broker.payload import Payload
+    from flockmq.link_watch import LinkWatch
     from flockmq.messages import MessageStream, QoS
+    from flockmq.streams import Streams
 
 __all__ = ["Device"]
 
 logger = logging.getLogger(__name__)
+
+ForPrograms = TypeVar("ForPrograms", bound="Streams | LinkWatch | WorldChanges")
 
 
 class _Listed(NamedTuple):
@@ -153,8 +155,7 @@ class Device(Startable):
         """Create everything that uses the store."""
         config, tls = self._config, identity_from(self._config)
         self.node = node = make_node(config, store, tls, users_from(config))
-        self._streams, self._link_watch = Streams(node), LinkWatch(node)
-        self._changes = WorldChanges(self.world, node.subscribe)
+        self._close_on_stop: list[Callable[[], None]] = []
         self._parts = parts = Parts(self.world)
         here, calls = LocalDevice(node, config.site), Calls(node, config.site)
         self._home = Home(config, node, self.world, here, calls, tls, sensors, observer, parts)
@@ -193,9 +194,8 @@ class Device(Startable):
         await self.stop()
 
     async def _stop(self) -> None:
-        self._link_watch.close()
-        self._streams.close()
-        self._changes.close()
+        for close in self._close_on_stop:
+            close()
         await self._parts.stop()
         await self._home.calls.close()
         try:
@@ -329,6 +329,33 @@ class Device(Startable):
         site, model = self._config.site, self._config.model
         topic = "" if model is None else topic_names.model_topic(site=site, name=model.name)
         await self.node.publish(topic, payload)
+
+    # What only Python programs use is made when they do, which saves `flockmq run` 0.2 MB.
+
+    @cached_property
+    def _streams(self) -> Streams:
+        from flockmq.streams import Streams  # noqa: PLC0415 - see above
+
+        return self._until_stop(Streams(self.node))
+
+    @cached_property
+    def _link_watch(self) -> LinkWatch:
+        from flockmq.link_watch import LinkWatch  # noqa: PLC0415 - see above
+
+        return self._until_stop(LinkWatch(self.node))
+
+    @cached_property
+    def _changes(self) -> WorldChanges:
+        from flockmq.agent.world.changes import WorldChanges  # noqa: PLC0415 - see above
+
+        return self._until_stop(WorldChanges(self.world, self.node.subscribe))
+
+    def _until_stop(self, made: ForPrograms) -> ForPrograms:
+        if self._stopping is None:
+            self._close_on_stop.append(made.close)
+        else:
+            made.close()
+        return made
 
     @property
     def _inference(self) -> DeviceInference | None:

@@ -43,8 +43,8 @@ from flockmq.agent.payloads.counted import Count, Hourly
 from flockmq.agent.payloads.junction import JunctionReading
 from flockmq.agent.payloads.lesson import Lesson
 from flockmq.agent.payloads.resources import Offer, Resources
+from flockmq.agent.text.long_numbers import may_have_long_number, read_json
 from flockmq.agent.text.printable import one_line
-from flockmq.agent.text.written_values import may_have_long_number, read_json
 from flockmq.broker.json_text import to_builtins, write_json
 from flockmq.broker.signing.model_envelope import ENVELOPE_BYTES_MAX
 from flockmq.broker.topics import COUNTER_MAX, REFUTATION_BITS, TTL_MS_MAX

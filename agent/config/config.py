@@ -16,7 +16,6 @@ from msgspec import Meta
 
 from flockmq.agent.config.addresses import is_loopback, parse_address
 from flockmq.agent.config.brokers import BridgeConfig, CrossingConfig, HubConfig, foreign_problem
-from flockmq.agent.config.errors import Explainer
 from flockmq.agent.config.file import read_table
 from flockmq.agent.config.history import HistoryConfig
 from flockmq.agent.config.hourly import HOURLY_MAX, HourlyConfig, hourly_problem
@@ -283,7 +282,7 @@ def load(path: Path | str | Mapping[str, Any]) -> Config:
     try:
         config = msgspec.convert(normalize_values(table, path.parent), Config)
     except msgspec.ValidationError as error:
-        raise ConfigError(f"{path}: {one_line(_EXPLAINER.explain(str(error)))}") from None
+        raise ConfigError(f"{path}: {one_line(_explain(str(error)))}") from None
     except ConfigError as error:
         raise ConfigError(f"{path}: {one_line(error)}") from None
     problem = _problem(config)
@@ -466,41 +465,46 @@ def _http_problem(config: Config) -> str:
     return ""
 
 
-_EXPLAINER: Final = Explainer(
-    tables={
-        "": Config,
-        "broker": BrokerConfig,
-        "tls": TlsConfig,
-        "users": UsersConfig,
-        "store": StoreConfig,
-        "topology": TopologyConfig,
-        "discovery": DiscoveryConfig,
-        "neighbour": NeighbourConfig,
-        "hub": HubConfig,
-        "bridge": BridgeConfig,
-        "in": CrossingConfig,
-        "out": CrossingConfig,
-        "sensor": SensorConfig,
-        "model": ModelConfig,
-        "learn": LearnConfig,
-        "share": ShareConfig,
-        "ask": AskConfig,
-        "privacy": PrivacyConfig,
-        "rule": RuleConfig,
-        "hourly": HourlyConfig,
-        "publish": CommandConfig,
-        "home_assistant": HomeAssistantConfig,
-        "http": HttpConfig,
-        "history": HistoryConfig,
-    },
-    patterns={
-        ID_PATTERN: ID_WORDS,
-        SHARED_PATTERN: 'the name of a model, or "model/stage"',
-        SENSOR_NAME_PATTERN: SENSOR_NAME_WORDS,
-        HOST_NAME_PATTERN: 'a host name alone, such as "flock.example.org"',
-        MQTT_NAME_PATTERN: 'one word of letters, digits and hyphens, such as "mqtt"',
-        FACTORY_PATTERN: 'written as "module:callable"',
-        EDGE_TPU_PATTERN: '"auto", "off", or which one: "usb", "pci", "usb:0", ...',
-    },
-    more_keys=SHORT_FORMS,
-)
+def _explain(error: str) -> str:
+    """Return a message of msgspec in terms of device.toml."""
+    from flockmq.agent.config.errors import Explainer  # noqa: PLC0415 - few files have errors
+
+    explainer = Explainer(
+        tables={
+            "": Config,
+            "broker": BrokerConfig,
+            "tls": TlsConfig,
+            "users": UsersConfig,
+            "store": StoreConfig,
+            "topology": TopologyConfig,
+            "discovery": DiscoveryConfig,
+            "neighbour": NeighbourConfig,
+            "hub": HubConfig,
+            "bridge": BridgeConfig,
+            "in": CrossingConfig,
+            "out": CrossingConfig,
+            "sensor": SensorConfig,
+            "model": ModelConfig,
+            "learn": LearnConfig,
+            "share": ShareConfig,
+            "ask": AskConfig,
+            "privacy": PrivacyConfig,
+            "rule": RuleConfig,
+            "hourly": HourlyConfig,
+            "publish": CommandConfig,
+            "home_assistant": HomeAssistantConfig,
+            "http": HttpConfig,
+            "history": HistoryConfig,
+        },
+        patterns={
+            ID_PATTERN: ID_WORDS,
+            SHARED_PATTERN: 'the name of a model, or "model/stage"',
+            SENSOR_NAME_PATTERN: SENSOR_NAME_WORDS,
+            HOST_NAME_PATTERN: 'a host name alone, such as "flock.example.org"',
+            MQTT_NAME_PATTERN: 'one word of letters, digits and hyphens, such as "mqtt"',
+            FACTORY_PATTERN: 'written as "module:callable"',
+            EDGE_TPU_PATTERN: '"auto", "off", or which one: "usb", "pci", "usb:0", ...',
+        },
+        more_keys=SHORT_FORMS,
+    )
+    return explainer.explain(error)

@@ -1,10 +1,11 @@
-"""Translates msgspec's error messages about device.toml into its own terms, and adds what to do.
+"""Translates the error messages of TOML's parser and of msgspec about device.toml, and adds what to do.
 
-It matches the messages of the pinned version; an unknown message is passed on unchanged.
+It matches the messages of the pinned version of msgspec; an unknown message is passed on unchanged.
 """
 
 from __future__ import annotations
 
+import difflib
 import re
 from typing import TYPE_CHECKING, Any, Final, Literal, get_args, get_origin
 
@@ -15,7 +16,7 @@ from flockmq.agent.text.written_values import TableNotation
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-__all__ = ["Explainer", "number_meant"]
+__all__ = ["Explainer", "explain_syntax", "number_meant"]
 
 _KINDS: Final = {
     "int": "a whole number",
@@ -34,6 +35,51 @@ _WRONG: Final = re.compile(
     r"Expected `(?P<want>[^`]*)`"
     r"(?:, got `(?P<got>.*)`| matching regex (?P<pattern>.*)|(?P<range>.*))$"
 )
+
+_QUOTES: Final = re.compile("[\u00ab\u00bb\u2018-\u201f\u2032\u2033]")
+"""Typographic quotes, from word processors and web pages."""
+_SPACES: Final = re.compile("[\u00a0\u2000-\u200f\u202f\u2060\u3000\ufeff]")
+"""Characters that look like a space or are invisible, but that TOML does not accept."""
+_COMMA: Final = re.compile(r"=\s*[+-]?\d+[, ']\d")
+"""A number as many people write it: 30,5 or 10,000."""
+_NUMBER: Final = re.compile(r"(?<=[=\[,])\s*([+-]?(?:\.\d+|\d+\.|0\d+(?:\.\d*)?))\s*(?=[,\]}#]|$)")
+"""A number without a digit before or after its point, or with zeros before it."""
+_BARE_NAME: Final = re.compile(r"(?<![\w-])[\w-]*[^\x00-\x7f][\w-]*(?=\s*=)")
+"""A key without quotes, with letters such as umlauts."""
+
+
+def explain_syntax(text: str, error: str) -> str:
+    """Return what is wrong and what to do, from the line that the parser names."""
+    if error.startswith("Cannot overwrite"):
+        return f"{error}: the same key is there twice; remove one"
+    place = re.search(r"line (\d+)", error)
+    if place is None:
+        is_open = error.startswith(("Unclosed", "Unterminated"))
+        what = (
+            "close the quote or bracket that is still open" if is_open else "complete the last line"
+        )
+        return f"{error}; {what}"
+    line = text.split("\n")[int(place[1]) - 1]
+    if line.lstrip().startswith("```"):
+        return f"line {place[1]} is Markdown around an example, not TOML; remove it"
+    if quote := _QUOTES.search(line):
+        return f'line {place[1]} has {quote[0]} where a quote should be; write " instead'
+    if _SPACES.search(line):
+        return f"line {place[1]} has a character that only looks like a space; retype the spaces"
+    if _COMMA.search(line):
+        return (
+            f"line {place[1]} has a number with a comma or space; write a point before decimals, as in 30.5, "
+            "and nothing between thousands"
+        )
+    if number := _NUMBER.search(line):
+        return f'line {place[1]} has the number {number[1]}; write {number_meant(number[1])}, or "{number[1]}" for text'
+    if name := _BARE_NAME.search(line):
+        return f'line {place[1]} has a name with letters that need quotes; write "{name[0]}"'
+    if error.startswith("Invalid value"):
+        return (
+            f'{error}; correct that line: write text in "quotes", and true and false in lower case'
+        )
+    return f"{error}; correct that line"
 
 
 def number_meant(word: str) -> str:
@@ -98,8 +144,6 @@ class Explainer:
         return _literals(next(field.type for field in fields if field.encode_name == key))
 
     def _advice(self, key: str, place: str) -> str:
-        import difflib  # noqa: PLC0415 - few files have errors
-
         more = self._more_keys.get(place.partition("[")[0], ())
         known = (*self._struct(place).__struct_encode_fields__, *more)
         near = difflib.get_close_matches(key, known, n=1)

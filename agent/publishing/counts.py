@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.limits import COUNT_MAX
 from flockmq.agent.local_topics import COUNT_TOPIC
-from flockmq.agent.text.written_values import TableNotation
 from flockmq.agent.world.replicas import replica_name, to_count
 from flockmq.broker import topic_names
 from flockmq.broker.errors import Refused
@@ -74,6 +73,8 @@ class Counts:
         name = topic.removeprefix(COUNT_TOPIC).removesuffix(SET)
         if not topic.endswith(SET):
             return  # a total of this device
+        from flockmq.agent.text.written_values import TableNotation  # noqa: PLC0415 - few devices need it
+
         meant = TableNotation(is_local=True).number(payload.decode(errors="replace"))
         total = int(meant) if meant is not None and meant == meant // 1 else -1
         known = self._world.snapshot().counts.keys() | self._waiting.keys()

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, Final
 import orjson
 
 from flockmq.agent.limits import PAYLOAD_BYTES_MAX, READING_LEVELS_MAX
+from flockmq.agent.text.long_numbers import read_json
 from flockmq.agent.text.printable import one_line
 from flockmq.agent.text.written_values import (
     Notation,
     names_an_id,
-    read_json,
     says_nothing,
     value_of,
 )

@@ -11,11 +11,10 @@ that may meet both say so.
 from __future__ import annotations
 
 import re
-import unicodedata
 from base64 import b32encode
 from collections import Counter
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -47,7 +46,7 @@ _ALIKE: Final = {
 def as_id(text: str, characters_max: int = ID_CHARACTERS_MAX) -> str:
     """Return a name for a topic, with a-z, 0-9 and -. Empty if the text has only punctuation."""
     folded = text.replace(_MICRO, "u").casefold()
-    letters = unicodedata.normalize("NFKD", folded).translate(_ALIKE)
+    letters = _normalized("NFKD", folded).translate(_ALIKE)
     known = letters.encode("ascii", "ignore").decode()
     plain = re.sub(r"[^a-z0-9]+", "-", known).strip("-")
     is_picture = not plain and not letters.isascii()
@@ -79,6 +78,14 @@ def shortened_apart(names: Collection[str], characters_max: int) -> dict[str, st
 
 def number_of(text: str) -> str:
     """Return six letters and digits that differ for different texts: for 1,000 of them with a chance of 99.95 %."""
-    normal = unicodedata.normalize("NFC", text)
+    normal = _normalized("NFC", text)
     digest = blake2b(normal.encode(errors="surrogatepass"), digest_size=5).digest()
     return b32encode(digest)[:6].decode().lower()
+
+
+def _normalized(form: Literal["NFC", "NFKD"], text: str) -> str:
+    if text.isascii():
+        return text
+    import unicodedata  # noqa: PLC0415 - its tables take 0.1 MB, and most names need none
+
+    return unicodedata.normalize(form, text)

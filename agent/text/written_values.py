@@ -16,20 +16,15 @@ ids as well, unless it also has numbers with decimals. If it has numbers, `09` a
 
 from __future__ import annotations
 
-import json
 import math
 import re
-from typing import Any, Final
-
-import orjson
+from typing import Final
 
 __all__ = [
     "UNAVAILABLE",
     "Notation",
     "TableNotation",
-    "may_have_long_number",
     "names_an_id",
-    "read_json",
     "says_nothing",
     "value_of",
 ]
@@ -82,9 +77,6 @@ _ID_FIELD: Final = re.compile(
     r"(?:[\W_]?(?:number|no|nr|code))?)\Z"
 )
 """The last words of a field's name, as in `card_id`, `serialNumber` and `DS18B20.Id`."""
-may_have_long_number: Final = re.compile(r"\d{19}").search
-"""Finds what may be a whole number of more than 64 bits in a JSON text, which is an id."""
-_BITS_64: Final = range(-(2**63), 2**64)
 
 
 class Notation:
@@ -218,21 +210,6 @@ def names_an_id(field: str) -> bool:
 def says_nothing(value: object) -> bool:
     """Return whether a value is a text that only says that there is none."""
     return isinstance(value, str) and value.strip().lower() in _NOTHING
-
-
-def read_json(text: str) -> Any:
-    """Read JSON. Whole numbers of more than 64 bits stay text, since programs would read others.
-
-    Raises:
-        ValueError: It is no JSON.
-        RecursionError: It is nested too deep.
-    """
-    return json.loads(text, parse_int=_whole) if may_have_long_number(text) else orjson.loads(text)
-
-
-def _whole(digits: str) -> int | str:
-    number = int(digits) if len(digits) <= 20 else 2**64
-    return number if number in _BITS_64 else digits
 
 
 def _decimal_in(text: str) -> str | None:

@@ -51,6 +51,10 @@ def test_unknown_command_is_compared_with_all(call):
             "flockmq.agent.device, flockmq.agent.inference.device_inference",
             "tempfile statistics importlib.resources flockmq.agent.infer.runtimes.tflite",
         ),  # 0.7 MB
+        (
+            "flockmq.agent.device, flockmq.agent.publishing.periodic, flockmq.agent.sensors.device_sensors",
+            "flockmq.streams flockmq.agent.config.errors flockmq.agent.text.written_values",
+        ),  # 0.3 MB
         ("flockmq.agent.cli.device.report", "rich"),  # for `status --json`
         ("flockmq.agent.cli.messages.sub", "aiomqtt paho"),
         ("flockmq.agent.cli.ca.authority", "zeroconf"),

@@ -5,7 +5,7 @@ from importlib import import_module
 
 import pytest
 
-from flockmq import Device, Observer
+from flockmq import ConfigError, Device, Observer
 from flockmq.agent import parts
 from flockmq.agent.device import PARTS
 from flockmq.agent.messages import Hourly
@@ -167,3 +167,16 @@ def test_misspelt_topic_class_is_refused():
     part.listens = lambda: {"sensors": bug}
     with pytest.raises(ValueError, match="mine listens to sensors, which is no class"):
         Parts(World("s", "a")).add("mine", part)
+
+
+@pytest.mark.parametrize("is_early", [True, False])
+def test_streams_end_with_their_device_whenever_they_are_made(tmp_path, is_early):
+    async def story():
+        async with device_with(tmp_path) as device:
+            early = is_early and (device.messages("a"), device.changes("alert"))
+        for stream in early or (device.messages("a"), device.changes("alert")):
+            assert [each async for each in stream] == []
+        with pytest.raises(ConfigError, match="was stopped"):
+            await device.linked("b")
+
+    asyncio.run(story())
