@@ -9,10 +9,10 @@ ways to write `flockmq run` are recognised here, and typer handles all others.
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 
-from flockmq.agent.cli.streams import repair_streams
 from flockmq.agent.config.typed_values import expanded
 from flockmq.agent.errors import AgentError
 from flockmq.agent.infer.worker.first_template import fork_template
@@ -25,7 +25,7 @@ def main() -> None:
     """Run the program."""
     # OpenBLAS threads spin for 0.13 s each when they start (measured), and the matrices here are small.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    repair_streams()
+    _repair_streams()
     try:
         match sys.argv[1:]:
             case ["run"]:
@@ -77,3 +77,20 @@ def _report_full_disk(error: OSError) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     name = error.filename or "the output"
     sys.stderr.write(f"flockmq: {name} cannot be written: {error.strerror}\n")
+
+
+def _repair_streams() -> None:
+    """Make standard streams usable, however the program was started. Raises `OSError` without /dev/null.
+
+    A closed stream is opened on /dev/null. Otherwise the next file or socket would get its number: error messages would
+    then be written into that file, and libuv aborts the process when it closes such a socket. So call this before any
+    other file is opened. A character that the encoding of standard output or error lacks is written as an escape.
+    """
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        stream = getattr(sys, name)
+        if stream is None:
+            number = os.open(os.devnull, os.O_RDWR)
+            os.set_inheritable(number, True)  # noqa: FBT003 - child processes get it, like any standard stream
+            setattr(sys, name, os.fdopen(number, mode))
+        elif mode == "w" and isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors="backslashreplace")

@@ -17,7 +17,6 @@ from msgspec import Meta
 from flockmq.agent.config.addresses import is_loopback, parse_address
 from flockmq.agent.config.brokers import BridgeConfig, CrossingConfig, HubConfig, foreign_problem
 from flockmq.agent.config.file import read_table
-from flockmq.agent.config.history import HistoryConfig
 from flockmq.agent.config.hourly import HOURLY_MAX, HourlyConfig, hourly_problem
 from flockmq.agent.config.models import EDGE_TPU_PATTERN, LearnConfig, ModelConfig
 from flockmq.agent.config.rules import CommandConfig, RuleConfig, rules_problem
@@ -187,6 +186,17 @@ class HttpConfig(ConfigTable, frozen=True):
     """Identity folder of an operator, with which the page rolls models back; default: none."""
     names: Annotated[tuple[HostName, ...], Meta(max_length=HOST_NAMES_MAX)] = ()
     """Host names by which a reverse proxy serves the page."""
+
+
+class HistoryConfig(ConfigTable, frozen=True):
+    """`[history]`: readings and events are kept for the page, and survive restarts."""
+
+    days: Annotated[int, Meta(ge=1, le=3_650)] = 7
+    """For how long."""
+    mb: Annotated[int, Meta(ge=1, le=100_000)] = 100
+    """Room on the disk; the oldest hours go if it is full."""
+    pictures_mb: Annotated[int, Meta(ge=1, le=1_000_000)] = 200
+    """The same for pictures of cameras, which are kept for `days` as well. Also counts without `[history]`."""
 
 
 class Config(ConfigTable, frozen=True):

@@ -8,7 +8,6 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from flockmq.agent.network.device_node import neighbourhood_settings
-from flockmq.agent.network.revoked_devices import remove_revoked
 from flockmq.agent.part import LinkChanged, Part, Reported
 from flockmq.agent.reports.report import identity_report
 from flockmq.broker.discovery.introduction import DEVICE_TOPIC, introduction
@@ -18,10 +17,12 @@ from flockmq.broker.tracing.service import serve_traces
 if TYPE_CHECKING:
     from flockmq.agent.part import Listeners, Runs
     from flockmq.agent.parts import Home
+    from flockmq.agent.world.world import World
     from flockmq.broker.delivered import Delivered
     from flockmq.broker.identity.credentials import Credentials
+    from flockmq.broker.signing.bundle_tags import BundleAuthenticator
 
-__all__ = ["DeviceNetwork"]
+__all__ = ["DeviceNetwork", "remove_revoked"]
 
 
 class DeviceNetwork(Part):
@@ -77,3 +78,19 @@ class DeviceNetwork(Part):
             remove_revoked(world, tls.seals)
         states = world.snapshot().states(time.monotonic_ns())
         self._home.node.set_all_there(are_there=set(states.values()) == {"up"})
+
+
+def remove_revoked(world: World, seals: BundleAuthenticator) -> None:
+    """Remove what revoked devices have said: their lessons, their reports about models, and more.
+
+    They will not return, and in a fleet with identities nobody else may delete their status. It stays until they are
+    reported as lost, for MQTT clients.
+    """
+    revoked = seals.revoked_devices()
+    if not revoked:
+        return
+    world.remove_statements(revoked)
+    status = world.snapshot().status
+    for name in revoked & status.keys():
+        if status[name].state != "up":
+            world.remove_device(name)

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.agent.config.history import HistoryConfig
+from flockmq.agent.config.config import HistoryConfig
 from flockmq.agent.interfaces.pictures import pictures_of
 from flockmq.agent.part import Part
 from flockmq.agent.payloads.problem import NOTE

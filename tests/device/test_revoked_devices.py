@@ -3,7 +3,7 @@
 import ssl
 import time
 
-from flockmq.agent.network.revoked_devices import remove_revoked
+from flockmq.agent.network.device_network import remove_revoked
 from flockmq.agent.world.world import World
 from flockmq.broker.identity.pem import first_block
 from flockmq.broker.signing.strength import Strength

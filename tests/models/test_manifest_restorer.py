@@ -16,7 +16,7 @@ from flockmq.agent.models.adopt.acceptance import Acceptance, CounterConflict, m
 from flockmq.agent.models.package.manifest import encode_manifest, manifest_from_draft
 from flockmq.agent.models.publishing import signing
 from flockmq.agent.models.publishing.history import remember
-from flockmq.agent.models.publishing.signed_manifest import SignedManifest
+from flockmq.agent.models.publishing.signing import SignedManifest
 from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.signed import restorer
 from flockmq.agent.signed.history import ManifestHistory

@@ -1,6 +1,6 @@
 """What is said of full tables."""
 
-from flockmq.agent.problems.full_tables import full_tables
+from flockmq.agent.problems.own_problems import full_tables
 from flockmq.agent.reports.report_fields import DeviceReport, RetainedShare, RetainedUse
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from flockmq.agent.messages import Resources
-from flockmq.agent.sites.summary import summarise
+from flockmq.agent.sites.mesh_view import summarise
 from flockmq.agent.world.world import World
 from flockmq.broker import topic_names
 from tests.world.world_inputs import SITE, WALL_MS, S, clock, delivered, heartbeat

@@ -10,8 +10,8 @@ from flockmq.agent.payloads.problem import FOR_S_MAX, Problem
 from flockmq.agent.problems.fleet_problems import fleet_problems
 from flockmq.agent.problems.problem_list import ProblemList
 from flockmq.agent.rules.rule import shown_value
+from flockmq.agent.sites.mesh_view import summarise
 from flockmq.agent.sites.messages import decode_summary
-from flockmq.agent.sites.summary import summarise
 from flockmq.agent.world.current import current_values
 from flockmq.agent.world.world import World
 from tests.world.world_inputs import SITE, WALL_MS, clock, delivered, heartbeat, status

@@ -36,7 +36,7 @@ from flockmq.agent.models.package.manifest import Draft, ManifestInvalid, manife
 from flockmq.agent.models.package.package import read_package, write_package
 from flockmq.agent.models.package.packing import check_sample, kind_of, read_models
 from flockmq.agent.models.package.packing import pack as pack_files
-from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
+from flockmq.agent.models.publishing.signing import read_signed_manifest
 from flockmq.agent.signed.retained import fetch_retained
 from flockmq.broker.runtime.wall_clock import wall_ms
 from flockmq.broker.signing.model_envelope import SignatureInvalid

@@ -17,7 +17,7 @@ from flockmq.agent.messages import ModelStatus, PayloadInvalid, decode
 from flockmq.agent.models.adopt.acceptance import ManifestRefused, manifest_digest
 from flockmq.agent.models.package.manifest import ManifestInvalid, status_name
 from flockmq.agent.models.publishing.history import find_superseded
-from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
+from flockmq.agent.models.publishing.signing import read_signed_manifest
 from flockmq.agent.signed.retained import fetch_retained
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms

@@ -1,4 +1,4 @@
-"""Signs a version with an operator's key, and publishes it as the fleet's current one.
+"""Signs a version with an operator's key, and publishes it as the fleet's current one; reads one back.
 
 A version is published through any running device, as a retained manifest signed by the operator. Its counter is higher
 than the current one. If two operators publish at the same time, the one whose version is not used gets an error.
@@ -18,14 +18,16 @@ from flockmq.agent.errors import ModelUnusable
 from flockmq.agent.local_topics import VERSIONS_TOPIC
 from flockmq.agent.messages import ModelStatus, PayloadInvalid, decode
 from flockmq.agent.models.package.manifest import (
+    Manifest,
     ManifestInvalid,
     encode_manifest,
     manifest_from_draft,
     read_manifest,
 )
 from flockmq.agent.models.publishing.history import note_states, remember
+from flockmq.agent.signed.documents import read_document
 from flockmq.agent.signed.retained import publish_retained
-from flockmq.agent.signed.signer import SIGNED_TOPICS
+from flockmq.agent.signed.signer import SIGNED_TOPICS, trust_of
 from flockmq.broker.errors import SecretUnusable
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms
@@ -43,9 +45,11 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Published",
+    "SignedManifest",
     "SignedVersion",
     "current_manifest",
     "publish_signed",
+    "read_signed_manifest",
     "sign_version",
     "topics_of",
 ]
@@ -189,3 +193,27 @@ async def publish_signed(
             ) from None
     await asyncio.to_thread(signed.signer.check_rivals, topic, signed.payload, others)
     return Published(manifest.name, manifest.site, manifest.version, manifest.counter)
+
+
+class SignedManifest(NamedTuple):
+    """A manifest and its signer."""
+
+    manifest: Manifest
+    signer: str
+    """In words, for messages."""
+
+
+def read_signed_manifest(payload: bytes, topic: str, identity: Path | None) -> SignedManifest:
+    """Decode a published manifest, and check its signature.
+
+    Args:
+        payload: The value of the topic.
+        topic: The topic.
+        identity: Identity folder of a member of the fleet; None: the signature is not checked.
+
+    Raises:
+        SignatureInvalid: The signature is invalid or not from this fleet, or the payload cannot be decoded.
+        ManifestInvalid: The manifest is invalid.
+    """
+    document = read_document(trust_of(identity, {}), topic, payload)
+    return SignedManifest(read_manifest(document.data), document.signer)

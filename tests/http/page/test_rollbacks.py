@@ -16,7 +16,7 @@ from flockmq.agent.errors import NoDevice
 from flockmq.agent.models.publishing import rollback, signing
 from flockmq.agent.models.publishing.history import read_published
 from flockmq.agent.models.publishing.node_access import NodeAccess
-from flockmq.agent.models.publishing.signed_manifest import read_signed_manifest
+from flockmq.agent.models.publishing.signing import read_signed_manifest
 from flockmq.agent.signed.retained import fetch_retained
 from flockmq.agent.signed.signer import Signer
 from flockmq.broker.identity.identity import Role
