@@ -34,6 +34,7 @@ NAMES: Final = (
     "durability",
     "backlog",
     "outage",
+    "moving",
     "broker",
     "path",
     "reading",

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC, MOVING_LIST, MOVING_PART
 from flockmq.broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
 
 if TYPE_CHECKING:
@@ -66,4 +67,5 @@ def batch_of(event: Deliver) -> list[Delivered]:
             m.properties,
         )
         for m in messages
+        if m.topic != CLIENTS_TOPIC or not m.payload.startswith((MOVING_PART, MOVING_LIST))
     ]

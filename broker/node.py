@@ -24,6 +24,8 @@ from flockmq.broker.links.links import Links
 from flockmq.broker.log.upkeep import Upkeep
 from flockmq.broker.mesh.mesh import Mesh
 from flockmq.broker.mesh.peer.name_search import BOOT_RANDOM_BITS, new_boot
+from flockmq.broker.moving.host import Host
+from flockmq.broker.moving.moving import Moving
 from flockmq.broker.payload import payload_bytes
 from flockmq.broker.problems import Problems
 from flockmq.broker.publisher import Publisher
@@ -143,6 +145,7 @@ class Node:
             self._commits,
             self._problems,
         )
+        self._moving = self._let_sessions_move(store.log.values)
         if hubs or bridges:
             from flockmq.broker.bridge.bridge import Bridge  # noqa: PLC0415 - most devices have none
             from flockmq.broker.bridge.hubs.hub import Hub  # noqa: PLC0415 - the same
@@ -164,6 +167,7 @@ class Node:
             PortInUse: Another program listens there.
         """
         self.border.look(starts=True)
+        self._moving.start()
         await self._broker.start()
         self.links.own_ports = self._broker.ports
         for neighbour in self._neighbours:
@@ -181,6 +185,7 @@ class Node:
 
     async def stop(self) -> None:
         """Store what was published, and close everything."""
+        self._tasks += await self._moving.stop()
         for bridge in self._bridges:
             bridge.leave()
         self._broker.report_shared_messages()
@@ -225,6 +230,10 @@ class Node:
     def set_all_there(self, *, are_there: bool) -> None:
         """See `Mesh.set_all_there`."""
         self._mesh.set_all_there(are_there=are_there)
+
+    def keep_no_copies(self) -> None:
+        """Keep no copies of neighbours' sessions, since this node is only a visitor."""
+        self._moving.keeps_copies = False
 
     def judge_again(self) -> None:
         """Close connections and links whose certificates are no longer valid."""
@@ -496,6 +505,14 @@ class Node:
         return self._publisher.links > 0
 
     # Inside.
+
+    def _let_sessions_move(self, stored: dict[str, bytes]) -> Moving:
+        router, problems = self._broker.router, self._problems
+        saved = self._commits.saved
+        host = Host(router, self._mesh, stored, self._turn.settle, saved, lambda: problems.gaps)
+        router.moves = moving = Moving(host)
+        self.watch_links(moving.on_link)
+        return moving
 
     def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called for each link
         self._publisher.links += 1 if up else -1

@@ -264,6 +264,13 @@ class Turn:
         while self._commits.unfinished_turn:
             self.flush()
 
+    def settle(self) -> bool:
+        """End the turn if it has messages. Return whether sessions then have exactly what the mesh has passed."""
+        for _ in range(2):  # programs may publish what they are given
+            if self._publisher.has_published or self._mesh.events:
+                self.flush()
+        return not (self._publisher.has_published or self._mesh.events)
+
     def flush(self) -> None:
         """End the turn now."""
         mesh, commits, schedule = self._mesh, self._commits, self._schedule

@@ -80,6 +80,7 @@ class Member:
         self._changes = WorldChanges(self.world, inner.subscribe)
         self._here = LocalDevice(inner, site)
         inner.subscribe(self._take)
+        inner.keep_no_copies()
 
     @cached_property
     def _models(self) -> SharedModels:

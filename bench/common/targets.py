@@ -269,6 +269,16 @@ TARGETS: Final[dict[str, dict[str, RatioTarget]]] = {
         "out_of_order": RatioTarget("on their topics", 0),
         "sent_per_s": RatioTarget("while the broker catches up", 5_000, at_least=True),
     },
+    "moving": {
+        "kill_caught_up_s": RatioTarget("from CONNECT elsewhere, after a kill at 1,000/s", 2),
+        "kill_missing": RatioTarget("messages at a subscriber of the killed device", 0),
+        "kill_repeated": RatioTarget("the same", 1_000),
+        "stop_caught_up_s": RatioTarget("from CONNECT elsewhere, after a proper stop", 2),
+        "stop_missing": RatioTarget("messages at a subscriber of the stopped device", 0),
+        "stop_repeated": RatioTarget("the same", 0),
+        "traffic_vs_no_copy": RatioTarget("between devices, for a subscriber that keeps up", 1.01),
+        "written_vs_no_copy": RatioTarget("bytes in all journals, for the same", 1.01),
+    },
     "steady": {
         "auc_steady": RatioTarget(
             "how well a steady link tells whether somebody is there: 0.5 is chance, 1 is sure",

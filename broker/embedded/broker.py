@@ -154,6 +154,11 @@ class EmbeddedBroker:
     # Called by the node.
 
     @property
+    def router(self) -> Router:
+        """The sessions and subscriptions, for what moves them between devices."""
+        return self._router
+
+    @property
     def wills(self) -> Wills:
         """The wills of the clients, and of the program that this broker is a part of."""
         return self._router.wills
@@ -281,7 +286,7 @@ class EmbeddedBroker:
             connections=len(self._connections.open),
             sessions=len(sessions),
             subscriptions=self.filters.count - self._router.reader_filters,
-            log=self._router.backlogs.statistics(sessions.values()),
+            log=self._router.backlogs.statistics(sessions.values(), self._router.moves),
             counters=replace(self._router.counters),
             users=None if self._users is None else len(self._users),
             users_problem="" if self._users is None else self._users.problem,

@@ -35,7 +35,7 @@ from flockmq.broker.embedded.sessions.past import live_filter
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
 from flockmq.broker.embedded.streams.byte_stream import ByteStream, ConnectionTable
 from flockmq.broker.embedded.streams.deadlines import Deadline
-from flockmq.broker.embedded.streams.sockets import is_local
+from flockmq.broker.embedded.streams.sockets import is_local, peer_address
 from flockmq.broker.errors import MalformedPacket, Refused, TooLong
 from flockmq.broker.links.link import (
     AcceptedLinkPipe,
@@ -191,6 +191,11 @@ class Connection(ByteStream):
         else:
             self._writes.let_publishers_go_on(self)
 
+    @property
+    def heard_s(self) -> float:
+        """The time of the loop's clock at which the client has last sent something."""
+        return self._last_received_s
+
     def on_taken_over(self) -> None:
         """Leave the session to a new connection with the same client id (3.1.4-2)."""
         if self._session is not None:
@@ -230,10 +235,11 @@ class Connection(ByteStream):
 
     async def _admit(self, connect: Connect) -> None:
         """Authenticate the client, and open its session only then."""
-        assert self._transport is not None, "a packet has arrived"
+        transport = self._transport
+        assert transport is not None, "a packet has arrived"
         try:
             client = await self._authenticator.admit(
-                connect._replace(client_id=self.name), self._transport
+                connect._replace(client_id=self.name), transport
             )
         except ConnectRefused as refusal:
             self._refuse(refusal.code)
@@ -245,7 +251,16 @@ class Connection(ByteStream):
         if before is not None and before.output is not None:
             with suppress(TimeoutError):  # it may wait for a peer that takes nothing any more
                 await asyncio.wait_for(before.output.finish(), self._limits.refused_stall_s)
+        moves = None if is_link else self._router.moves
+        address = "" if is_local(transport) else peer_address(transport)
+        is_here = True
+        if moves is not None and address:
+            is_here = await moves.bring(name, client, address, clean=connect.clean)
         if self._is_closed:
+            return
+        if not is_here:
+            self._connections.count_refused(f"client {self.name}: its session is still on its way")
+            self._refuse(REFUSED_UNAVAILABLE)
             return
         if client.holder is not None and not is_link:
             most = self._limits.connections_per_member_max
@@ -271,7 +286,9 @@ class Connection(ByteStream):
                 self._refuse_mqtt5(connect.options, IMPLEMENTATION_ERROR)
                 return
         self._admission = None
-        self._open_session(client, client_id, connect)
+        session = self._open_session(client, client_id, connect)
+        if moves is not None:
+            moves.on_connected(session, address, clean=connect.clean)
         self._start_keep_alive(self._keep_alive_s(connect))
         self._resume_reading()
 
@@ -281,7 +298,7 @@ class Connection(ByteStream):
             return connect.keep_alive_s
         return min(connect.keep_alive_s, self._limits.keep_alive_s_max)
 
-    def _open_session(self, client: AdmittedClient, client_id: str, connect: Connect) -> None:
+    def _open_session(self, client: AdmittedClient, client_id: str, connect: Connect) -> Session:
         name = choose_session(self.name, self._router.sessions)
         options = connect.options
         session, present = self._router.open_session(
@@ -308,6 +325,7 @@ class Connection(ByteStream):
                 properties_bytes=packets.PROPERTIES_BYTES_KEPT,
             )
             self.write(self._encode_connack(client_id, connect, options, session_present=present))
+        return session
 
     def _encode_connack(
         self,

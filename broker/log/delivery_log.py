@@ -101,6 +101,12 @@ class DeliveryLog:
         if not self.readers:
             self.entries.release(self.entries.end)
 
+    def rename(self, reader: Reader, kind: Kind, name: str) -> None:
+        """Give a reader, with all that waits for it, a name that is free. It is stored from now on."""
+        del self.readers[reader.kind, reader.name]
+        self.readers[kind, name] = reader
+        reader.rename(kind, name)
+
     def append(self, readers: list[Reader], entry: Entry) -> None:
         """Log a message for these readers. Its position, time and slots are filled in."""
         entries = self.entries

@@ -6,7 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
-__all__ = ["Cause", "Kind", "LogStatistics", "Loss", "Waiting"]
+__all__ = ["Cause", "Kind", "LogStatistics", "Loss", "Movable", "Waiting"]
 
 
 class Kind(StrEnum):
@@ -14,6 +14,10 @@ class Kind(StrEnum):
 
     CLIENT = "client"
     BRIDGE = "bridge"
+    COPY = "copy"
+    """Of a neighbour's session."""
+    ARRIVING = "arriving"
+    """A session, or its copy, that is being fetched."""
     PAST = "past"
     """What `[store] keep` keeps for those who subscribe late; with a name, what sensors keep for gateways."""
 
@@ -29,6 +33,9 @@ class Cause(StrEnum):
     SOURCE_AWAY = "it was cut off from their sensor, whose device did not answer in time"
     MEMORY_FULL = "all queues together were full, and its own was the longest"
     TOO_MANY_SESSIONS = "there were too many sessions, and its own was the least used"
+    NOT_IN_COPY = "its session came from another device, which may not have had all of them"
+    STAYED = "its session came from another device, and they must not leave that"
+    UNREACHABLE = "no device with its session answered, so it began a new one"
 
 
 class Waiting(msgspec.Struct, frozen=True):
@@ -48,12 +55,25 @@ class Loss(msgspec.Struct, frozen=True):
     kind: str
     name: str
     messages: int
+    """0: nobody knows how many."""
     from_ms: int
     """Wall time from which they are; 0: from before the device started."""
     to_ms: int
     cause: str
     at_ms: int
     """When the last of them was lost."""
+
+
+class Movable(msgspec.Struct, frozen=True):
+    """The sessions that can move to other devices."""
+
+    sessions: int = 0
+    copied: int = 0
+    """Those of them that have a copy, and so outlast this device."""
+    keeper: str = ""
+    """The neighbour with these copies."""
+    copies: int = 0
+    """What this device keeps for neighbours."""
 
 
 class LogStatistics(msgspec.Struct, frozen=True):
@@ -65,3 +85,4 @@ class LogStatistics(msgspec.Struct, frozen=True):
     """Those with the most messages first."""
     lost: tuple[Loss, ...] = ()
     """The latest first."""
+    movable: Movable = Movable()

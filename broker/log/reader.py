@@ -221,6 +221,13 @@ class Reader:
             state = StoredReader(self.slot, self.position, self.waiting, self.since_ms, self.keep_s)
             self._entries.set_value(self._key, msgspec.msgpack.encode(state))
 
+    def rename(self, kind: Kind, name: str) -> None:
+        """Store it under another name."""
+        if self.is_stored:
+            self._entries.set_value(self._key, None)
+        self.kind, self.name, self.is_stored = kind, name, True
+        self.store()
+
     def forget(self) -> None:
         """Delete its stored state; nothing waits for it any more."""
         if self.is_stored:

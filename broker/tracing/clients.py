@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq.broker.border import SITE_LEVELS, STAYS_IN_SITE
 from flockmq.broker.embedded.admission.topic_access import RECEIVE, PluginFailed
 from flockmq.broker.embedded.queues.queued_message import has_expired
+from flockmq.broker.embedded.sessions.moves import Tap
 from flockmq.broker.embedded.shares.program_member import ProgramMember
 from flockmq.broker.embedded.shares.shared_subscription import SharedSubscription
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
@@ -54,7 +55,7 @@ async def trace_clients(
     named = SITE_LEVELS if crosses else 0
     targets, field = broker.filters.match(topic, named)
     for target, qos, options in targets:
-        if isinstance(target, Reader):
+        if isinstance(target, Reader | Tap):
             continue
         if isinstance(target, SharedSubscription):
             reached.update(target.sessions)

@@ -29,6 +29,9 @@ THREATS = {
     ),
     "device or client uses another's name": "identity/test_tls node/test_dialler",
     "client takes over another's session": "identity/test_tls embedded/test_users",
+    "session moves to another user, or takes along what must stay": (
+        "moving/test_living_devices moving/test_bad_input"
+    ),
     "wrong clock": "identity/test_1970 identity/test_tls identity/test_authority",
     "forged, old or missing revocation list or key notice": (
         "identity/test_credentials identity/test_fleet_key"

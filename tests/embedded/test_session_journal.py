@@ -46,7 +46,7 @@ def described(router):
                 session.subscriptions,
                 session.replies.incoming,
                 session.replaying,
-                frames(session._window),
+                frames(session.window),
                 [(flags & 31, *rest[:2]) for flags, *rest in session.queue.messages],
             )
     return found
@@ -171,7 +171,7 @@ def test_messages_in_flight_keep_their_order_over_several_restarts(monkeypatch) 
         session.on_acknowledgement(packets.PUBACK, acknowledged)
         world.flush()
         world.router = world.restored()
-    window = world.router.sessions["a"]._window
+    window = world.router.sessions["a"].window
     world.database.close()
     assert [packet_id for packet_id, _ in frames(window)] == [2, 3]
 

@@ -17,7 +17,7 @@ __all__ = ["render_backlogs"]
 
 
 def render_backlogs(log: LogStatistics, console: Console) -> None:
-    """Print what waits and what was lost; nothing if there is neither."""
+    """Print what waits, what was lost, and which sessions can move; nothing if there is none of it."""
     for each in log.waiting:
         title = "kept for" if each.kind == Kind.PAST else "waiting for"
         console.print(
@@ -28,6 +28,13 @@ def render_backlogs(log: LogStatistics, console: Console) -> None:
             f"[yellow]lost to {_who(loss)}:[/yellow] {_messages(loss)} from {_time(loss.from_ms)} "
             f"to {_time(loss.to_ms)}, as {escaped(loss.cause)}"
         )
+    if (movable := log.movable).sessions:
+        copies = f"{movable.copied:,} with a copy on {escaped(movable.keeper)}"
+        console.print(
+            f"sessions that can move: {movable.sessions:,}, {copies if movable.copied else 'none with a copy'}"
+        )
+    if movable.copies:
+        console.print(f"copies of neighbours' sessions: {movable.copies:,}")
     if log.size_bytes:
         console.print(f"delivery log: {log.size_bytes / 1e6:,.1f} of {log.bytes_max / 1e6:,.0f} MB")
 
@@ -39,6 +46,8 @@ def _who(each: Waiting | Loss) -> str:
 
 
 def _messages(each: Waiting | Loss) -> str:
+    if not each.messages:
+        return "an unknown number of messages"
     return "1 message" if each.messages == 1 else f"{each.messages:,} messages"
 
 

@@ -37,10 +37,10 @@ class InFlightWindow:
         "_frames",
         "_journal",
         "_limits",
-        "_next_id",
-        "_serials",
+        "last_id",
         "messages_max",
         "mqtt5",
+        "serials",
         "shared",
         "size_bytes",
         "to_resend",
@@ -56,13 +56,13 @@ class InFlightWindow:
         self.shared: dict[int, Callable[[], None]] = {}
         self._client_id = client_id
         self._journal = journal
-        self._serials: dict[int, int] = {}  # by packet id, with a journal
+        self.serials: dict[int, int] = {}  # by packet id, with a journal
         # By packet id; None once the client has sent PUBREC and only the id is still in use.
         self._frames: dict[int, bytes | None] = {}
         # Packet ids of before the client reconnected, the first one last. A deque takes 0.7 KB for each client.
         self.to_resend: list[int] = []
         self.size_bytes = 0
-        self._next_id = 0
+        self.last_id = 0
 
     @property
     def has_room(self) -> bool:
@@ -71,6 +71,31 @@ class InFlightWindow:
             len(self._frames) < self.messages_max
             and self.size_bytes < self._limits.inflight_bytes_max
         )
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the client has acknowledged everything."""
+        return not self._frames
+
+    @property
+    def oldest_id(self) -> int:
+        """The packet id of the oldest message, or else the next one."""
+        return next(iter(self._frames), self.last_id % 65_535 + 1)
+
+    def unfinished(self) -> list[tuple[int, tuple[int, bytes, bytes] | None]]:
+        """Return the packet ids with their messages as they were queued; None if only PUBCOMP is missing.
+
+        Those of shared subscriptions are left out.
+        """
+        found: list[tuple[int, tuple[int, bytes, bytes] | None]] = []
+        for packet_id, frame in self._frames.items():
+            if frame is None:
+                found.append((packet_id, None))
+            elif packet_id not in self.shared:
+                flags, topic_field, _, content = split_publish(frame)
+                flags |= HAS_PROPERTIES if self.mqtt5 else 0
+                found.append((packet_id, (flags, topic_field, content)))
+        return found
 
     def send(
         self,
@@ -82,10 +107,10 @@ class InFlightWindow:
         recorded: bool = True,
     ) -> bytes:
         """Put a message in flight and return its frame. `serial` is its number in the journal, if it was queued."""
-        packet_id = self._next_id % 65_535 + 1
+        packet_id = self.last_id % 65_535 + 1
         while packet_id in self._frames:
             packet_id = packet_id % 65_535 + 1
-        self._next_id = packet_id
+        self.last_id = packet_id
         if self.mqtt5 or flags > PUBLISH_FLAGS:
             frame = encode_queued(flags, topic_field, payload, packet_id, mqtt5=self.mqtt5)
             flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # once it is sent it does not expire
@@ -101,7 +126,7 @@ class InFlightWindow:
                 serial = journal.next_serial()
                 values = (self._client_id, serial, packet_id, sent, flags, topic_field, payload)
                 journal.record("queue", *values)
-            self._serials[packet_id] = serial
+            self.serials[packet_id] = serial
         return frame
 
     def acknowledge(self, packet_type: int, packet_id: int) -> None:
@@ -114,11 +139,11 @@ class InFlightWindow:
             self._frames[packet_id] = None
             self.size_bytes -= len(frame)
             if self._journal is not None:
-                self._journal.record("received", self._client_id, self._serials[packet_id])
+                self._journal.record("received", self._client_id, self.serials[packet_id])
         elif (packet_type == PUBACK and qos == 1) or (packet_type == PUBCOMP and frame is None):
             del self._frames[packet_id]
             self.size_bytes -= 0 if frame is None else len(frame)
-            if self._journal is not None and (serial := self._serials.pop(packet_id, 0)):
+            if self._journal is not None and (serial := self.serials.pop(packet_id, 0)):
                 self._journal.record("done", self._client_id, serial)
             if self.shared and (acknowledged := self.shared.pop(packet_id, None)) is not None:
                 acknowledged()
@@ -128,7 +153,7 @@ class InFlightWindow:
     ) -> bytes:
         """Put a message of a shared subscription in flight, and return its frame. That subscription stores it."""
         frame = self.send(flags, topic_field, payload, recorded=False)
-        self.shared[self._next_id] = acknowledged
+        self.shared[self.last_id] = acknowledged
         return frame
 
     def take_back_shared(self) -> None:
@@ -139,7 +164,7 @@ class InFlightWindow:
 
     def restore(self, message: StoredMessage) -> None:
         """Restore a message that was in flight before a restart."""
-        packet_id = self._next_id = message.packet_id
+        packet_id = self.last_id = message.packet_id
         frame = None
         if message.flags:
             content = message.topic_field, message.payload
@@ -147,7 +172,7 @@ class InFlightWindow:
             frame = encode_queued(flags, *content, packet_id, mqtt5=self.mqtt5)
             self.size_bytes += len(frame)
         self._frames[packet_id] = frame
-        self._serials[packet_id] = message.serial
+        self.serials[packet_id] = message.serial
 
     def use_version(self, *, mqtt5: bool) -> None:
         """Encode the messages in flight anew if the client has changed its MQTT version."""
@@ -163,14 +188,9 @@ class InFlightWindow:
         """Describe all messages, as if they had just been sent."""
         found: list[Change] = []
         assert self._journal is not None, "only persistent sessions are described"
-        for packet_id, frame in self._frames.items():
-            if packet_id in self.shared:
-                continue
-            flags, topic_field, payload = 0, b"", b""
-            if frame is not None:
-                flags, topic_field, _, payload = split_publish(frame)
-                flags |= HAS_PROPERTIES if self.mqtt5 else 0
-            serial, sent = self._serials[packet_id], self._journal.next_serial()
+        for packet_id, message in self.unfinished():
+            flags, topic_field, payload = message or (0, b"", b"")
+            serial, sent = self.serials[packet_id], self._journal.next_serial()
             values = (self._client_id, serial, packet_id, sent, flags, topic_field, payload)
             found.append(("queue", values))
         return found

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from flockmq.broker.embedded.queues.queued_message import expires_flags
 from flockmq.broker.embedded.queues.routed_message import RoutedMessage, with_properties
 from flockmq.broker.embedded.sessions.past import Past, live_filter, past_seconds
-from flockmq.broker.log.losses import Kind, LogStatistics, Waiting
+from flockmq.broker.log.losses import Kind, LogStatistics, Movable, Waiting
 from flockmq.broker.mesh.clock import wall_ms_of
 from flockmq.broker.mqtt.bodies import QOS_MASK
 from flockmq.broker.mqtt.made_time import with_time
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from flockmq.broker.embedded.queues.message_queue import SessionMessage
+    from flockmq.broker.embedded.sessions.moves import Moves
     from flockmq.broker.embedded.sessions.session import Session
     from flockmq.broker.embedded.sessions.trie import Targets
     from flockmq.broker.log.delivery_log import DeliveryLog
@@ -129,7 +130,7 @@ class Backlogs:
         for task in self._filling.values():
             task.cancel()
 
-    def statistics(self, sessions: Iterable[Session]) -> LogStatistics:
+    def statistics(self, sessions: Iterable[Session], moves: Moves | None) -> LogStatistics:
         """Return who waits, and who has lost messages."""
         log = self._log
         waiting = [_waiting_for(each) for each in sessions if each.waiting]
@@ -140,7 +141,8 @@ class Backlogs:
         ]
         waiting.sort(key=lambda each: -each.messages)
         shown, lost = tuple(waiting[:WAITING_SHOWN_MAX]), tuple(reversed(log.losses))
-        return LogStatistics(log.entries.segments.size_bytes, log.bytes_max, shown, lost)
+        movable = Movable() if moves is None else moves.statistics()
+        return LogStatistics(log.entries.segments.size_bytes, log.bytes_max, shown, lost, movable)
 
     def _on_filled(self, session: Session, task: asyncio.Task[None]) -> None:
         del self._filling[session]
@@ -154,7 +156,7 @@ class Backlogs:
         reader = session.reader
         if reader is not None and reader.waiting:
             found = await reader.read(reader.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE)
-            if session.reader is not reader or session.output is None:
+            if session.reader is not reader or session.output is None or session.loans:
                 return
             # The reader was moved on meanwhile if the log is full.
             entries = [entry for entry in found.entries if entry.position >= reader.position]
@@ -168,6 +170,9 @@ class Backlogs:
         subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
         for entry in entries:
             if entry.has_expired:
+                continue
+            if not entry.origin:  # as the session had queued it on another device
+                _queue_again(session, entry)
                 continue
             if entry.topic not in subscriptions:
                 subscriptions[entry.topic] = self._subscription(session, entry.topic)
@@ -208,6 +213,18 @@ class Backlogs:
         )
         if past.position >= past.end:
             del session.pasts[0]
+
+
+def _queue_again(session: Session, entry: Entry) -> None:
+    flags, content = (
+        entry.qos << 1 | entry.retained | expires_flags(entry.properties),
+        entry.payload,
+    )
+    if session.mqtt5:
+        flags, content = with_properties(flags, content, entry.properties, ())
+    field = string_field(entry.topic)
+    if session.takes(flags, field, content):
+        session.deliver_qos12(flags, field, content)
 
 
 def _past_message(entry: Entry, options: int, *, mqtt5: bool) -> SessionMessage:

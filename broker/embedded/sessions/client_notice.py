@@ -7,6 +7,9 @@ import msgspec
 from flockmq.broker.embedded.shares.notice import ShareNotice
 
 CLIENTS_TOPIC: Final = "flock/v1/clients"
+MOVING_PART: Final = b"\x01"
+MOVING_LIST: Final = b'{"sessions":'
+"""How other messages on it begin: those about sessions that move (`broker/moving/`). Programs do not get them."""
 
 
 class ClientNotice(msgspec.Struct, omit_defaults=True):

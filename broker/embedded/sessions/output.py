@@ -17,6 +17,9 @@ class Output(Protocol):
     def drop(self, reason: str, code: int = UNSPECIFIED_ERROR) -> None:
         """Close the connection at once; an MQTT 5 client gets the reason code."""
 
+    def close(self, reason: str, code: int | None = None) -> None:
+        """Release the session now, and close once everything is sent; an MQTT 5 client gets the reason code."""
+
     def set_lagging(self, *, lagging: bool) -> None:
         """Note whether the session's queue is over half full."""
 
@@ -25,6 +28,10 @@ class Output(Protocol):
 
     def on_taken_over(self) -> None:
         """Leave the session to a new connection of the same client, and close."""
+
+    @property
+    def heard_s(self) -> float:
+        """The time of the loop's clock at which the client has last sent something."""
 
     def is_heard_since(self, since_s: float) -> bool:
         """Return whether the client has shown since a time of the loop's clock that it is there. If not, probe it."""

@@ -13,6 +13,7 @@ does not replace the QoS. A client without credentials can close another client'
 
 import logging
 from collections.abc import Callable, Iterable, Iterator
+from copy import copy
 from functools import partial
 from itertools import chain
 
@@ -29,6 +30,7 @@ from flockmq.broker.embedded.sessions.client_notice import (
     read_notice,
 )
 from flockmq.broker.embedded.sessions.client_publisher import ClientPublisher
+from flockmq.broker.embedded.sessions.moves import Moves, Tap
 from flockmq.broker.embedded.sessions.output import Output
 from flockmq.broker.embedded.sessions.past import PAST_PREFIX, Past, live_filter
 from flockmq.broker.embedded.sessions.session import Session
@@ -121,7 +123,7 @@ class Router:
         self.expiry = SessionExpiry(self.journal, self._on_expired)
         self.sessions: dict[str, Session] = {}  # by name
         self.wills = Wills(ingress, device, self.journal, limits, self.counters, self.sessions)
-        self.trie: Trie[Session | SharedSubscription | Reader] = Trie()
+        self.trie: Trie[Session | SharedSubscription | Reader | Tap] = Trie()
         self.sys_topics, self.shared_ids = SysTopics(self), SharedIds(self.counters)
         self.connected = self.connected_max = 0  # sessions with a connection, now and at most
         self.slices = TimeSlices(TURN_SLICE_S, ingress.has_neighbours)  # shared by all clients
@@ -139,13 +141,14 @@ class Router:
         )
         self.log = DeliveryLog(log)
         self.log.on_lost, self.log.device = self._count_lost, device
-        self.backlogs = Backlogs(self.log, self.trie.match, self._flush_session)
+        self.backlogs = Backlogs(self.log, self.trie.match, self.flush_session)
         self.writes.fill, self.log.pace.hold = self.backlogs.fill, self.writes.hold_for_log
         self.reader_filters = 0  # those in the trie that are no subscriptions
         self._last_refusal = ""
         self._copies_max = limits.copies_max  # or 0 while memory is short
         self._unchecked_bytes = 0  # routed at QoS 1 and 2 since all queues were measured
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
+        self.moves: Moves | None = None  # None: sessions stay on this device
 
     # Messages.
 
@@ -171,7 +174,7 @@ class Router:
         targets, field = self.trie.match(topic, named)
         if not targets:
             if topic == CLIENTS_TOPIC:
-                self._on_notice(read_notice(payload), source[0] if source is not None else "")
+                self._on_notice(payload, source[0] if source is not None else "")
             return
         frame: bytes | None = None  # at QoS 0, for all sessions of one version
         frame5: bytes | None = None
@@ -181,7 +184,7 @@ class Router:
             flags5, block = HAS_PROPERTIES, encode_variable(len(properties)) + properties
             if properties[0] == MESSAGE_EXPIRY:
                 expires = expires_flags(properties)
-        readers: list[Reader] = []
+        readers: list[Reader | Tap] = []
         is_for_many = len(targets) > self._copies_max
         for session, granted, options in targets:
             if not isinstance(session, Session):
@@ -189,6 +192,8 @@ class Router:
                     if not is_history:
                         flags = qos << 1 | retained | expires
                         self.shares.offer(session, flags, field, payload, properties, source)
+                elif isinstance(session, Tap):
+                    readers.append(session)
                 elif session.wants(topic, qos, via) and classify(topic).route is not Route.UNICAST:
                     readers.append(session)  # calls are of no use later
                 continue
@@ -231,16 +236,30 @@ class Router:
         if readers:
             origin, clock, _ = source or (self.device, self.ingress.clock(), False)
             entry = Entry(0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties)
-            self.log.append(readers, entry)
-            if source is None:
-                self.ingress.request_flush()
+            self._log(readers, entry, is_of_mesh=source is not None)
         if qos:
             copies = len(targets) - len(readers)
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
                 self._limit_queued_bytes()
 
-    def _on_notice(self, notice: ClientNotice, sender: str) -> None:
+    def _log(self, takers: list[Reader | Tap], entry: Entry, *, is_of_mesh: bool) -> None:
+        """Log a message for readers, and give it to the taps of other devices' sessions."""
+        readers: list[Reader] = []
+        for taker in takers:
+            if not isinstance(taker, Tap):
+                readers.append(taker)
+            elif is_of_mesh and entry.qos and (reader := taker.take(copy(entry))) is not None:
+                readers.append(reader)
+        if readers:
+            self.log.append(readers, entry)
+        if not is_of_mesh:
+            self.ingress.request_flush()
+
+    def _on_notice(self, payload: bytes, sender: str) -> None:
+        if self.moves is not None and sender not in {"", self.device}:
+            self.moves.on_message(payload, sender)
+        notice = read_notice(payload)
         self.wills.on_notice(notice, sender)
         if notice.shares is not None and sender:
             self.shares.on_notice(notice.shares, sender)
@@ -280,7 +299,8 @@ class Router:
             self.writes.queue_early_write(session)
         self.ingress.request_flush()
 
-    def _flush_session(self, session: Session) -> None:
+    def flush_session(self, session: Session) -> None:
+        """Write a session at the end of this turn, and read more of its backlog."""
         self.writes.touch(session)
         self.ingress.request_flush()
 
@@ -317,7 +337,7 @@ class Router:
                 logger.warning(
                     "removing the session of %s: too much is in flight", longest.client_id
                 )
-                self._remove_session(longest)
+                self.remove_session(longest)
 
     def _queued_bytes(self) -> int:
         return sum(session.queued_bytes for session in self.sessions.values())
@@ -352,7 +372,7 @@ class Router:
         self.wills.client_returned(client_id, same_session=present)
         expiry_s = _expiry_s(options, clean=clean)
         if known is not None and not present:
-            self._remove_session(known)
+            self.remove_session(known)
             known = None
         session = known or self._create_session(client_id, clean=not expiry_s)
         self.expiry.client_connected(session, expiry_s)
@@ -386,15 +406,31 @@ class Router:
             if "\0" in one.client_id:
                 self.wills.restore(one)
                 continue
-            session = Session(one.client_id, self.limits, self.counters, self.journal)
-            self.sessions[one.client_id] = session
-            session.restore(one)
-            for topic_filter, options in one.filters.items():
-                if matched_filter(topic_filter):  # release 0.1.0 accepted any name of a share
-                    self._add_filter(session, topic_filter, options)
+            self._restore_session(one)
         for one in shared:  # once their members are there
             self.shares.restore(one)
         self.backlogs.restore(self.sessions)
+
+    def _restore_session(self, stored: StoredSession) -> Session:
+        session = Session(stored.client_id, self.limits, self.counters, self.journal)
+        self.sessions[stored.client_id] = session
+        session.restore(stored)
+        for topic_filter, options in stored.filters.items():
+            if matched_filter(topic_filter):  # release 0.1.0 accepted any name of a share
+                self._add_filter(session, topic_filter, options)
+        return session
+
+    def adopt(self, stored: StoredSession) -> Session:
+        """Open a session that comes from another device. Its backlog waits for the log's reader of its name."""
+        session = self._restore_session(stored)
+        self.journal.changes += session.changes()
+        self.backlogs.reader_of(session)
+        self.expiry.client_connected(session, stored.expiry_s)
+        self.expiry.client_left(session)
+        for topic_filter in stored.filters:
+            self.on_subscribed(topic_filter)
+        self.ingress.request_flush()
+        return session
 
     def describe_all(self) -> list[Change]:
         """Describe all persistent sessions, and all wills."""
@@ -435,9 +471,11 @@ class Router:
         if self.sessions.get(session.client_id) is not session:
             return
         if not session.expiry_s:
-            self._remove_session(session)
+            self.remove_session(session)
             return
         self.expiry.client_left(session)
+        if self.moves is not None:
+            self.moves.on_left(session)
         if len(self.sessions) > self.limits.sessions_max:
             absent = least_used(self.sessions.values(), session)
             logger.warning(
@@ -447,7 +485,7 @@ class Router:
                 absent.waiting,
             )
             self._lose(absent, absent.waiting, Cause.TOO_MANY_SESSIONS)
-            self._remove_session(absent)
+            self.remove_session(absent)
 
     def drop_changed_users(self, users: Users) -> None:
         """Disconnect users who were removed, or whose password or role has changed."""
@@ -458,12 +496,15 @@ class Router:
             if users.get(user.name) != user:
                 output.drop("the user was removed or changed", ADMINISTRATIVE_ACTION)
 
-    def _remove_session(self, session: Session) -> None:
+    def remove_session(self, session: Session) -> None:
+        """Remove a session that has no connection."""
         self.expiry.forget(session)
         self.wills.session_ended(session.client_id)
         del self.sessions[session.client_id]
         if not session.clean:
             self.journal.record("forget", session.client_id)
+            if self.moves is not None:
+                self.moves.on_removed(session)
         session.is_removed = True
         self.backlogs.forget(session)
         filters = []
@@ -477,7 +518,7 @@ class Router:
 
     def _on_expired(self, session: Session) -> None:
         logger.info("the session of %s has expired", session.client_id)
-        self._remove_session(session)
+        self.remove_session(session)
         self.ingress.request_flush()
 
     def _unsubscribe(self, session: Session, filters: list[str]) -> None:
@@ -545,6 +586,8 @@ class Router:
         session.subscriptions[topic_filter] = options
         if is_changed and not session.clean:
             self.journal.record("subscribe", session.client_id, topic_filter, options)
+            if self.moves is not None:
+                self.moves.on_filter(session, topic_filter)
         self._add_filter(session, topic_filter, options)
         self.on_subscribed(topic_filter)
         if topic_filter.startswith(PREFIX):
@@ -575,7 +618,7 @@ class Router:
             topic_filter not in session.subscriptions
             and self.subscribe(session, topic_filter, 1) == SUBACK_REFUSED
         ):
-            self._remove_session(session)
+            self.remove_session(session)
             raise Refused(f"there is no room for {topic_filter}: too many subscriptions")
         self.ingress.request_flush()
         return partial(self.expiry.client_left, session)
@@ -623,6 +666,8 @@ class Router:
         session.filter_levels -= topic_filter.count("/") + 1
         if not session.clean:
             self.journal.record("unsubscribe", session.client_id, topic_filter)
+            if self.moves is not None:
+                self.moves.on_filter(session, topic_filter)
         if topic_filter.startswith(PREFIX):
             self.shares.unsubscribe(session, topic_filter)
         else:

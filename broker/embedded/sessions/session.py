@@ -20,6 +20,7 @@ queued offline arrive with RETAIN set.
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from flockmq.broker.embedded.admission.admitted_client import AdmittedClient
@@ -90,6 +91,7 @@ class Session:
         self.output: Output | None = None
         self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
         self.reader: Reader | None = None  # of those that do
+        self.loans = 0  # devices that read its backlog in the log, which must stay there meanwhile
         self.pasts: list[Past] = []  # of subscriptions that still get past messages
         self.subscriptions: dict[str, int] = {}
         self.filter_levels = 0  # in all subscriptions
@@ -106,7 +108,7 @@ class Session:
         self._replay: deque[SessionMessage] = deque()
         self.queue = MessageQueue(client_id, limits, journal)
         self._waiting = self.queue.messages  # the same deque, for the hot path
-        self._window = InFlightWindow(limits, client_id, journal)
+        self.window = InFlightWindow(limits, client_id, journal)
         self._congested = False
         self._blocked = True  # whether QoS 0 must go through its queue
 
@@ -127,15 +129,15 @@ class Session:
         self._aliases = None
         if aliases_max:
             self._aliases = OutgoingAliases(aliases_max, options.packet_bytes_max)
-        self._window.messages_max = min(options.receive_maximum, self._limits.inflight_messages_max)
-        self._window.use_version(mqtt5=self.mqtt5)
+        self.window.messages_max = min(options.receive_maximum, self._limits.inflight_messages_max)
+        self.window.use_version(mqtt5=self.mqtt5)
         self._congested = False
         # Left by packets that were handled after the last connection was dropped.
         self.replies.clear()
         self._ready.clear()
         self._ready_bytes = 0
-        self.replies.ready += self._window.restart(options.packet_bytes_max)
-        self._ready += self._window.resend()
+        self.replies.ready += self.window.restart(options.packet_bytes_max)
+        self._ready += self.window.resend()
         self._blocked = False
         self.queue.client_connected()
 
@@ -204,10 +206,10 @@ class Session:
             and not self._waiting
             and not self._replay
             and not self.pasts
-            and self._window.has_room
+            and self.window.has_room
             and self.access is None
         ):
-            self._ready.append(self._window.send(flags, topic_field, payload))
+            self._ready.append(self.window.send(flags, topic_field, payload))
             return
         self.queue.add(flags, topic_field, payload)
         if self.queue.is_full:
@@ -218,7 +220,7 @@ class Session:
     @property
     def takes_shared(self) -> bool:
         """Whether the client may get another message of a shared subscription now."""
-        window = self._window
+        window = self.window
         return (
             self.output is not None
             and not self._replay
@@ -230,12 +232,12 @@ class Session:
         self, flags: int, topic_field: bytes, content: bytes, acknowledged: Callable[[], None]
     ) -> None:
         """Deliver a QoS 1 message of a shared subscription, and call back once it is acknowledged."""
-        frame = self._window.send_shared(flags, topic_field, content, acknowledged)
+        frame = self.window.send_shared(flags, topic_field, content, acknowledged)
         self._ready.append(frame)
 
     def take_back_shared(self) -> None:
         """Drop what the client has not acknowledged of shared subscriptions, since other members get it."""
-        self._window.take_back_shared()
+        self.window.take_back_shared()
 
     def replay(self, messages: Iterable[SessionMessage]) -> None:
         """Deliver retained messages before all messages that follow."""
@@ -264,7 +266,7 @@ class Session:
         """Whether its client is ready for more messages from the log."""
         if self.pasts:
             return not self._replay
-        return self.uses_log and self.output is not None and self.queue.is_short
+        return self.uses_log and self.output is not None and self.queue.is_short and not self.loans
 
     @property
     def waiting(self) -> int:
@@ -278,6 +280,17 @@ class Session:
             return self.queue.since_ms
         return self.reader.since_ms
 
+    def unsent(self) -> list[SessionMessage]:
+        """Return the messages at QoS 1 and 2 that wait outside the log, without past ones."""
+        retained = [each for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
+        return retained + [(each[0], each[1], each[2]) for each in self._waiting]
+
+    @property
+    def oldest_serial(self) -> int | None:
+        """The lowest serial of the messages in flight and in its queue; None if there are none."""
+        serials = [*self.window.serials.values(), *(each[3] for each in islice(self._waiting, 1))]
+        return min(serials, default=None)
+
     # Acknowledgements.
 
     def on_acknowledgement(self, packet_type: int, packet_id: int, *, failed: bool = False) -> bool:
@@ -286,14 +299,14 @@ class Session:
         Returns whether a message waits, for which there may be room now.
         """
         if failed:
-            self._window.acknowledge(packet_type, packet_id)
+            self.window.acknowledge(packet_type, packet_id)
             packet_type = PUBCOMP
         elif packet_type == PUBREC:
             # Also for unknown ids: after a restart the client has no other way to release them.
             self.replies.reply_when_durable(encode_ack(PUBREL, packet_id))
-        self._window.acknowledge(packet_type, packet_id)
-        if self._window.to_resend:
-            self._ready += self._window.resend()
+        self.window.acknowledge(packet_type, packet_id)
+        if self.window.to_resend:
+            self._ready += self.window.resend()
         return bool(self._waiting or self._replay or self._ready)
 
     # Writing.
@@ -382,11 +395,11 @@ class Session:
             return False
         if self._replay:
             needs_window = self._replay[0][0] & 0x06
-            return not self._congested and (not needs_window or self._window.has_room)
+            return not self._congested and (not needs_window or self.window.has_room)
         if self.pasts:
             return False
         if self._waiting:
-            return self._window.has_room
+            return self.window.has_room
         return self._qos0_queue.size_bytes > 0 and not self._congested
 
     def _fill_next_write(self) -> None:
@@ -394,7 +407,7 @@ class Session:
         limits, access = self._limits, self.access
         while self._replay and self._ready_bytes < limits.unsent_bytes_high:
             flags, topic_field, payload = self._replay[0]
-            if self._congested or (flags & 0x06 and not self._window.has_room):
+            if self._congested or (flags & 0x06 and not self.window.has_room):
                 break
             if access is not None and not access.may_receive(topic_field, _topics(self._replay)):
                 if access.is_asking:
@@ -405,7 +418,7 @@ class Session:
             if self._is_obsolete(flags, topic_field, payload):
                 continue
             if flags & 0x06:
-                self._ready.append(self._window.send(flags, topic_field, payload))
+                self._ready.append(self.window.send(flags, topic_field, payload))
             else:
                 frame = encode_queued(flags, topic_field, payload, 0, mqtt5=self.mqtt5)
                 self._ready.append(frame)
@@ -414,7 +427,7 @@ class Session:
             return
         self._set_replaying(replaying=False)
         queue, waiting = self.queue, self._waiting
-        while waiting and self._window.has_room:
+        while waiting and self.window.has_room:
             flags, topic_field, payload, serial = waiting.popleft()
             if access is not None and not access.may_receive(topic_field, _topics(waiting)):
                 if access.is_asking:
@@ -426,7 +439,7 @@ class Session:
                 queue.remove(payload, serial)
                 continue
             queue.remove(payload)
-            self._ready.append(self._window.send(flags, topic_field, payload, serial))
+            self._ready.append(self.window.send(flags, topic_field, payload, serial))
         queue.note_length()
         if self._is_lagging and self.queue.backlog() < 3 / 4:
             self._set_lagging(lagging=False)
@@ -486,7 +499,7 @@ class Session:
         self.replaying = stored.replaying
         self.mqtt5 = True  # until its client connects, so that messages keep their properties
         self.expiry_s, self.left_s = stored.expiry_s, stored.left_s
-        self._window.mqtt5 = any(
+        self.window.mqtt5 = any(
             message.packet_id and message.flags & HAS_PROPERTIES for message in stored.messages
         )
         for message in stored.messages:
@@ -494,7 +507,7 @@ class Session:
                 # An older release accepted this topic. Clients disconnect when they receive it.
                 self._journal.record("done", self.client_id, message.serial)
             elif message.packet_id:
-                self._window.restore(message)
+                self.window.restore(message)
             else:
                 self.queue.restore(message)
         self.uses_log = self.queue.is_full
@@ -506,7 +519,7 @@ class Session:
         if self.expiry_s != NEVER_S:
             found.append(("expires", (name, self.expiry_s, self.left_s)))
         found += [("subscribe", (name, *entry)) for entry in self.subscriptions.items()]
-        found += self._window.changes()
+        found += self.window.changes()
         found += self.queue.changes()
         found += [("take", (name, packet_id)) for packet_id in self.replies.incoming]
         return found
@@ -520,15 +533,15 @@ class Session:
             if self.is_removed:
                 return
             yield changes
-        if self._window.mqtt5 and not self.is_removed:
-            yield self._window.changes()
+        if self.window.mqtt5 and not self.is_removed:
+            yield self.window.changes()
 
     # Limits.
 
     @property
     def queued_bytes(self) -> int:
         """Bytes that are queued or in flight at QoS 1 and 2."""
-        return self.queue.size_bytes + self._window.size_bytes
+        return self.queue.size_bytes + self.window.size_bytes
 
     def cut_off(self, reason: str) -> None:
         """Disconnect a slow consumer. A persistent session stays."""

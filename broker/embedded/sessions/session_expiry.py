@@ -95,6 +95,14 @@ class SessionExpiry:
             self._record(session)
             self._schedule(session, session.expiry_s)
 
+    def left_s(self, session: Session) -> int:
+        """Return how long a session without a connection stays."""
+        timer = self._timers.get(session.client_id)
+        if timer is None:
+            return session.expiry_s
+        left_s = (timer.when() - asyncio.get_running_loop().time()) / SECOND_S
+        return max(0, min(session.expiry_s, round(left_s)))
+
     def forget(self, session: Session) -> None:
         """Drop the timer of a session."""
         self._restored.discard(session)

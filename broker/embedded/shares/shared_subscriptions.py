@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from flockmq.broker.embedded.limits import Limits
+    from flockmq.broker.embedded.sessions.moves import Tap
     from flockmq.broker.embedded.sessions.session import Session
     from flockmq.broker.embedded.sessions.session_journal import (
         Change,
@@ -132,7 +133,7 @@ class SharedSubscriptions:
         limits: Limits,
         counters: Counters,
         journal: SessionJournal,
-        trie: Trie[Session | SharedSubscription | Reader],
+        trie: Trie[Session | SharedSubscription | Reader | Tap],
         *,
         wrote: Callable[[Session | ProgramMember], None],
         notify: Callable[[ShareNotice, int], bool],

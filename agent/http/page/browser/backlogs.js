@@ -14,7 +14,7 @@ export class Backlogs extends Polled {
   draw({ waiting, lost, size_bytes: size, bytes_max: most }) {
     const rows = [
       ...waiting.map((each) => [who(each), `${count(each.messages, "message")}, ${bytes(each.size_bytes)}`, "", `since ${time(each.since_ms)}`]),
-      ...lost.map((each) => [who(each), "", `${count(each.messages, "message")}, as ${each.cause}`, `${time(each.from_ms)} to ${time(each.to_ms)}`]),
+      ...lost.map((each) => [who(each), "", `${each.messages ? count(each.messages, "message") : "an unknown number of messages"}, as ${each.cause}`, `${time(each.from_ms)} to ${time(each.to_ms)}`]),
     ];
     this.section.hidden = !rows.length;
     write(this.about, size ? `The delivery log has ${bytes(size)} of ${bytes(most)}.` : "");

@@ -1,0 +1,79 @@
+"""Makes a session of what has arrived: its filters, what was in flight, and the rest as its backlog in the log."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq.broker.embedded.queues.queued_message import HAS_PROPERTIES, PUBLISH_FLAGS
+from flockmq.broker.embedded.queues.routed_message import with_properties
+from flockmq.broker.embedded.sessions.session_journal import StoredMessage, StoredSession
+from flockmq.broker.log.losses import Cause, Kind
+from flockmq.broker.moving.limits import RELEASED_MAX
+from flockmq.broker.mqtt.bodies import QOS_MASK
+from flockmq.broker.mqtt.packets import string_field
+
+if TYPE_CHECKING:
+    from flockmq.broker.embedded.sessions.session import Session
+    from flockmq.broker.moving.fetch import Fetched
+    from flockmq.broker.moving.host import Host
+
+__all__ = ["doubtful_ids", "name_losses", "open_session"]
+
+_IDS: Final = 65_535
+_SPARE_IDS: Final = 64
+"""For messages that a copy does not have, such as retained ones. Guess."""
+
+
+def open_session(host: Host, name: str, fetched: Fetched) -> Session:
+    """Open a session that has arrived."""
+    state, reader, journal = fetched.state, fetched.reader, host.router.journal
+    messages: dict[int, StoredMessage] = {}
+    if state.is_exact:
+        for packet_id in state.released:
+            messages[packet_id] = StoredMessage(journal.next_serial(), packet_id, 0, b"", b"")
+        for entry in fetched.in_flight:
+            flags, content = with_properties(
+                entry.qos << 1 | entry.retained, entry.payload, entry.properties, ()
+            )
+            flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # once it is sent it does not expire
+            field, serial = string_field(entry.topic), journal.next_serial()
+            messages[entry.clock] = StoredMessage(serial, entry.clock, flags, field, content)
+        reader.advance(fetched.in_flight)
+    incoming = set(state.incoming if state.is_exact else ())
+    stored = StoredSession(
+        name,
+        replaying=False,
+        filters=fetched.filters,
+        messages=list(messages.values()),
+        incoming=incoming,
+        expiry_s=state.standing.expiry_s,
+    )
+    host.log.rename(reader, Kind.CLIENT, name)
+    session = host.router.adopt(stored)
+    if not messages:
+        # After a kill, the client may still have messages under the ids that followed the last report.
+        away = 0 if state.is_exact else _IDS // 2
+        session.window.last_id = (state.standing.packet_id - 1 + away) % _IDS
+    return session
+
+
+def doubtful_ids(fetched: Fetched) -> list[int]:
+    """Return the packet ids of messages at QoS 2 that a killed device may not have released.
+
+    A client that still has such an id would take a later message with it for a repetition, and drop it.
+    """
+    state = fetched.state
+    if state.is_exact or all(options & QOS_MASK < 2 for options in fetched.filters.values()):
+        return []
+    count = min(fetched.reader.waiting + len(state.released) + _SPARE_IDS, RELEASED_MAX)
+    return [(state.standing.packet_id - 1 + n) % _IDS + 1 for n in range(count)]
+
+
+def name_losses(host: Host, name: str, fetched: Fetched) -> None:
+    """Name what has not arrived with a session."""
+    now_ms = host.log.entries.clock.now_ms()
+    times_ms = fetched.reader.since_ms or now_ms, now_ms
+    if fetched.state.lost or not fetched.state.is_whole:
+        host.log.lose(Kind.CLIENT, name, fetched.state.lost, times_ms, Cause.NOT_IN_COPY)
+    if fetched.withheld:
+        host.log.lose(Kind.CLIENT, name, fetched.withheld, times_ms, Cause.STAYED)

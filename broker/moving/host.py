@@ -1,0 +1,150 @@
+"""What sessions that move need of their device: its sessions, its place in the mesh, and its disk."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC
+from flockmq.broker.mesh.events import MeshFull
+from flockmq.broker.mesh.wire.bundle import KEPT, PRIORITIES
+from flockmq.broker.moving.limits import LOOK_S
+from flockmq.broker.moving.marks import covers
+from flockmq.broker.moving.wire import NUMBER_MAX
+from flockmq.broker.runtime.tasks import start_task
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Coroutine, Iterator
+
+    from flockmq.broker.embedded.sessions.router import Router
+    from flockmq.broker.mesh.mesh import Mesh
+    from flockmq.broker.moving.marks import Vector
+
+__all__ = ["Declined", "Host", "NotMoved", "wait_until"]
+
+logger = logging.getLogger(__name__)
+
+_PREFIX: Final = "moving "
+"""Of the names of stored values, among those of the delivery log."""
+
+
+class NotMoved(Exception):
+    """A session cannot be fetched now. Its source still has all of it."""
+
+
+class Declined(NotMoved):
+    """The other device has answered that it cannot go on, mostly since the session has changed."""
+
+
+async def wait_until(condition: Callable[[], object], seconds: float) -> bool:
+    """Wait for a condition, but no longer than this. Return whether it holds."""
+    until_s = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() >= until_s:
+            return False
+        await asyncio.sleep(LOOK_S)
+    return True
+
+
+class Host:
+    """One device.
+
+    Args:
+        router: Its sessions.
+        mesh: Its mesh.
+        values: What its delivery log had stored.
+        settle: Ends the turn. Returns whether sessions then have exactly the messages that the mesh has passed.
+        saved: Returns when all changes so far survive a power cut, or raises `StoreFailed`.
+        gaps: Returns how many gaps the mesh has given up.
+    """
+
+    def __init__(
+        self,
+        router: Router,
+        mesh: Mesh,
+        values: dict[str, bytes],
+        settle: Callable[[], bool],
+        saved: Callable[[], Awaitable[None]],
+        gaps: Callable[[], int],
+    ) -> None:
+        self.device, self.router, self.log, self.mesh = router.device, router, router.log, mesh
+        self.settle, self.saved, self.gaps = settle, saved, gaps
+        self.linked: set[str] = set()
+        """Its neighbours."""
+        self._values = {name: value for name, value in values.items() if name.startswith(_PREFIX)}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+
+    def vector(self) -> Vector:
+        """Return how far it has come. Call `settle` first."""
+        return self.mesh.positions()
+
+    def passed(self) -> Vector:
+        """Return all that it will never deliver again: also what it had sent, but not stored, when it was killed."""
+        vector, begun = self.mesh.positions(), (self.mesh.incarnation, 0)
+        for priority in range(PRIORITIES):
+            stream = self.device, priority << 1 | KEPT
+            vector[stream] = max(vector.get(stream, begun), begun)
+        return vector
+
+    async def reach(self, vector: Vector, seconds: float) -> bool:
+        """Wait until sessions have all messages up to a vector, and return whether they have. It is then settled.
+
+        Raises:
+            NotMoved: It does not settle, since large messages follow each other without a pause.
+        """
+        has_all = await wait_until(lambda: covers(self.passed(), vector), seconds)
+        if not await wait_until(self.settle, seconds):
+            raise NotMoved("large messages leave no pause")
+        return has_all
+
+    def epoch_above(self, epoch: int) -> int:
+        """Return a higher epoch. Of two that are unrelated, the later one is higher if clocks are right."""
+        return min(max(epoch + 1, self.router.ingress.clock()), NUMBER_MAX)
+
+    def send(self, payload: bytes, to: str = "", deadline_s: float = 0.0) -> bool:
+        """Send a message to one device or to all, where no client gets it. Return False if the mesh has no room."""
+        now_ns, lifetime_ms = time.monotonic_ns(), int(deadline_s * 1000)
+        try:
+            self.mesh.publish(CLIENTS_TOPIC, payload, now_ns, qos=1, to=to, lifetime_ms=lifetime_ms)
+        except MeshFull:
+            return False
+        self.router.ingress.request_flush()
+        return True
+
+    def store(self, kind: str, name: str, value: object) -> None:
+        """Store a value in the same commit as sessions and log; None deletes it."""
+        encoded = None if value is None else msgspec.msgpack.encode(value)
+        self.log.entries.set_value(f"{_PREFIX}{kind} {name}", encoded)
+        self.router.ingress.request_flush()
+
+    def take_stored(self, kind: str, form: object) -> Iterator[tuple[str, Any]]:
+        """Yield the names and values of a kind that were stored before the start. Damaged ones are left out."""
+        prefix = f"{_PREFIX}{kind} "
+        for name in [each for each in self._values if each.startswith(prefix)]:
+            try:
+                value = msgspec.msgpack.decode(self._values.pop(name), type=form)
+            except ValueError:
+                logger.error("what is stored as %r is damaged, and ignored", name)
+            else:
+                yield name.removeprefix(prefix), value
+
+    def spawn(self, coroutine: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        """Run a task until it ends, or the device stops."""
+        task = start_task(coroutine, f"{self.device} moving sessions")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        if self._is_closed:
+            task.cancel()
+        return task
+
+    def close(self) -> list[asyncio.Task[None]]:
+        """Cancel all tasks, and return them."""
+        self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+        return list(self._tasks)

@@ -1,0 +1,158 @@
+"""Chooses the neighbour that keeps the copies of this device's sessions, and tells it how far their clients have come.
+
+A report goes out at once when a client comes, goes or changes its filters, and each tick while messages are done.
+Nothing is sent about sessions that rest. On failure: without a keeper, sessions move only while this device runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from typing import TYPE_CHECKING
+
+from flockmq.broker.mesh.wire.hashes import text_hash
+from flockmq.broker.moving.host import NotMoved
+from flockmq.broker.moving.limits import (
+    ASK_AGAIN_S,
+    KEEPER_AWAY_S,
+    LAST_ANSWER_S,
+    LOOK_S,
+    RETRY_S,
+    TICK_S,
+)
+from flockmq.broker.moving.wire import Ask, Progress, Report, Verdict
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq.broker.moving.channel import Channel
+    from flockmq.broker.moving.directory import Directory
+    from flockmq.broker.moving.held import Held
+    from flockmq.broker.moving.host import Host
+    from flockmq.broker.moving.marks import Vector
+
+__all__ = ["Reports"]
+
+
+class Reports:
+    """The reports of one device.
+
+    Args:
+        host: The device.
+        channel: To the keeper.
+        directory: Names the keeper, and shows which copies it has.
+        sessions: Returns the sessions to report about.
+    """
+
+    def __init__(
+        self, host: Host, channel: Channel, directory: Directory, sessions: Callable[[], list[Held]]
+    ) -> None:
+        self._host, self._channel, self._directory = host, channel, directory
+        self._sessions = sessions
+        self._woken = asyncio.Event()
+        self._heard_s = time.monotonic()
+        """When the keeper was last known to be there."""
+        self._asked_s: dict[str, float] = {}
+        """By neighbour that has not answered: when it was asked."""
+        self._is_reset = False
+        """Whether the keeper may know nothing of earlier reports."""
+
+    def wake(self) -> None:
+        """Report what has changed now."""
+        self._woken.set()
+
+    def on_link(self, peer: str, *, up: bool) -> None:
+        """Note that the link to a neighbour came up or went down."""
+        self._asked_s.pop(peer, None)
+        if peer == self._directory.keeper:
+            self._heard_s, self._is_reset = time.monotonic(), True
+        if up:
+            self.wake()
+
+    async def run(self, has_sessions: Callable[[], bool]) -> None:
+        """Report until cancelled."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(
+                    TICK_S if has_sessions() and self._host.linked else None
+                ):
+                    await self._woken.wait()
+            self._woken.clear()
+            if not has_sessions() or not self._host.linked:
+                continue
+            keeper = self._directory.keeper
+            try:
+                if keeper in self._host.linked and keeper not in self._asked_s:
+                    await self._report(keeper)
+                    self._heard_s = time.monotonic()
+                elif not keeper or time.monotonic() - self._heard_s > KEEPER_AWAY_S:
+                    await self._choose()
+            except NotMoved:
+                self._is_reset = True
+                if time.monotonic() - self._heard_s > KEEPER_AWAY_S:
+                    self._asked_s[keeper] = time.monotonic()
+                await asyncio.sleep(RETRY_S)
+            if self._woken.is_set():
+                await asyncio.sleep(LOOK_S)  # so that a thousand filters make few reports
+
+    async def _choose(self) -> None:
+        """Find a neighbour that answers. Release 0.1.0, without a boot number, would show the question to clients."""
+        host, now_s = self._host, time.monotonic()
+        self._asked_s = {n: at_s for n, at_s in self._asked_s.items() if now_s - at_s < ASK_AGAIN_S}
+        for name in sorted(host.linked, key=lambda each: text_hash(f"{host.device}\0{each}")):
+            if name not in self._asked_s and host.mesh.boot_of(name):
+                try:
+                    is_willing = await self._channel.call(name, Ask(0), bool, LAST_ANSWER_S)
+                except NotMoved:
+                    is_willing = False
+                if not is_willing:
+                    if name in host.linked:
+                        self._asked_s[name] = time.monotonic()
+                    continue
+                self._directory.name_keeper(name)
+                self._heard_s, self._is_reset = time.monotonic(), True
+                self.wake()
+                return
+        self._directory.name_keeper("")
+
+    async def _report(self, keeper: str) -> None:
+        if not self._host.settle():
+            return
+        vector, is_reset, self._is_reset = self._host.passed(), self._is_reset, False
+        now_s = time.monotonic()
+        due: list[tuple[Held, Vector]] = []
+        report = Report([], [])
+        places: dict[tuple[int, int], int] = {}
+        # Those in use come first, also when their copies are fetched.
+        for held in sorted(self._sessions(), key=lambda each: not each.is_visited):
+            held.follow(vector)
+            name = held.name
+            if is_reset or not self._directory.lists(keeper, name.key, name.line):
+                held.verdict = max(held.verdict, Verdict.MISSING)
+                held.reported = {}
+            has_news = held.verdict is Verdict.WAITING and held.done != held.reported
+            is_missing = held.verdict >= Verdict.MISSING and held.pauses_until_s <= now_s
+            if not (held.is_changed or has_news or is_missing):
+                continue
+            pair = id(held.reported), id(held.done)  # most sessions share both
+            if pair not in places:
+                places[pair] = len(report.vectors)
+                report.vectors.append(dict(held.done.items() - held.reported.items()))
+            session = held.session.client_id
+            state = held.version, held.standing, held.wants_exact, places[pair]
+            report.sessions.append(Progress(session, name.key, name.line, *state))
+            held.is_changed = False
+            due.append((held, held.done))
+        if not due:
+            return
+        verdicts: list[Verdict] = await self._channel.call(
+            keeper, report, list[Verdict], LAST_ANSWER_S
+        )
+        for (held, done), verdict in zip(due, verdicts, strict=False):
+            held.verdict = verdict
+            held.pauses_until_s = now_s + KEEPER_AWAY_S * (verdict is Verdict.NO_ROOM)
+            held.reported = done if verdict < Verdict.MISSING and not held.is_changed else {}
+            if verdict < Verdict.MISSING and not held.is_changed:
+                held.wants_exact = False
+                held.is_visited = held.session.output is not None

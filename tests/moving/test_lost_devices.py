@@ -1,0 +1,287 @@
+"""A session goes on from its copy, since its device was killed, stopped or cut off."""
+
+import asyncio
+import time
+from dataclasses import replace
+
+import pytest
+
+from flockmq.broker.log.losses import Cause, Kind
+from flockmq.broker.mqtt import packets
+from tests.moving.site import numbers, story
+
+
+def target(site, where):
+    """Return the keeper of a's copies, or a device that has nothing of them."""
+    keeper = site.keeper_of("a")
+    return keeper if where == "keeper" else site.other_than("a", keeper)
+
+
+def without_repeats(payloads):
+    return list(dict.fromkeys(payloads))
+
+
+@pytest.mark.parametrize(("where", "qos", "is_silent"), [("keeper", 1, False), ("other", 2, True)])
+@story
+async def test_kill_loses_nothing_and_repeats_less_than_a_second(site, where, qos, is_silent):
+    await site.boot("abc")
+    client, device = await site.subscribed("a", qos), target(site, where)
+    publishing = asyncio.create_task(site.publish("b", numbers(0, 300), qos=2, each_s=0.02))
+    await asyncio.sleep(3.1)
+    assert site[site.keeper_of("a")].clients.log.entries.end == 1  # the disk has got nothing
+    await site.kill("a", is_silent=is_silent)
+    began_s = time.monotonic()
+    assert await client.connect(device)
+    assert time.monotonic() - began_s < 2
+    await publishing
+    assert without_repeats(client.got) == numbers(0, 300)
+    assert len(client.got) <= 300 + 50
+    assert site.lost(device) == []
+
+
+@pytest.mark.parametrize(("where", "qos"), [("keeper", 2), ("other", 1)])
+@story
+async def test_stop_repeats_nothing(site, where, qos):
+    await site.boot("abc")
+    client, device = await site.subscribed("a", qos), target(site, where)
+    publishing = asyncio.create_task(site.publish("b", numbers(0, 400), qos=2, each_s=0.001))
+    await asyncio.sleep(0.2)
+    stopping = asyncio.create_task(site.stop("a"))
+    while client.device:
+        await asyncio.sleep(0.001)
+    assert await client.connect(device)
+    await asyncio.gather(publishing, stopping, asyncio.sleep(0.5))
+    assert client.got == numbers(0, 400)
+
+
+@story
+async def test_stop_hands_over_what_the_client_has_not_acknowledged(site):
+    await site.boot("ab")
+    client = await site.subscribed("a", 2)
+    client.ignores = {packets.PUBLISH}
+    await site.publish("a", numbers(0, 3), qos=2)
+    await site.stop("a")
+    await site.stop("b")
+    await site.boot("b")
+    client.ignores = set()
+    assert await client.connect("b")
+    await site.publish("b", [b"3"], qos=2)
+    assert (client.got, client.unreleased, site.lost("b")) == (numbers(0, 4), set(), [])
+
+
+@story
+async def test_packet_ids_that_a_killed_device_left_in_use_swallow_no_message(site):
+    await site.boot("ab")
+    client = await site.subscribed("a", 2)
+    client.ignores = {packets.PUBREL}
+    await site.publish("b", numbers(0, 5), qos=2)
+    await asyncio.sleep(1)
+    await site.kill("a")
+    used, client.packets, client.ignores = set(client.unreleased), [], set()
+    await site.publish("b", numbers(5, 10), qos=2)
+    assert await client.connect("b")
+    await asyncio.sleep(0.1)
+    assert without_repeats(client.got) == numbers(0, 10)
+    assert len(used) == 5
+    assert not used & {packet[3] for packet in client.packets}
+    assert client.unreleased == set()  # or these ids would swallow messages after 30,000 others
+
+
+@story
+async def test_absent_client_finds_its_backlog_after_the_whole_site_lost_power(site):
+    await site.boot("ab")
+    client = site.client()
+    await client.connect("a")
+    await client.subscribe("t", 1)
+    await site.publish("a", numbers(0, 5))
+    await client.leave()
+    await site.publish("a", numbers(5, 10))
+    await asyncio.sleep(1)
+    (waiting,) = site["b"].statistics().broker.log.waiting
+    assert (waiting.kind, waiting.name, waiting.messages) == (Kind.COPY, "of c at a", 5)
+    await site.kill("a")
+    await site.kill("b")
+    await site.boot("b", 0)
+    assert await client.connect("b")
+    await asyncio.sleep(0.1)
+    assert (client.got, site.lost("b")) == (numbers(0, 10), [])
+
+
+@story
+async def test_kill_in_the_middle_of_a_long_backlog_repeats_a_small_part(site):
+    await site.boot("ab")
+    router = site["a"].clients.router
+    router.limits = replace(router.limits, queue_messages_max=100, inflight_messages_max=1)
+    client = await site.subscribed("a")
+    await client.leave()
+    for first in range(0, 1500, 50):
+        await site.publish("b", numbers(first, first + 50))
+        await asyncio.sleep(0.3)
+    await client.connect("a")
+    await asyncio.sleep(2.4)
+    await site.kill("a")
+    assert 1000 < len(client.got) < 1500
+    assert await client.connect("b")
+    await asyncio.sleep(1)
+    assert without_repeats(client.got) == numbers(0, 1500)
+    assert len(client.got) < 1500 + 500  # a second of this client
+
+
+@story
+async def test_another_neighbour_gets_the_backlog_if_the_keeper_is_lost(site):
+    await site.boot("abc")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.publish("a", numbers(0, 5))
+    device = target(site, "other")
+    await site.kill(site.keeper_of("a"))
+    await asyncio.sleep(12)
+    await site.kill("a")
+    assert await client.connect(device)
+    await asyncio.sleep(0.1)
+    assert client.got == numbers(0, 5)
+
+
+@story
+async def test_stale_device_that_returns_drops_its_session_and_can_get_it_back(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await site.kill("a")
+    assert await client.connect("b")
+    await client.subscribe("u", 1)
+    await site.publish("b", numbers(0, 3))
+    await client.leave()
+    await site.boot("a", 0)
+    assert await client.connect("a")
+    await site.publish("b", [b"3"], "u")
+    await asyncio.sleep(1)
+    assert (client.got, site.holders()) == (numbers(0, 4), ["a"])
+
+
+@story
+async def test_clean_start_while_the_device_is_dead_holds_when_it_returns(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await site.kill("a")
+    await client.connect("b", clean=True)
+    await client.leave()
+    await site.stop("b")
+    await site.boot("ab", 0)
+    assert await client.connect("a") is False
+
+
+@story
+async def test_session_expires_although_its_device_is_dead(site):
+    await site.boot("abc")
+    client, device = await site.subscribed("a", expiry_s=5), target(site, "other")
+    await site.kill("a")
+    await asyncio.sleep(6)
+    assert await client.connect(device) is False
+    assert (site.lost(device), site.holders()) == ([], [device])
+
+
+@story
+async def test_split_network_serves_the_client_on_both_sides_and_one_session_is_left(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await site.publish("a", [b"before"])
+    await asyncio.sleep(1)
+    site.cut("a")
+    for device in "ba":
+        assert await client.connect(device)
+        await site.publish(device, [device.encode()])
+        await asyncio.sleep(3)
+    await client.leave()
+    await site.heal()
+    assert site.holders() == ["a"]
+    assert await client.connect("b")
+    await asyncio.sleep(1)
+    assert client.got == [b"before", b"b", b"a", b"b"]
+
+
+@story
+async def test_two_clients_that_got_one_session_in_a_split_both_go_on(site):
+    await site.boot("ab")
+    one, other = await site.subscribed("a"), site.client(address="192.0.2.8")
+    site.cut("a")
+    assert await other.connect("b")
+    await asyncio.sleep(3)
+    await site.heal(8)
+    await site.publish("a", [b"0"])
+    assert (one.got, other.got) == ([b"0"], [b"0"])
+    lines = {site[name]._moving.holder.sessions["c"].name.line for name in "ab"}
+    assert len(lines) == 2
+    assert site.copies().keys() == {"a", "b"}
+
+
+@pytest.mark.interpreted
+@story
+async def test_what_a_device_has_given_up_comes_from_the_copy(site, monkeypatch):
+    monkeypatch.setattr("flockmq.broker.mesh.spread.log.LOG_BUNDLES_MAX", 10)
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.kill("a")
+    await site.publish("b", numbers(0, 40), each_s=0.01)
+    await site.boot("a", 20)
+    assert site["a"].statistics().gaps
+    assert await client.connect("a")
+    await site.publish("b", [b"40"])
+    assert (client.got, site.holders()) == (numbers(0, 41), ["a"])
+
+
+@story
+async def test_copy_whose_log_has_lost_messages_says_how_many(site):
+    await site.boot("abc")
+    client, device = await site.subscribed("a"), target(site, "other")
+    await client.leave()
+    await site.publish("a", numbers(0, 10))
+    (copy,) = site[site.keeper_of("a")]._moving.keeper.copies.values()
+    await copy.reader.skip_to(copy.reader.position + 4, Cause.LOG_FULL)
+    await site.kill("a")
+    assert await client.connect(device)
+    await asyncio.sleep(0.1)
+    assert (client.got, site.lost(device)) == (numbers(4, 10), [(4, Cause.NOT_IN_COPY)])
+
+
+@story
+async def test_copy_that_was_killed_with_messages_in_memory_says_that_some_may_be_missing(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await site.publish("b", [b"0"])
+    await site.kill("b")
+    await site.kill("a")
+    await site.boot("b")
+    assert await client.connect("b")
+    assert site.lost("b") == [(0, Cause.NOT_IN_COPY)]
+
+
+@story
+async def test_client_whose_session_nobody_can_give_is_told_so_and_the_old_one_stays(site):
+    await site.boot("abc")
+    client, device = await site.subscribed("a"), target(site, "other")
+    await client.leave()
+    await site.publish("a", [b"0"])
+    site.cut(device)
+    assert await client.connect(device) is False
+    assert site.lost(device) == [(0, Cause.UNREACHABLE)]
+    await site.heal()
+    assert await client.connect("a")
+    await asyncio.sleep(0.1)
+    assert client.got == [b"0"]
+
+
+@story
+async def test_devices_that_know_nothing_of_moving_pass_it_on_and_keep_no_copy(site):
+    site.edges = ["ao", "ob"]
+    await site.boot("aob")
+    site["o"].clients.router.moves = None
+    client = await site.subscribed("a")
+    await asyncio.sleep(4)
+    await client.leave()
+    await site.publish("o", [b"0"])
+    assert (site.keeper_of("a"), site.copies()) == ("", {})
+    assert await client.connect("b")
+    await site.publish("a", [b"1"])
+    assert client.got == numbers(0, 2)
+    assert await client.connect("o") is False
