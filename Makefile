@@ -17,7 +17,7 @@ BENCHMARKS := path reading chain fleet overhead heal slow idle memory watched pl
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install develop demo bench fuzz test test-all tests arm64 sweep check compiled wheels clean
+.PHONY: help install develop demo bench fuzz test test-all tests test-long arm64 sweep check compiled wheels clean
 
 help:
 	@echo "make demo      five devices on this machine; Ctrl-C ends them"
@@ -25,6 +25,7 @@ help:
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick; four to eight minutes on two cores"
 	@echo "make test-all  the same and the slow tests"
+	@echo "make test-long the remaining seeds and rounds of random tests; before a release"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
 	@echo "make sweep     simulated fleets under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
 	@echo "make check     lint and types only"
@@ -81,14 +82,17 @@ check: develop
 # Lint and types run beside the tests, and are printed after them.
 test: develop
 	@log=$$(mktemp); $(MAKE) check >$$log 2>&1 & \
-	$(BIN)/pytest $(QUICK) --hypothesis-profile quick -m "not slow and $(HERE)"; tests=$$?; \
+	$(BIN)/pytest $(QUICK) --hypothesis-profile quick -m "not slow and not long and $(HERE)"; tests=$$?; \
 	wait $$!; checked=$$?; cat $$log; rm $$log; \
 	[ $$tests = 0 ] || echo "make test: tests have failed, see above"; [ $$tests$$checked = 00 ]
 
 test-all: check tests
 
 tests: develop
-	$(BIN)/pytest $(PARALLEL) -m "$(HERE)"
+	$(BIN)/pytest $(PARALLEL) -m "not long and $(HERE)"
+
+test-long: develop
+	$(BIN)/pytest $(PARALLEL) -m "long and $(HERE)"
 
 arm64: develop
 	tools/check_arm64.sh

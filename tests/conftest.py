@@ -25,8 +25,8 @@ settings.register_profile(
 settings.register_profile("quick", settings.get_profile("flockmq"), max_examples=20)
 settings.load_profile("flockmq")
 
-SEEDS = 1
-"""As many of a test's seeds does `make test` take."""
+QUICK_SEEDS, USUAL_SEEDS = 1, 8
+"""As many of a test's seeds do `make test` and `make test-all` take."""
 
 LOGGERS = ("flockmq", "flockmq.agent.infer.inference_client", "amqtt")
 """The loggers whose levels programs set while tests run them in this process."""
@@ -39,6 +39,7 @@ MEMORY_BYTES_MIN = 4 << 30
 def pytest_configure():
     """Keep temporary files in memory if there is room, since devices wait for the disk at every step."""
     os.environ["XDG_CONFIG_HOME"] = os.devnull  # the developer's flockmq.toml names a real device
+    os.environ["OPENBLAS_NUM_THREADS"] = "1"  # as in a device; idle threads would spin
     if "TMPDIR" in os.environ or not MEMORY.is_dir():
         return
     found = os.statvfs(MEMORY)
@@ -60,13 +61,16 @@ def pytest_collection():
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` chooses
 def pytest_collection_modifyitems(items):
-    """Mark the other seeds slow, whichever test draws them."""
+    """Mark further seeds slow or long, whichever test draws them."""
     places = {}
     for item in items:
         if hasattr(item, "callspec") and "seed" in item.callspec.params:
             seeds = places.setdefault(item.function, {})
-            if seeds.setdefault(item.callspec.params["seed"], len(seeds)) >= SEEDS:
+            place = seeds.setdefault(item.callspec.params["seed"], len(seeds))
+            if place >= QUICK_SEEDS:
                 item.add_marker("slow")
+            if place >= USUAL_SEEDS:
+                item.add_marker("long")
 
 
 @pytest.fixture(autouse=True)

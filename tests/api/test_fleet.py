@@ -82,6 +82,7 @@ def test_script_publishes_and_reads(kitchen):
         fleet.publish("home/lamp", "off")
 
 
+@pytest.mark.slow
 def test_messages_published_just_before_the_end_arrive(kitchen, loop):
     async def listen():
         return kitchen.messages("n")

@@ -92,6 +92,7 @@ def test_own_copy_of_an_example_comes_before_the_shipped_one(tmp_path):
     assert run(OWN_EXAMPLE, folder=tmp_path).stderr == ""
 
 
+@pytest.mark.slow
 def test_type_checkers_report_a_mistyped_name(tmp_path):
     (tmp_path / "program.py").write_text("import flockmq\n\nflockmq.Nod\nflockmq.Node\n")
     (tmp_path / "mypy.ini").write_text(

@@ -3,6 +3,7 @@
 import asyncio
 
 import numpy as np
+import pytest
 
 from bench.benchmarks import learn
 from bench.common.targets import TARGETS
@@ -26,6 +27,7 @@ def recordings():
     }
 
 
+@pytest.mark.slow
 def test_taught_exercises_are_recognised(monkeypatch):
     monkeypatch.setattr(learn, "recordings", recordings)
     found = asyncio.run(learn.run(quick=True)).json()

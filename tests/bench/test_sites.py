@@ -12,6 +12,7 @@ from bench.common.targets import TARGETS
 from tests.foreign.brokers import needs_mosquitto
 
 
+@pytest.mark.slow
 def test_junctions_hear_the_next_ones_in_other_sites():
     measured = simulate(CityPlan(4, 2, (0,), side=3), 8, 3)
     assert len(measured.asking) == 5
@@ -23,6 +24,7 @@ def test_junctions_hear_the_next_ones_in_other_sites():
     assert measured.received_by(measured.quiet) < 1.1 * apart.received_by(measured.quiet)
 
 
+@pytest.mark.slow
 def test_site_sends_everything_once_however_many_want_it():
     assert sent_bytes(10, 60) < 1.1 * sent_bytes(1, 60)
 

@@ -26,6 +26,7 @@ def test_watcher_finds_records_however_they_arrive():
     assert [(each.side, each.size_bytes) for each in watcher.records] == [(0, 8)] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("longer", "least", "most"), [(0, 0.35, 0.65), (20, 0.9, 1)])
 def test_guess_depends_on_what_passes(longer, least, most):
     random = np.random.default_rng(1)

@@ -45,6 +45,7 @@ def make(device, options):
     return camera()
 
 
+@pytest.mark.slow
 def test_neighbour_detects_and_its_failure_is_no_empty_street(tmp_path):
     sensor = SensorConfig(factory="tests.camera.test_shared_detector:make", options={})
     tables = {

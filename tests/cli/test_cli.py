@@ -82,6 +82,7 @@ def test_output_on_a_full_disk_is_a_one_line_error(command):
     assert (done.returncode, done.stderr) == (2, said)
 
 
+@pytest.mark.slow
 def test_broker_keeps_its_state_directory(tmp_path):
     state = str(tmp_path / "state")
     incarnations = []
@@ -190,6 +191,7 @@ def test_ctrl_c_ends_watch_without_output(kitchen):
         assert out + err == ""
 
 
+@pytest.mark.slow
 def test_watch_fails_when_the_broker_stops():
     with broker() as (process, port):
         publish(port, "home/lamp", "on", "-r")
@@ -201,6 +203,7 @@ def test_watch_fails_when_the_broker_stops():
             assert re.fullmatch(r"flockmq: the broker on .* closed the connection; .*\n", err)
 
 
+@pytest.mark.slow
 def test_invalid_report_is_a_one_line_error(monkeypatch):
     monkeypatch.setattr("flockmq.agent.signed.retained.WAIT_S", 0.1)
     with broker() as (_, port):
@@ -235,6 +238,7 @@ def test_status_of_a_broker_without_an_agent(kitchen):
     assert report(kitchen)["device"] == "kitchen"
 
 
+@pytest.mark.slow
 def test_device_stops_although_its_sensor_does_not(tmp_path):
     (tmp_path / "stubborn.py").write_text("""
 import asyncio
@@ -302,6 +306,7 @@ def test_invalid_payload_is_counted(lot):
     assert "flock/v1/town/obstacle/lot-1/x" in shown["last_invalid"]
 
 
+@pytest.mark.slow
 def test_port_in_use_is_reported(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
@@ -374,6 +379,7 @@ def test_invalid_topic_filter_is_refused():
     assert "Traceback" not in told.err
 
 
+@pytest.mark.slow
 def test_status_shows_how_neighbours_are_known(lot):
     _, port = lot
     shown = poll_until(

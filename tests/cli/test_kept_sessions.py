@@ -55,6 +55,7 @@ def test_filters_can_be_removed(target):
     assert output_of("sub", "to", *session, "-x", "0", "-C", "1").endswith(" to to\n")
 
 
+@pytest.mark.slow
 def test_killed_program_loses_no_message(target):
     """The pipe is full long before all messages are printed, so the first program is killed between two of them."""
     arguments = ("sub", "work", "-p", target.port, "-i", "worker", "-c", "--payload-only")

@@ -286,6 +286,7 @@ def test_unusable_arguments_are_a_one_line_error(tmp_path, arguments, reason):
     assert_one_line(told, reason)
 
 
+@pytest.mark.slow
 def test_broker_that_hangs_up_is_reported_at_once(monkeypatch):
     """A port for TLS does that, if a command is started without an identity."""
     monkeypatch.setattr("flockmq.agent.cli.client.TIMEOUT_S", DEADLINE_S)

@@ -181,6 +181,7 @@ def test_output_that_is_no_terminal_gets_one_picture(port):
     assert "local/flockmq/status" in [each["topic"] for each in found["topics"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "status"), [(b"q", 0), (b"\x03", 130), (signal.SIGTERM, 128 + signal.SIGTERM)]
 )

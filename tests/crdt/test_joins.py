@@ -66,6 +66,7 @@ def test_covers_tells_whether_a_join_changes_anything(name, data):
     assert (a.canonical() == b.canonical()) is (a == b)
 
 
+@pytest.mark.slow
 @given(st.lists(registers, min_size=1), st.randoms(use_true_random=False))
 def test_register_keeps_the_newest_value(values, random):
     shuffled = random.sample(values, len(values))
@@ -228,6 +229,7 @@ def histories(draw):
     return draw(st.lists(st.tuples(st.sampled_from("vwxyz"), registers, weights), max_size=12))
 
 
+@pytest.mark.slow
 @given(histories(), st.integers(1, 5), st.randoms(use_true_random=False))
 def test_bounded_map_does_not_depend_on_order_or_repetition(puts, entries_max, random):
     # Equal registers of one key must have equal weights.
@@ -242,6 +244,7 @@ def test_bounded_map_does_not_depend_on_order_or_repetition(puts, entries_max, r
     assert kept == [key for key, _ in other.items()]
 
 
+@pytest.mark.slow
 @given(histories(), st.integers(1, 5), st.randoms(use_true_random=False))
 def test_values_agree_if_weights_grow(puts, entries_max, random):
     puts = [(key, register, stamp_of(register)) for key, register, _ in puts]

@@ -40,6 +40,7 @@ def test_installer_passes_shellcheck():
     assert found.stdout == ""
 
 
+@pytest.mark.slow
 def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     done(machine.shell("groupadd apex"))  # that of a PCIe Coral
     before = machine.files()

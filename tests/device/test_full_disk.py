@@ -17,6 +17,7 @@ from tests.program import (
 from tests.small_disk import small_disk
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "reason"),
     [

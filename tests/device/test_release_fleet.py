@@ -194,6 +194,7 @@ def test_session_that_was_used_under_the_release_does_not_expire(release, tmp_pa
     asyncio.run(run(come_back, after_s=1.5))
 
 
+@pytest.mark.slow
 def test_messages_of_the_release_are_shared_out(release, tmp_path):
     command = ["broker", "--name", "old", "--port", "0", "--state", str(tmp_path / "state")]
 
@@ -246,6 +247,7 @@ client.loop_forever()
 """
 
 
+@pytest.mark.slow
 def test_device_of_the_release_runs_the_whole_of_a_model_in_stages(release, tmp_path):
     config = device_toml(tmp_path, '[model]\nunsigned = true\noptions = { junction = "j-1-1" }\n')
     with device(config, env=release, cwd=tmp_path) as (_, port, _):

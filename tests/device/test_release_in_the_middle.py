@@ -57,6 +57,7 @@ class Client:
         self._client.loop_stop()
 
 
+@pytest.mark.slow
 def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path):
     async def story(old):
         client = Client(old.port)
@@ -111,6 +112,7 @@ def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path):
         asyncio.run(story(Old(port)))
 
 
+@pytest.mark.slow
 def test_state_with_a_large_value_serves_the_release_and_is_whole_afterwards(release, tmp_path):
     values = {"r": LARGE, "small": b"x"}
 
@@ -138,6 +140,7 @@ def test_state_with_a_large_value_serves_the_release_and_is_whole_afterwards(rel
     asyncio.run(restore())
 
 
+@pytest.mark.slow
 def test_release_skips_the_padding_of_steady_links(release, tmp_path):
     async def story(old):
         client, lost = Client(old.port), []

@@ -219,6 +219,7 @@ QUICK = [("mqtt4", "5", "mqtt"), ("mqtt", "5", "ws"), ("mqtt", "4", "ws")]
 SLOW = [case for case in product(["mqtt4", "mqtt"], "45", ["mqtt", "ws"]) if case not in QUICK]
 
 
+@pytest.mark.slow
 @needs_mqttjs
 @pytest.mark.parametrize(
     "cases", [QUICK, pytest.param(SLOW, marks=pytest.mark.slow)], ids=["quick", "slow"]

@@ -67,6 +67,7 @@ def drain(parser: PacketParser, found: list[tuple[int, int, bytes]]) -> None:
         found.append(packet)
 
 
+@pytest.mark.slow
 @given(st.lists(whole_packets(), max_size=6), st.lists(st.integers(0, 1_000_000), max_size=8))
 def test_packets_are_parsed_from_any_division_into_reads(
     sent: list[bytes], places: list[int]

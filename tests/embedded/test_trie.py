@@ -1,5 +1,6 @@
 """The trie against a simple matcher written from the standard, and its counts."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -31,6 +32,7 @@ def matches(topic: str, topic_filter: str) -> bool:
     return not names
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(filters, st.integers(0, 3), st.integers(0, 2)), max_size=12),
     st.lists(st.tuples(filters, st.integers(0, 3)), max_size=6),

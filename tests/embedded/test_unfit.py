@@ -69,7 +69,10 @@ async def test_value_that_an_unfit_one_was_to_replace_is_deleted(qos, payload, m
 
 
 @pytest.mark.slow
-def test_oversized_publish_is_skipped_in_any_division_into_reads() -> None:
+@pytest.mark.parametrize(
+    "size", [*(pytest.param(n, marks=pytest.mark.long) for n in (1, 2)), 7, 1000, 65_536, 10**7]
+)
+def test_oversized_publish_is_skipped_in_any_division_into_reads(size) -> None:
     head = b"\0\1t\0\7"
     stream = publish("t", LARGE, 1, packet_id=7) + publish("t", b"x") + publish("t", LARGE)
     expected = [
@@ -78,16 +81,15 @@ def test_oversized_publish_is_skipped_in_any_division_into_reads() -> None:
         (packets.OVERSIZED, 0, b"\0\1t\0\0"),
     ]
     random = Random(1)
-    for size in (1, 2, 7, 1000, 65_536, len(stream)):
-        parser, found, at = packets.PacketParser(CONNECT_BYTES_MAX), [], 0
-        parser.allow(PACKET_BYTES_MAX)
-        while at < len(stream):
-            step = random.randint(1, size) if at > 20 else 1
-            parser.feed(stream[at : at + step])
-            at += step
-            found += parser.packets()
-            assert parser.buffered_bytes < 65_536 + 10
-        assert found == expected
+    parser, found, at = packets.PacketParser(CONNECT_BYTES_MAX), [], 0
+    parser.allow(PACKET_BYTES_MAX)
+    while at < len(stream):
+        step = random.randint(1, size) if at > 20 else 1
+        parser.feed(stream[at : at + step])
+        at += step
+        found += parser.packets()
+        assert parser.buffered_bytes < 65_536 + 10
+    assert found == expected
 
 
 def test_oversized_publish_before_connect_is_malformed() -> None:

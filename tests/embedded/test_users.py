@@ -93,6 +93,7 @@ def test_user_names_with_separators_lead_to_no_other_session() -> None:
     assert AdmittedClient(user=User("a%40b", Role.VIEWER)).session_name("x") != session
 
 
+@pytest.mark.slow
 async def test_other_clients_are_served_during_a_password_check(tmp_path) -> None:
     """Many pings are answered during one check."""
     path = written(tmp_path / "users", f"bob device {STORED}")

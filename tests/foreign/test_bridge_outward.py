@@ -4,6 +4,8 @@ import asyncio
 from collections import Counter
 from types import SimpleNamespace
 
+import pytest
+
 from flockmq.broker.bridge import outward as bridge_outward
 from flockmq.broker.bridge import retained_sync
 from flockmq.broker.bridge.claims import Claim
@@ -65,6 +67,7 @@ def delivered(topic, payload, *, qos=1, retained=True, via=0):
     return Delivered("b", 1, 1, 0, topic, payload, retained, False, via << 3 | qos << 1 | retained)
 
 
+@pytest.mark.slow
 def test_all_missing_retained_values_are_sent():
     values = {f"home/{n}": b"%d" % n for n in range(RETAINED_TOPICS_MAX)}
     outward = outward_of(values)

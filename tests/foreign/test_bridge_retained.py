@@ -458,6 +458,7 @@ def test_query_reports_values_that_find_no_room_as_present(tmp_path, kind, monke
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_broker_that_takes_the_user_name_as_client_id_keeps_the_bridge(tmp_path):
     """Each query would end the bridge's own connection, and its session with the messages that wait there."""
 

@@ -133,6 +133,7 @@ def test_client_certificate_is_sent_to_a_broker_that_requires_one(plant, tmp_pat
     assert "does not know the authority" in answer(ports["strict"], strange)
 
 
+@pytest.mark.slow
 def test_unusable_files_are_rejected_with_the_reason(tmp_path):
     authority = Authority(tmp_path)
     certificate, key = authority.issue("a")

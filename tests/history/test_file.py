@@ -54,6 +54,7 @@ def test_minutes_are_found_again_after_their_hour_and_a_restart(tmp_path):
     assert [event.at_ms for event in file.events()] == list(range(150))
 
 
+@pytest.mark.slow
 def test_a_value_takes_less_than_48_bytes_a_minute(tmp_path):
     """Even if nothing can be compressed."""
     chance, values, hours = random.Random(1), 50, 24
@@ -65,6 +66,7 @@ def test_a_value_takes_less_than_48_bytes_a_minute(tmp_path):
     assert size(tmp_path) / (values * hours * HOUR) < 48
 
 
+@pytest.mark.slow
 def test_the_oldest_hours_go_if_the_file_is_full_or_mb_was_lowered(tmp_path):
     chance, largest = random.Random(1), 0
     file = opened(tmp_path, hours=10_000, mb=2)
@@ -108,6 +110,7 @@ def test_more_values_than_places_leave_the_known_ones_alone(tmp_path):
     assert "v/1200" not in file.paths
 
 
+@pytest.mark.slow
 def test_values_that_were_silent_make_room_and_those_that_were_there_for_long_stay(tmp_path):
     file = opened(tmp_path, hours=100)
     always = {f"old/{n}": flat(1.0) for n in range(VALUES_MAX - 2)}

@@ -9,7 +9,7 @@ import pytest
 from tests.hourly.kills import sent_values
 
 
-@pytest.mark.parametrize("kills", [10, pytest.param(100, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("kills", [10, pytest.param(100, marks=pytest.mark.long)])
 def test_no_hour_has_two_values(tmp_path, kills):
     command = [sys.executable, "-m", "tests.hourly.kills", str(tmp_path), str(kills)]
     subprocess.run(command, check=True, cwd=Path(__file__).parents[2])

@@ -7,6 +7,7 @@ import sys
 from io import StringIO
 
 import msgspec
+import pytest
 from rich.console import Console
 
 from flockmq.agent.cli.device.status import render
@@ -107,6 +108,7 @@ def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_aiohttp_is_not_loaded_without_http():
     program = "import sys, flockmq.agent.device; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

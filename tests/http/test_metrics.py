@@ -173,6 +173,7 @@ def test_there_is_an_alert_for_each_worry_on_the_page():
     assert without == ["`decision_seconds`", *growing]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(
     shutil.which("promtool") is None, reason="no Prometheus: apt install prometheus"
 )

@@ -438,6 +438,7 @@ def test_any_altered_byte_raises_certificate_invalid(fleet, what):
                 assert read(data[:at] + bytes([wrong]) + data[at + 1 :]) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:Parsed a serial number")
 def test_altered_certificate_of_a_signer_is_refused(fleet):
     """Any device can publish one for another device, and it is parsed before it is verified."""

@@ -259,6 +259,7 @@ def test_device_joins_although_its_device_toml_cannot_be_written(here, call):
         assert result_of(process)[0] == 0
 
 
+@pytest.mark.slow
 def test_wrong_codes_end_the_invitation(here, call):
     """That of another authority does not count: nothing is sent, not even a proof to guess the secret from."""
     with inviting() as (process, text, port):
@@ -351,6 +352,7 @@ def test_missing_tables_of_an_existing_device_toml_are_named(tmp_path, existing,
     assert config.read_text() == existing
 
 
+@pytest.mark.slow
 def test_gateway_gets_its_bridge_with_the_invitation(tmp_path, monkeypatch, call):
     monkeypatch.chdir(tmp_path)
     assert call("fleet", "init", "shops")[0] == 0

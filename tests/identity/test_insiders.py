@@ -234,6 +234,7 @@ def test_messages_in_the_name_of_another_device_are_refused(tmp_path, strength):
     uvloop.run(story())
 
 
+@pytest.mark.slow
 def test_only_operators_can_publish_model_versions(tmp_path):
     """The links are x - b - c. The operator publishes through b, and x through c, its own plain port, and the mesh."""
 

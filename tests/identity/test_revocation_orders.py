@@ -28,4 +28,4 @@ def test_simulation_notices_sites_that_do_not_hear_each_other(monkeypatch):
 @pytest.mark.slow
 def test_simulation_notices_forgotten_certificates(monkeypatch):
     monkeypatch.setattr(Revoked, "__contains__", frozenset.__contains__)
-    assert any(simulate(seed)[0] for seed in range(50))
+    assert any(simulate(seed)[0] for seed in range(44, 94))  # 44 is the first in which it matters

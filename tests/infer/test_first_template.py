@@ -51,6 +51,7 @@ asyncio.run(device())
 """
 
 
+@pytest.mark.slow
 def test_first_template_is_forked_and_later_ones_are_programs(tmp_path):
     config = tmp_path / "device.toml"
     config.write_text('[model]\nname = "occupancy"\n')

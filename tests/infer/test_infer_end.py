@@ -202,6 +202,7 @@ def test_restarted_client_keeps_no_memory_of_earlier_workers():
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_no_descriptor_or_process_is_left_open(own_template):
     async def scenario():
         for _ in range(3):

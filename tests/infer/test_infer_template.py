@@ -209,6 +209,7 @@ def test_worker_already_reaped_by_its_template_can_be_killed():
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_workers_continue_without_their_template_and_the_next_start_creates_one():
     async def scenario():
         async with InferenceClient() as client, InferenceClient() as other:
@@ -260,6 +261,7 @@ def test_start_of_a_template_times_out(monkeypatch, tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_stuck_template_is_replaced():
     async def scenario():
         limits = InferenceLimits(template_timeout_s=0.2, restart_backoff_s=0.001)
@@ -315,6 +317,7 @@ def test_cancelled_start_leaves_no_worker():
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_orphaned_workers_are_reaped_by_the_device():
     """This happens in a container, where the device is process 1."""
     program = """

@@ -192,6 +192,7 @@ def test_wrong_arguments_are_refused() -> None:
         window.write_into(np.zeros((1, HISTORY_S, 1, CHANNELS + 1), dtype=np.float32))
 
 
+@pytest.mark.slow
 def test_shipped_trace_fits_the_features() -> None:
     network = json.loads((TRACE / "network.json").read_text(encoding="utf-8"))
     junctions = {junction["id"]: junction for junction in network["junctions"]}

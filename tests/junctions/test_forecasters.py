@@ -91,6 +91,7 @@ def test_stages_of_the_newer_version_give_its_forecast() -> None:
     assert np.array_equal(values, whole)
 
 
+@pytest.mark.slow
 def test_neighbours_and_the_newer_version_forecast_better() -> None:
     first, second = FIRST.read(Kind.TFLITE), SECOND.read(Kind.TFLITE)
     with_neighbours = replay(second, with_neighbours=True)

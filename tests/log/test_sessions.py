@@ -131,6 +131,7 @@ async def test_hundred_absent_sessions_cost_about_as_much_as_one(tmp_path):
     assert await journal_bytes(tmp_path, 100) < 1.2 * await journal_bytes(tmp_path, 1)
 
 
+@pytest.mark.slow
 async def test_long_backlog_is_there_after_a_restart(tmp_path):
     node, away = await start("a", tmp_path), Faithful("away")
     await away.connect(node.port, ("t", 1))

@@ -155,6 +155,7 @@ def test_request_that_repeats_a_stream_is_answered_once():
     assert len(mesh._state.peers["h"].resends) == 200
 
 
+@pytest.mark.slow
 def test_queued_resends_hold_no_bundles_in_memory():
     mesh = mesh_with_neighbour()
     mesh.receive("h", encode_frame([encode_credit(1 << 40)]), NOW_NS)
@@ -206,6 +207,7 @@ def test_forged_bundle_in_own_name_does_not_suppress_own_messages():
     assert b"real" in delivered
 
 
+@pytest.mark.slow
 def test_deletions_of_missing_topics_evict_no_values():
     mesh = new_mesh()
     mesh.publish("keep", b"v", NOW_NS, qos=1, retained=True)
@@ -231,6 +233,7 @@ def test_byte_limit_holds_for_growing_values_and_evictions_are_reported_once():
     assert held.take_evicted() == []
 
 
+@pytest.mark.slow
 def test_map_full_of_tombstones_accepts_values():
     held = RetainedMap()
     for number in range(RETAINED_ENTRIES_MAX):

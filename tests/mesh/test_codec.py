@@ -251,6 +251,7 @@ def mesh_after(*frames):
 numbers = st.integers(0, 2**64 - 1)
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(ids, st.integers(0, 12), numbers, numbers, numbers, numbers), max_size=10),
     numbers,

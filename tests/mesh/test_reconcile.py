@@ -41,6 +41,7 @@ def separated(count, edges=(("a", "b"),), names="ab"):
     return network
 
 
+@pytest.mark.slow
 def test_ten_differences_in_ten_thousand_values_cost_at_most_20_kb():
     network = separated(10_000)
     changed = {f"site/values/{n}": value(n, b"13.5", clock=1 << 20) for n in range(0, 10_000, 2000)}

@@ -46,6 +46,7 @@ def test_hashes_are_equal_exactly_when_maps_are_equal(mine, theirs):
     assert (one.hash == other.hash) is (dict(one.items()) == dict(other.items()))
 
 
+@pytest.mark.slow
 @given(writes, writes)
 def test_one_list_and_its_answers_make_two_maps_equal(mine, theirs):
     one, other = merged(mine), merged(theirs)

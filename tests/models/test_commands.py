@@ -102,6 +102,7 @@ def test_version_is_packed_and_verified_in_stages(here, call):
     assert "stage tell, tflite: digest correct, the sample's output is off by 0" in out
 
 
+@pytest.mark.slow
 def test_startup_messages_of_the_runtime_are_hidden(here, call):
     packed(call)
     again = ("--name", "occupancy", *PACK, "again")

@@ -84,6 +84,7 @@ def trained(base, begin, rows, stride, steps):
     return weights.astype(np.int8).tobytes()
 
 
+@pytest.mark.slow
 def test_sorted_layer_is_smaller_than_the_entropy_of_its_differences():
     """No code for single differences can be shorter than that entropy."""
     rows, stride = 256, 1_152

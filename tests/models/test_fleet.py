@@ -90,6 +90,7 @@ def test_fetch_is_rate_limited_on_a_fast_link_and_uses_all_of_a_slow_one():
     assert slow <= 4 * 1.2
 
 
+@pytest.mark.slow
 def test_largest_model_is_fetched_in_20_s():
     data = bytes(MODEL_BYTES_MAX)
     assert run(fleet([("d0", "d1")], NAMES[:2], data=data, bandwidth=100 * MB))["d1"] <= 21

@@ -3,6 +3,7 @@
 import asyncio
 
 import msgspec
+import pytest
 
 from flockmq.agent.infer.kinds import Kind
 from flockmq.agent.inference import device_inference
@@ -15,6 +16,7 @@ from tests.models.follow import OTHER, good, payload
 from tests.waiting import until
 
 
+@pytest.mark.slow
 def test_missing_version_is_fetched_and_a_refused_one_changes_nothing(tmp_path):
     models = tmp_path / "models"
     drafts = [good(models), good(models, "2", OTHER)]

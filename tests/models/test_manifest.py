@@ -98,6 +98,7 @@ def test_model_with_several_tensors_is_described():
     assert read_manifest(encode_manifest(described)) == described
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.1.0", "0.2.0"])
 def test_releases_read_manifests_of_models_that_they_run_and_refuse_others(release, tmp_path):
     """A version that they failed to load would stop a rollout."""

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import msgspec
+import pytest
 
 from flockmq.agent.config.config import NeighbourConfig
 from flockmq.agent.models.adopt import canary_gate, follower
@@ -78,6 +79,7 @@ def reason(each):
     return each.report()["models"]["occupancy"]["reason"]
 
 
+@pytest.mark.slow
 def test_other_devices_follow_when_the_canaries_are_healthy(tmp_path, monkeypatch):
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
@@ -100,6 +102,7 @@ def test_other_devices_follow_when_the_canaries_are_healthy(tmp_path, monkeypatc
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_path, monkeypatch):
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)
     models = tmp_path / "models"
@@ -124,6 +127,7 @@ def test_bad_version_stays_on_its_canaries_and_the_next_one_is_used(tmp_path, mo
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_canary_without_inferences_releases_no_version(tmp_path, monkeypatch):
     """The version fails on real readings, which come only after its health window."""
     monkeypatch.setattr(canary_gate, "CHECK_INTERVAL_S", 0.05)

@@ -192,6 +192,7 @@ async def word(process):
     return verb, int(number)
 
 
+@pytest.mark.slow
 def test_killed_process_fetches_at_most_one_chunk_twice(tmp_path):
     async def story():
         node = await start("a", tmp_path)

@@ -5,6 +5,8 @@ import shutil
 from random import Random
 from types import SimpleNamespace
 
+import pytest
+
 from tests.embedded.harness import client
 from tests.node.fleet import Listener, established, graph, start
 from tests.waiting import until
@@ -51,6 +53,7 @@ def test_values_and_sessions_stay_and_old_messages_are_not_delivered_again(tmp_p
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_device_starts_whichever_bytes_are_wrong(tmp_path):
     async def story():
         node = await start("me", tmp_path)

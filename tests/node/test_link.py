@@ -193,6 +193,7 @@ neighbour = [{ name = "b", host = "away.example" }]
 """
 
 
+@pytest.mark.slow
 def test_device_stops_while_a_name_lookup_hangs(tmp_path):
     (tmp_path / "device.toml").write_text(AWAY)
     with started([sys.executable, "-P", "-c", UNANSWERED], cwd=tmp_path) as process:

@@ -14,6 +14,6 @@ def test_programs_are_shown_as_they_are_and_each_will_comes_once(tmp_path, numbe
 
 
 @pytest.mark.slow
-def test_the_same_holds_in_many_stories(tmp_path):
-    wrong = {seed: run_story(seed, tmp_path / str(seed)) for seed in range(200)}
-    assert {seed: what for seed, what in wrong.items() if what} == {}
+@pytest.mark.parametrize("seed", range(200))
+def test_the_same_holds_in_many_stories(tmp_path, seed):
+    assert run_story(seed, tmp_path) == []

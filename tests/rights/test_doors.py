@@ -48,7 +48,11 @@ def test_every_class_of_topics_is_tried():
     assert {classify(topic).name for topic in NEEDED} == {row.name for row in TABLE}
 
 
-@pytest.mark.parametrize("way", WAYS, ids=str)
+@pytest.mark.parametrize(
+    "way",
+    [pytest.param(w, marks=[] if w.user == "eve" else pytest.mark.slow) for w in WAYS],
+    ids=str,
+)
 def test_client_has_the_same_rights_at_every_door(tmp_path, quick_hashes, way):
     doors = Doors(tmp_path, secured=way.kind is not Client.ALONE)
     rights = RIGHTS[way.kind]

@@ -62,6 +62,7 @@ def test_operators_set_show_and_trace_a_setting(here, call):
         )
 
 
+@pytest.mark.slow
 def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, call):
     """The next counter follows from what the device remembers, since the revoked one's value is on no topic."""
     assert call("ca", "init", "town")[0] == 0
@@ -90,6 +91,7 @@ def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, cal
         shown(plain, "30")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind",
     [pytest.param("mosquitto", marks=needs_mosquitto), pytest.param("nats", marks=needs_nats)],

@@ -235,6 +235,7 @@ def test_programs_need_a_password_where_mqtt_and_http_need_one(tmp_path, quick_h
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_grpc_does_not_log_each_process_that_a_device_starts(tmp_path):
     tables = "[share]\nmodels = ['m']\nunsigned = true\n[http]\nport = 0\ngrpc_port = 0\n"
     with running("run", "--config", device_toml(tmp_path, tables)) as process:

@@ -66,6 +66,7 @@ async def running(fleet, name, *others):
         yield device
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("topic", [MODEL, SPEED])
 def test_next_counter_follows_the_others_although_a_thief_used_the_highest_ones(fleet, topic):
     """There are so many that they fill the history of a device."""

@@ -25,6 +25,7 @@ def run_in_process(hash_seed):
     return result
 
 
+@pytest.mark.slow
 def test_seed_gives_the_same_run_in_every_process():
     assert run_in_process(1) == run_in_process(2)
 

@@ -29,7 +29,10 @@ pytestmark = [
 ]
 
 
-@pytest.mark.parametrize("first", range(0, 10 * SEEDS, SEEDS))
+@pytest.mark.parametrize(
+    "first",
+    [0, SEEDS, *(pytest.param(n * SEEDS, marks=pytest.mark.long) for n in range(2, 10))],
+)
 def test_two_hundred_seeds_have_no_violations(first):
     done = sweep(SHORT, range(first, first + SEEDS))
     assert [(r.options.seed, r.violations[0]) for r in done.failed] == []

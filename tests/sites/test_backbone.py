@@ -82,6 +82,7 @@ def test_sites_meet_with_their_own_certificates(fleet, call):
     assert (published[0], "published to all sites" in published[1]) == (0, True)
 
 
+@pytest.mark.slow
 @needs_mosquitto
 def test_one_command_brings_a_version_to_the_sites_that_it_names(fleet, call):
     """Each site gets the files from the backbone; the other one follows with the next command."""
@@ -322,6 +323,7 @@ def test_nats_server_has_the_same_rules_and_a_line_for_each_site(tmp_path, monke
     assert (status, "it admits: north, south, west;" in shown) == (0, True)
 
 
+@pytest.mark.slow
 @needs_mosquitto
 def test_status_says_which_certificate_is_wrong_or_expires(fleet, call):
     assert call("ca", "issue", "lone", "--out", "east-lone")[0] == 0

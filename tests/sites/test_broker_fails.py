@@ -38,6 +38,7 @@ async def traffic(folder, ports):
                 await device.stop()
 
 
+@pytest.mark.slow
 @needs_nats
 def test_all_have_the_right_state_after_a_node_of_a_nats_cluster_was_killed(folder):
     """The two gateways of a site are at different nodes."""
@@ -53,6 +54,7 @@ def test_all_have_the_right_state_after_a_node_of_a_nats_cluster_was_killed(fold
     asyncio.run(story())
 
 
+@pytest.mark.slow
 @needs_mosquitto
 def test_all_have_the_right_state_after_mosquitto_has_lost_its_data(folder):
     async def story():

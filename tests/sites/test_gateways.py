@@ -220,6 +220,7 @@ def test_part_of_a_split_mesh_with_the_smaller_id_writes_the_summary():
     assert (summary.devices, summary.problems) == ({}, ())
 
 
+@pytest.mark.slow
 def test_site_that_nobody_asks_about_sends_little():
     clock, broker, _, south = sites(1)
     south.wishes.clear()

@@ -93,6 +93,7 @@ def test_damaged_byte_costs_at_most_two_turns(tmp_path):
         flip(journal, at)
 
 
+@pytest.mark.slow
 def test_journal_that_was_cut_off_restores_what_came_before(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     places = store_turns(tmp_path)
@@ -263,6 +264,7 @@ def test_message_with_a_damaged_topic_is_dropped(tmp_path):
     assert [message.serial for message in session.messages] == [0, 1]
 
 
+@pytest.mark.slow
 def test_damaged_database_never_prevents_a_start(tmp_path):
     """Whichever bytes are wrong, and wherever it ends."""
     commit(tmp_path / "whole", *(turn(number) for number in range(1, 20)))

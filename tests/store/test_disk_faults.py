@@ -74,6 +74,7 @@ def test_power_cut_loses_only_unsynced_commits(tmp_path, monkeypatch, sectors):
     assert len(restored.own) == 10 + sectors // 6
 
 
+@pytest.mark.slow
 def test_power_cut_while_the_disk_writes_in_any_order_loses_only_unsynced_commits(
     tmp_path, monkeypatch, caplog
 ):

@@ -45,6 +45,7 @@ def kill_after_a_commit(directory):
         store.commit(changes, SessionChanges(whole=False, binding=True, changes=sessions))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", COMMITS)
 def test_earlier_release_has_everything_after_a_kill(tmp_path, release):
     env = environment(release, tmp_path / release)

@@ -88,6 +88,7 @@ def test_size_of_the_journals_is_limited_while_checkpoints_fail(tmp_path, monkey
         assert len(journals(tmp_path)) == 2
 
 
+@pytest.mark.slow
 def test_journal_has_room_after_a_description_of_all_sessions(tmp_path):
     """It follows a failed commit. If it made the next one fail, another one would follow, and so on."""
     queued = [

@@ -87,6 +87,7 @@ def test_any_order_and_repetition_gives_the_same_world(messages, random, at):
     assert one.digest(clock(at)) == other.digest(clock(at))
 
 
+@pytest.mark.slow
 @given(st.lists(inputs(), max_size=25), st.randoms(use_true_random=False))
 def test_any_order_gives_the_same_full_world(messages, random):
     with pytest.MonkeyPatch.context() as patch:
@@ -100,6 +101,7 @@ def test_any_order_gives_the_same_full_world(messages, random):
     assert one.digest(clock()) == other.digest(clock())
 
 
+@pytest.mark.slow
 @given(st.lists(inputs(), max_size=25))
 def test_world_equals_a_naive_model(messages):
     subject = World(SITE, "j-1")

@@ -95,6 +95,7 @@ def run(story, directory, *, operator="desk", model=None):
     asyncio.run(whole())
 
 
+@pytest.mark.slow
 def test_previous_version_is_published_once_for_two_clicks(tmp_path):
     """Its files are uploaded from the folder from which it was published."""
 
