@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
-__all__ = ["Replayed", "replay"]
+__all__ = ["Replayed", "drop_other_streams", "replay"]
 
 logger = logging.getLogger(__name__)
 
@@ -64,11 +64,17 @@ def _merge(found: Replayed, record: bytes, *, broken: bool) -> None:
     """Add the changes of a turn; `broken` if there is a gap before them."""
     changes, sessions = decode_record(record)
     if broken:
-        device = decode_header(changes.own[0].head).origin if changes.own else ""
-        changes.passed = {
-            stream: position for stream, position in changes.passed.items() if stream[0] == device
-        }
-        changes.relayed, sessions = [], None
+        drop_other_streams(changes)
+        sessions = None
     found.changes.merge(changes)
     if sessions is not None:
         found.sessions.merge(sessions)
+
+
+def drop_other_streams(changes: Changes) -> None:
+    """Drop the positions and bundles of other devices, so that neighbours send these again."""
+    device = decode_header(changes.own[0].head).origin if changes.own else ""
+    changes.passed = {
+        stream: position for stream, position in changes.passed.items() if stream[0] == device
+    }
+    changes.relayed = []

@@ -15,16 +15,15 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Final
 
 from flockmq.broker.mesh.limits import CLOCK_MAX, LARGE_MESSAGE_BYTES_MAX, TOPIC_CHARACTERS_MAX
-from flockmq.broker.mesh.wire.bundle import INTEGER_MAX, decode_header, is_device_id, is_private
+from flockmq.broker.mesh.wire.bundle import INTEGER_MAX, is_device_id, is_private
 from flockmq.broker.store.database import Database
-from flockmq.broker.store.replay import replay
+from flockmq.broker.store.replay import drop_other_streams, replay
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
     from flockmq.broker.log.segments import Segments
-    from flockmq.broker.mesh.events import Changes
 
 __all__ = ["salvage"]
 
@@ -55,7 +54,8 @@ def salvage(damaged: Path, journals: dict[int, Path], to: Path, segments: Segmen
         rows = _copy(damaged, new.connection) if damaged.is_file() else 0
         found = replay(path for _, path in sorted(journals.items()))
         changes = found.changes
-        _keep_own(changes)
+        drop_other_streams(changes)  # it joins the mesh again, and learns all this from others
+        changes.heard, changes.known_since, changes.clock_run = {}, None, None
         rows += len(changes.own) + len(changes.retained)
         newest = [
             new.incarnation,
@@ -112,13 +112,3 @@ def _is_sound(*row: object) -> bool:
                 and 0 <= qos <= 2
             )
     return False
-
-
-def _keep_own(changes: Changes) -> None:
-    """Drop what a device that joins the mesh again learns from others."""
-    device = decode_header(changes.own[0].head).origin if changes.own else ""
-    changes.passed = {
-        stream: position for stream, position in changes.passed.items() if stream[0] == device
-    }
-    changes.relayed, changes.heard = [], {}
-    changes.known_since = changes.clock_run = None
