@@ -21,6 +21,8 @@ rest of a broker in Python.
 
 - Latency of a row: a message passes 50 to 70 functions before a device sends it on, and 15 in a bare broker. After a
   pause of 5 ms their code and data are no longer in the caches, so each takes 1.5 to 2 us.
+- Processor time: a turn of one broker runs 3,000 bytecode instructions, and each message in it 1,450 more. Three
+  quarters of the time go to the interpreter, and no function runs more than a ninth of the instructions.
 - Acknowledgements: paho alone takes 0.3 ms, and the sync begins when the message has left. On the slow disk most
   messages come during a sync, and wait for that and the next one. A sync that starts at once saves a sixth, but makes
   more turns, which costs throughput.
