@@ -245,3 +245,31 @@ def test_job_that_is_done_is_known_to_all_neighbours_although_the_relay_has_fail
             assert await robots.finish(40) <= {in_hand}
 
     run(story())
+
+
+@pytest.mark.interpreted
+def test_jobs_go_on_here_if_the_robot_that_was_given_them_has_not_taken_them():
+    """The late robot hears nothing for a while, so it takes the first one for lost, and its copies for outdated."""
+
+    async def story():
+        async with LocalFleet("a") as fleet:
+            robots = Robots(fleet, lambda: 1)
+            await robots.start("a")
+            await robots.publish("a", 40)
+            shares, late = (await fleet.add("b")).clients.shares, []
+            await asyncio.sleep(2)
+
+            def keep_back(notice, device):
+                if notice.members is None:
+                    late.append((notice, device))
+
+            shares.on_notice = keep_back
+            await robots.start("b")
+            await asyncio.sleep(4)
+            del shares.on_notice
+            assert any(notice.given for notice, _ in late)
+            for each in late:
+                shares.on_notice(*each)
+            assert await robots.finish(40) == set()
+
+    run(story())

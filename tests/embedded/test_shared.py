@@ -351,3 +351,19 @@ def test_places_of_other_devices_are_not_computed_again(monkeypatch):
     for number in range(50):
         found.set(f"d{number}", [(1, 2)])
     assert len(asked) == 100
+
+
+@pytest.mark.interpreted
+async def test_device_does_not_claim_a_message_that_it_has_just_left_to_another():
+    """Each of the two would wait for the other one for ever."""
+    async with running() as node, client(node) as one:
+        await one.subscribe(JOBS, 1)
+        shares, told, now = node.broker._router.shares, [], node.clock()
+        shares._notify = lambda notice, _: told.append(notice) or True
+        (key,) = shares._groups
+        job = SharedMessage(("x", 1), 2, packets.string_field("jobs/a"), b"", b"")
+        ids, moved = {key: {"x": [1]}}, [MovedMessage(key, *job.stored())]
+        shares.on_notice(ShareNotice(clock=now, taken=ids, moved=moved, given={"self": ids}), "x")
+        shares.on_notice(ShareNotice(clock=now + 2, taken=ids), "y")
+        shares.report()
+        assert not any(notice.taken for notice in told)

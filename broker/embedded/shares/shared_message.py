@@ -32,6 +32,7 @@ class SharedMessage:
         "check_s",
         "claimed",
         "flags",
+        "is_offered",
         "message_id",
         "passed_on",
         "payload",
@@ -55,6 +56,9 @@ class SharedMessage:
         self.passed_on = passed_on  # MQTT 5 properties
         self.responsible = WAITS  # the device that hands it out; empty if no member is connected
         self.claimed = 0  # the hybrid clock at which that device reported to have it; 0: not yet
+        self.is_offered = (
+            False  # whether this device has given it to that one, which has not reported it yet
+        )
         self.attempt = 0  # devices that should have handed it out and did not
         self.check_s = 0.0  # when to check it again; 0: not planned
         self.serial = 0  # in the journal; 0: not stored

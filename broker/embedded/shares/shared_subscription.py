@@ -188,6 +188,7 @@ class SharedSubscription:
         for message in self._held.values():
             if message.responsible == device and message.message_id not in self._handed_out:
                 message.responsible, message.claimed, message.attempt = WAITS, 0, 0
+                message.is_offered = False
                 self._check_at(message, until_s)
         if device == self._device:
             self._ready.clear()
@@ -297,13 +298,17 @@ class SharedSubscription:
         message.responsible = self._choose(message)
         message.check_s = 0.0
         if message.responsible == self._device and message.attempt:
-            self.taken.append(message.message_id)
-            self._check_at(message, time.monotonic() + TAKE_OVER_S)
+            self._take_over(message)
         elif message.responsible == self._device:
             self._ready.append(message)
             self._unclaimed[message.message_id] = time.monotonic()
         elif message.responsible:
             self._check_at(message, time.monotonic() + UNCLAIMED_S)
+
+    def _take_over(self, message: SharedMessage) -> None:
+        """Report to have a message, and hand it out unless a later report comes."""
+        self.taken.append(message.message_id)
+        self._check_at(message, time.monotonic() + TAKE_OVER_S)
 
     def hand_out(self) -> None:
         """Give waiting messages to members that are free."""
@@ -435,9 +440,11 @@ class SharedSubscription:
             if self._early.get(message_id) != _DONE:
                 self._note_early(message_id, (clock, device))
         elif (clock, device) > (message.claimed, message.responsible):
-            message.claimed, message.responsible = clock, device
+            message.claimed, message.responsible, message.is_offered = clock, device, False
             self._unclaimed.pop(message_id, None)
             self._check_at(message, time.monotonic() + LATE_S)
+        elif device == message.responsible:
+            message.is_offered = False
 
     def on_reported(self, message_ids: Iterable[MessageId], clock: int) -> None:
         """Note that the other devices learn which messages this device has."""
@@ -465,10 +472,14 @@ class SharedSubscription:
             self.taken.append(message_id)
         for message_id in self.taken:
             self._unclaimed.pop(message_id, None)
-        self.taken = [message_id for message_id in self.taken if self._is_here(message_id)]
+        self.withdraw_claims()
         self.hand_out()
         is_due = bool(self._checks) and self._checks[0][0] <= now_s
         return is_due or len(self.taken) >= CLAIMED_MAX
+
+    def withdraw_claims(self) -> None:
+        """Report no message that is another device's by now: each would leave it to the other one."""
+        self.taken = [message_id for message_id in self.taken if self._is_here(message_id)]
 
     def to_share(self, bytes_max: int, now: int) -> list[tuple[SharedMessage, str]]:
         """Return what is to be copied to the other devices next: at most `bytes_max`, or one message.
@@ -500,11 +511,19 @@ class SharedSubscription:
         is_late = self.members.came_after(heir, message_id[1]) or (among and heir not in among)
         return heir if is_late and heir != self._device and heir in self._divisions else ""
 
+    def give(self, message_id: MessageId, device: str, clock: int) -> None:
+        """Leave a message to another device, and take it back unless that reports to have it."""
+        self.on_given(message_id, device, clock)
+        message = self._held.get(message_id)
+        if message is not None and message.responsible == device:
+            message.is_offered = True
+            self._check_at(message, time.monotonic() + UNCLAIMED_S)
+
     def on_given(self, message_id: MessageId, device: str, clock: int) -> None:
         """Leave a message to a device, which may be this one, since the one that had it has decided so."""
         self.on_taken(message_id, device, clock + 1)
         if device == self._device and self._is_here(message_id):
-            self.taken.append(message_id)  # for devices of earlier releases
+            self.taken.append(message_id)  # for the giver, and devices of earlier releases
             self._check_at(self._held[message_id], time.monotonic())
 
     def _is_here(self, message_id: MessageId) -> bool:
@@ -514,6 +533,10 @@ class SharedSubscription:
     def _check(self, message: SharedMessage, now_s: float) -> None:
         if message.responsible == self._device:
             self._ready.append(message)
+            return
+        if message.is_offered:
+            message.responsible, message.is_offered = self._device, False
+            self._take_over(message)
             return
         if message.claimed:
             if 0 < self.members.since(message.responsible) <= message.claimed + LEAD:

@@ -528,6 +528,8 @@ class SharedSubscriptions:
         The mesh keeps the reports for devices that are cut off now.
         """
         groups = self._groups
+        for group in groups.values():
+            group.withdraw_claims()
         while any(group.done or group.taken for group in groups.values()):
             done, taken = self._next_reports("done"), self._next_reports("taken")
             notice = ShareNotice(done=_by_origin(done), taken=_by_origin(taken))
@@ -575,7 +577,7 @@ class SharedSubscriptions:
             return  # they stay here
         for heir, message_ids in given.items():
             for message_id in message_ids:
-                group.on_given(message_id, heir, now)
+                group.give(message_id, heir, now)
 
     def _copy_for_absent(self, key: str, group: SharedSubscription) -> None:
         """Copy what waits for absent members here to devices whose connected members came later."""
