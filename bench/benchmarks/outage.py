@@ -1,8 +1,9 @@
 """`outage`: a bridged Mosquitto comes back after a million readings, and a gateway dies while it catches up.
 
-Two linked gateways publish half of the readings each, on 100 topics, while the broker is away: a week of one every
-0.6 s, without the pauses. The active gateway is killed once a subscriber at the broker has half of them. The rate is
-that of the first half.
+Two linked gateways with `keep = "7d"` publish half of the readings each, on 100 topics, while the broker is away. Their
+clocks are moved on in ten steps, so that the oldest are an hour short of a week in the end. A few more are an hour
+beyond it: these must not arrive, and be named as lost. The active gateway is killed once a subscriber at the broker has
+half of the readings. The rate is that of the first half.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import signal
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from bench.brokers.brokers import start_mosquitto
 from bench.common.node_role import NodeRole
@@ -27,9 +28,16 @@ from flockmq.broker.mqtt.client.client import BrokerAddress
 from flockmq.broker.node import Node
 from flockmq.broker.store.store import Store
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 __all__ = ["Gateway", "run"]
 
 WEEK_S: Final = 7 * 86_400
+HOUR_S: Final = 3_600
+JUMPS: Final = 10
+TOO_OLD: Final = 1_000
+"""Readings of each gateway from before the week. Their numbers are negative."""
 TOPICS: Final = 50
 """Of each gateway."""
 AT_ONCE: Final = 100
@@ -61,6 +69,19 @@ class Gateway(NodeRole):
                 self.node.publish_nowait(topic, payload, qos=1)
             else:
                 await self.node.publish(topic, payload, qos=1)
+
+    async def skip(self, *, seconds: int) -> None:
+        """Move the clocks of this process on. Its link then seems silent, and is made again."""
+
+        def later(read: Callable[..., int]) -> Callable[..., int]:
+            return lambda *which: read(*which) + seconds * 10**9
+
+        for name in ("time_ns", "monotonic_ns", "clock_gettime_ns"):
+            setattr(time, name, later(getattr(time, name)))
+
+    async def lost(self) -> int:
+        """Return how many messages it names as lost."""
+        return sum(each.messages for each in self.node.statistics().broker.log.lost)
 
     async def holds(self, *, count: int) -> None:
         """Return when so many messages wait for the broker."""
@@ -121,9 +142,14 @@ async def run(*, quick: bool = False, only: list[str] | None = None) -> BenchRes
         began_s = time.monotonic()
         await subscriber.receive(count // 2)
         result.ratios["sent_per_s"] = len(subscriber.seen) / (time.monotonic() - began_s)
-        os.kill(gateways[not await gateways[0].ask("is_active")].pid, signal.SIGKILL)
+        active = gateways[not await gateways[0].ask("is_active")]
+        if (lost := await active.ask("lost")) != 2 * TOO_OLD:
+            result.problems.append(f"{lost} of {2 * TOO_OLD} old readings are named as lost")
+        os.kill(active.pid, signal.SIGKILL)
         await subscriber.receive(count)
         writer.close()
+    if any(number < 0 for _, number in subscriber.seen):
+        result.problems.append("readings have arrived that are older than a week")
     result.ratios["missing"] = count - len(subscriber.seen)
     result.ratios["repeated"] = subscriber.repeated
     result.ratios["out_of_order"] = subscriber.out_of_order
@@ -145,8 +171,18 @@ async def _gateways_with_a_backlog(
                 links=[[each.name, each.opened] for each in gateways],
             )
         )
-    await asyncio.gather(*(each.ask("linked", links=1) for each in gateways))
-    for first in range(0, count // 2, STEP):
-        await asyncio.gather(*(each.ask("publish", first=first, count=STEP) for each in gateways))
-    await asyncio.gather(*(each.ask("holds", count=count) for each in gateways))
+
+    async def ask_all(method: str, **arguments: int) -> None:
+        await asyncio.gather(*(each.ask(method, **arguments) for each in gateways))
+
+    await ask_all("linked", links=1)
+    await ask_all("publish", first=-TOO_OLD, count=TOO_OLD)
+    await ask_all("holds", count=2 * TOO_OLD)
+    await ask_all("skip", seconds=2 * HOUR_S)
+    part = count // 2 // JUMPS
+    for start in range(0, count // 2, part):
+        for first in range(start, start + part, STEP):
+            await ask_all("publish", first=first, count=min(STEP, start + part - first))
+        await ask_all("holds", count=2 * (TOO_OLD + start + part))
+        await ask_all("skip", seconds=(WEEK_S - HOUR_S) // JUMPS)
     return gateways

@@ -3,6 +3,7 @@
 import pytest
 
 from flockmq.broker.embedded.limits import Limits
+from flockmq.broker.embedded.sessions import session_expiry
 from flockmq.broker.embedded.sessions.backlogs import PASTS_MAX
 from flockmq.broker.log import clock
 from flockmq.broker.mqtt import packets
@@ -98,6 +99,23 @@ async def test_new_session_gets_nothing_of_the_one_before_it():
         await leave(node, ("t", 1))
         node.broker.route("t", b"new", 1)
         async with client5(node, clean=False, values=STAYS) as five:
+            assert await five.take(1) == [b"new"]
+
+
+async def test_client_that_returns_after_its_session_expired_finds_no_backlog(monkeypatch):
+    monkeypatch.setattr(session_expiry, "SECOND_S", 0.001)
+    async with running(limits=ALWAYS) as node:
+        async with client5(node, clean=False, values=[(p.SESSION_EXPIRY, 1)]) as five:
+            await five.subscribe(("t", 1))
+            node.broker.sessions["c"].uses_log = True
+            node.broker.route("t", b"old", 1)
+            assert node.broker.log.readers
+        await node.until(lambda: not node.broker.sessions)
+        assert not node.broker.log.readers
+        async with client5(node, clean=False, values=STAYS) as five:
+            await five.subscribe(("t", 1))
+            node.broker.route("t", b"new", 1)
+            node.request_flush()
             assert await five.take(1) == [b"new"]
 
 

@@ -13,11 +13,13 @@ from flockmq.broker.bridge.progress import UNTOLD_MAX
 from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
 from flockmq.broker.calls.calls import Calls
 from flockmq.broker.errors import CallFailed
+from flockmq.broker.links.link import Neighbour
 from flockmq.broker.log import kept_readings
 from flockmq.broker.log.entry import Entry
 from flockmq.broker.log.kept_readings import KeptReadings
 from flockmq.broker.log.losses import Cause, Kind
 from flockmq.broker.log.readings_call import SERVICE, Found
+from flockmq.broker.mesh.repair import repair
 from flockmq.broker.mesh.spread import log as mesh_log
 from flockmq.broker.mesh.wire.expiry import with_expiry
 from flockmq.broker.mqtt.client.client import BrokerAddress
@@ -29,6 +31,7 @@ from flockmq.testing import run, until
 from flockmq.testing.network import Network
 from tests.foreign.brokers import Cable
 from tests.node.fleet import Listener, established
+from tests.releases import environment, old_broker
 
 pytestmark = pytest.mark.interpreted
 
@@ -248,6 +251,45 @@ def test_readings_that_the_source_no_longer_has_are_named(tmp_path):
             assert site.losses("a") == [(30, Cause.SOURCE_LACKS)]
 
     run(story())
+
+
+def test_gap_beyond_the_limit_is_named(tmp_path, monkeypatch):
+    monkeypatch.setattr(gaps, "GAPS_MAX", 0)
+
+    async def story():
+        async with site_of(tmp_path, "a", "barn") as site:
+            await site.miss(50)
+            await site.sent("a")
+            assert site.losses("a") == [(70 - len(site.received), Cause.SOURCE_AWAY)]
+
+    run(story())
+
+
+@pytest.mark.slow
+def test_gap_is_filled_through_a_device_of_the_first_release(tmp_path, monkeypatch):
+    """On real time: the device between them gives up the gap after five seconds."""
+    monkeypatch.setattr(repair, "GAP_TIMEOUT_AWAY_MS", 1_000)
+    monkeypatch.setattr(gaps, "AWAY_S", 1.0)
+
+    async def story(port):
+        async with site_of(tmp_path, "a") as site:
+            site.network.parts["barn"] = 1
+            await site.start("barn")
+            for name in ("a", "barn"):
+                site[name].dial(Neighbour("old", "127.0.0.1", port))
+            await until(lambda: not site["a"].joining and not site["barn"].joining, "the mesh")
+            await site.measure(1)
+            await until(lambda: site.bridge("a").waiting, "a first reading")
+            site["barn"].fault_switch.silence(["old"])
+            await until(lambda: not established(site["barn"]), "the end of its link")
+            await site.measure(100)
+            site["barn"].fault_switch.restore()
+            site.cables["a"].mend()
+            await until(lambda: {*site.received} == {*range(101)}, "all readings")
+            assert site["a"].statistics().gaps and site.losses("a") == []
+
+    with old_broker(environment("0.1.0", tmp_path / "code"), tmp_path / "old") as (_, port):
+        asyncio.run(story(port))
 
 
 def test_source_of_an_earlier_release_leaves_the_loss_that_the_mesh_reports(tmp_path):

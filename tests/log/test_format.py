@@ -3,6 +3,11 @@
 import shutil
 from pathlib import Path
 
+import pytest
+from msgspec.structs import astuple
+
+from flockmq.broker.bridge.gaps import Gaps
+from flockmq.broker.log.entry import decode_entries
 from flockmq.broker.log.losses import Cause
 from tests.log.logs import Stored
 
@@ -31,3 +36,24 @@ async def test_first_format_is_read(tmp_path):
         for n in range(2, 30)
     ]
     assert {each.properties for each in found} == {b"\x01\x01"}
+
+
+def test_entry_of_a_gateway_or_a_sensor_is_read():
+    (entry,) = decode_entries(b"\x91\x9f\1\2\xc4\1\1\xa1t\xc4\0\1\xa1a\3\xc2\0\xc4\0\xc2\4\5\6")
+    assert (entry.clock, entry.incarnation, entry.run, entry.bundle) == (3, 4, 5, 6)
+
+
+@pytest.mark.parametrize(
+    ("notes", "found"),
+    [
+        ([["barn", [1, 2], [3, 4], AT_MS, 1]], [("barn", (1, 2), (3, 4), AT_MS, 1)]),
+        (["damaged"], []),
+    ],
+)
+def test_gaps_of_a_bridge_are_read_after_a_kill(tmp_path, notes, found):
+    with Stored(tmp_path) as stored:
+        stored.reader().store_notes(notes)
+        assert stored.commit()
+    with Stored(tmp_path) as stored:
+        gaps = Gaps(stored.log, stored.reader(), None, None)
+        assert [astuple(each.missed) for each in gaps.all] == found
