@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 from contextlib import ExitStack, asynccontextmanager, suppress
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -31,16 +32,24 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq.agent.cli.fleet_tls import BackboneTls, FleetTls
+    from flockmq.agent.cli.listening_client import ListeningClient
     from flockmq.agent.cli.password import Login
     from flockmq.broker.identity.trust import Trust
 
-__all__ = ["WAIT_S", "Target", "connect", "decoded", "first_payload", "target_of"]
+__all__ = ["WAIT_S", "Target", "connect", "decoded", "first_payload", "listen", "target_of"]
+
+
+class _Client(Protocol):
+    closing_reason: str
 
 
 T = TypeVar("T")
+ClientT = TypeVar("ClientT", bound=_Client)
 
 TIMEOUT_S: Final = 10.0
 """Time to connect. A device on the same network answers at once, unless it is very busy."""
+NO_DELAY: Final = (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+"""Many messages in a row are published in three quarters of the time (measured)."""
 LOGIN_TIMEOUT_S: Final = 30.0
 """Time to connect with a password, which is slow to verify (`admission_s` in broker/embedded/limits.py)."""
 _VERSION_TOPIC: Final = "$SYS/broker/version"
@@ -58,7 +67,7 @@ _ADVICE: Final = {
     _NOT_AUTHORIZED: "it requires a user name, or does not accept this client; use --user or --identity",
     136: "it cannot accept clients at the moment; try again",
 }
-"""By reason code; `device_client.py` translates the return codes of MQTT 3.1.1."""
+"""By reason code; `device_client.py` and paho translate the return codes of MQTT 3.1.1."""
 
 
 class Target(NamedTuple):
@@ -140,30 +149,101 @@ def _trust_of(identity: Path) -> Trust:
 
 @asynccontextmanager
 async def connect(
-    target: Target,
-    *,
-    mqtt5: bool = True,
-    mqtt5_for: str = "",
-    session: Session = ONE_CONNECTION,
-    streams: bool = False,
-    quiet: bool = False,
+    target: Target, *, mqtt5_for: str = "", client_id: str | None = None
 ) -> AsyncIterator[DeviceClient]:
-    """Connect with the first password and the latest version of MQTT that the device accepts.
+    """Connect a client that asks the device, or publishes.
 
     Args:
         target: The device.
-        mqtt5: Use MQTT 5 if the device supports it. Devices of release 0.1.0 do not.
         mqtt5_for: What requires MQTT 5, for the message if the device does not support it; empty: nothing.
-        session: The client's session at the device.
-        streams: As in `DeviceClient`.
-        quiet: Never show on the terminal that this takes long.
+        client_id: None: a random one.
 
     Raises:
         NoDevice: Nothing answers, the wrong device answers, it refuses the client, or the connection breaks later.
         NotAccepted: The device does not support MQTT 5, but something requires it.
     """
+
+    def client(mqtt5: bool, password: str | None) -> DeviceClient:  # noqa: FBT001 - as called below
+        return DeviceClient(
+            target.host,
+            target.port,
+            identifier=client_id or _random_id(),
+            mqtt5=mqtt5,
+            timeout=target.timeout_s,
+            tls=target.tls,
+            username=None if target.login is None else target.login.name,
+            password=password,
+        )
+
+    async with _connected(target, client, mqtt5=True, mqtt5_for=mqtt5_for) as connected:
+        yield connected
+
+
+@asynccontextmanager
+async def listen(
+    target: Target,
+    *,
+    mqtt5: bool = True,
+    mqtt5_for: str = "",
+    session: Session = ONE_CONNECTION,
+    quiet: bool = False,
+) -> AsyncIterator[ListeningClient]:
+    """Connect a client that gets many messages, or has a kept session; see `connect`.
+
+    Args:
+        target: The device.
+        mqtt5: Use MQTT 5 if the device supports it. Devices of release 0.1.0 do not.
+        mqtt5_for: As in `connect`.
+        session: The client's session at the device.
+        quiet: Never show on the terminal that this takes long.
+    """
+    from flockmq.agent.cli.listening_client import listening
+
     if session.kept_s not in {None, NEVER_S}:
         mqtt5_for = "--session-expiry-interval"
+
+    def client(mqtt5: bool, password: str | None) -> AbstractAsyncContextManager[ListeningClient]:  # noqa: FBT001 - as called below
+        return listening(
+            mqtt5=mqtt5,
+            hostname=target.host,
+            port=target.port,
+            identifier=session.client_id or _random_id(),
+            kept_s=session.kept_s,
+            timeout=target.timeout_s,
+            tls_context=None if target.tls is None else target.tls.context,
+            username=None if target.login is None else target.login.name,
+            password=password,
+            socket_options=[NO_DELAY],
+        )
+
+    async with _connected(
+        target, client, mqtt5=mqtt5, mqtt5_for=mqtt5_for, quiet=quiet
+    ) as connected:
+        yield connected
+
+
+def _random_id() -> str:
+    return f"{COMMANDS_PREFIX}{os.urandom(8).hex()}"
+
+
+@asynccontextmanager
+async def _connected(
+    target: Target,
+    create: Callable[[bool, str | None], AbstractAsyncContextManager[ClientT]],
+    *,
+    mqtt5: bool,
+    mqtt5_for: str,
+    quiet: bool = False,
+) -> AsyncIterator[ClientT]:
+    """Connect with the first password and the latest version of MQTT that the device accepts.
+
+    Args:
+        target: The device.
+        create: Creates the client, for MQTT 5 or 3.1.1, and for a password.
+        mqtt5: As in `connect`.
+        mqtt5_for: As in `connect`.
+        quiet: As in `connect`.
+    """
     login = target.login
     mqtt5 = mqtt5 or bool(mqtt5_for)
     passwords = [None] if login is None else [each.decode() for each in login.passwords]
@@ -172,20 +252,8 @@ async def connect(
         shown = ExitStack()
         if not quiet:
             shown.enter_context(waiting(f"connecting to {target}"))
-        client = DeviceClient(
-            target.host,
-            target.port,
-            identifier=session.client_id or f"{COMMANDS_PREFIX}{os.urandom(8).hex()}",
-            mqtt5=mqtt5,
-            timeout=target.timeout_s,
-            tls=target.tls,
-            username=None if login is None else login.name,
-            password=passwords[0],
-            kept_s=session.kept_s,
-            streams=streams,
-        )
         try:
-            async with client:
+            async with create(mqtt5, passwords[0]) as client:
                 shown.close()
                 connected = True
                 yield client
@@ -242,7 +310,7 @@ def decoded(payload: bytes, kind: type[T], problem: str) -> T:
 
 
 def _closed(target: Target, error: ConnectionEnded, reason: str, *, mqtt5: bool) -> NoDevice:
-    if mqtt5 and error.code > FAILURE:  # FAILURE itself says nothing
+    if mqtt5 and error.code > FAILURE:  # paho uses FAILURE itself if the broker gives no reason
         why = printable(reason) or reason_text(error.code)
         return NoDevice(f"the broker on {target} closed the connection: {why}")
     return NoDevice(f"the broker on {target} closed the connection; is the device still running?")

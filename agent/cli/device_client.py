@@ -1,7 +1,7 @@
-"""The MQTT client of the commands.
+"""The MQTT client of the commands that ask a device, or publish.
 
 It is loaded in a tenth of the time of aiomqtt, and returns the reason code with which a broker refuses a message. Paho
-hides that of a message at QoS 2 (PUBREC).
+hides that of a message at QoS 2 (PUBREC). Commands that print a stream of messages use aiomqtt (`listening_client.py`).
 """
 
 from __future__ import annotations
@@ -14,20 +14,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeVar
 from flockmq.agent.errors import NoDevice
 from flockmq.broker.errors import MalformedPacket
 from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.client.answers import (
-    read_connack,
-    read_disconnect,
-    read_puback,
-    read_suback,
-)
-from flockmq.broker.mqtt.client.packet_connection import PacketConnection
-from flockmq.broker.mqtt.properties import split_properties, take_block
+from flockmq.broker.mqtt.client.answers import read_connack, read_disconnect, read_puback
+from flockmq.broker.mqtt.client.packet_connection import KEEP_ALIVE_S, PacketConnection
+from flockmq.broker.mqtt.properties import take_block
 from flockmq.broker.mqtt.reason_codes import SUCCESS
 from flockmq.broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq.broker.runtime.host_lookup import Lookup
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Sequence
+    from collections.abc import Awaitable
     from types import TracebackType
 
     from flockmq.agent.cli.fleet_tls import BackboneTls, FleetTls
@@ -45,12 +40,6 @@ PACKET_BYTES_MAX: Final = 256 * 1024 * 1024
 MESSAGES_MAX: Final = 10_000
 """Messages at QoS 0 that wait for the command; later ones are lost. The broker waits with others, since they are only
 acknowledged when the command takes them. Guess."""
-KEEP_ALIVE_S: Final = 60
-"""As Mosquitto's clients. A command whose output nobody reads for half as long again is disconnected."""
-PINGS_MAX: Final = 3
-"""A broker that has sent nothing during so many, two a minute, is gone."""
-_ONLY_IF_NEW, _NO_RETAINED = 1 << 4, 2 << 4
-"""Retain handling in the options of a subscription (MQTT 5, 3.8.3.1)."""
 NO_PROPERTIES: Final = b"\x00"
 UNSUPPORTED_VERSION: Final = 132
 _REFUSALS: Final = {1: UNSUPPORTED_VERSION, 2: 133, 3: 136, 4: 134, 5: 135}
@@ -76,10 +65,6 @@ class Message(NamedTuple):
     payload: bytes
     retained: bool
     """Whether it is a value from before the subscription."""
-    qos: int = 0
-    properties: bytes = b""
-    """Those of MQTT 5, encoded, without their length."""
-    packet_id: int = 0
 
 
 class DeviceClient(PacketConnection):
@@ -94,8 +79,6 @@ class DeviceClient(PacketConnection):
         tls: What the device's certificate must satisfy; None for plain MQTT.
         username: The login; None without one.
         password: Its password.
-        kept_s: How long the broker keeps the session; None: not at all. The caller must `acknowledge` its messages.
-        streams: Whether the caller takes all messages, so none is lost: the broker has to wait instead.
     """
 
     def __init__(
@@ -109,38 +92,27 @@ class DeviceClient(PacketConnection):
         tls: FleetTls | BackboneTls | None,
         username: str | None,
         password: str | None,
-        kept_s: int | None = None,
-        streams: bool = False,
     ) -> None:
         super().__init__(PACKET_BYTES_MAX)
         self._lookup = Lookup(host, port)
         self._timeout_s = timeout
         self._tls = tls
         self._mqtt5 = mqtt5
-        self._is_kept = kept_s is not None
-        self._streams = streams
         secret = None if password is None else password.encode()
         self._connect_packet = packets.encode_connect(
-            identifier,
-            KEEP_ALIVE_S,
-            mqtt5=mqtt5,
-            clean_session=kept_s is None,
-            session_expiry_s=kept_s or 0,
-            username=username,
-            password=secret,
+            identifier, KEEP_ALIVE_S, mqtt5=mqtt5, username=username, password=secret
         )
         self._ids = cycle(range(1, 0x10000))
-        self._answers: dict[int, asyncio.Future[bytes]] = {}
-        """By packet id: the broker's reason codes."""
-        self._messages: deque[Message] = deque()
+        self._answers: dict[int, asyncio.Future[int]] = {}
+        """By packet id: the broker's reason code."""
+        self._messages: deque[tuple[Message, int]] = deque()
+        """What has arrived, each with the packet id to acknowledge; 0 for none."""
         self._arrived = asyncio.Event()
         self._room = asyncio.Event()
         """Whether the connection accepts more."""
         self._room.set()
         self._loop = asyncio.get_running_loop()
         self._ping: asyncio.TimerHandle | None = None
-        self._pings = 0
-        """Since the broker last sent anything."""
         self._code = 0
         """The reason code with which the broker has refused or ended the connection."""
         self.closing_reason = ""
@@ -219,7 +191,7 @@ class DeviceClient(PacketConnection):
         field, flags = packets.string_field(topic), qos << 1 | retained
         block = properties if self._mqtt5 else b""
         self.write(packets.publish_frame(flags, field, payload, packet_id, block))
-        return (await self._answer(packet_id, timeout_s))[0] if qos else SUCCESS
+        return await self._answer(packet_id, timeout_s) if qos else SUCCESS
 
     async def publish(
         self, topic: str, payload: bytes, *, retained: bool = False, timeout_s: float | None = None
@@ -230,44 +202,8 @@ class DeviceClient(PacketConnection):
 
     async def subscribe(self, *topic_filters: str) -> None:
         """Subscribe at QoS 1; retained values arrive first. Raises as `send`."""
-        await self.subscribe_all(topic_filters, 1)
-
-    async def subscribe_all(
-        self,
-        topic_filters: Sequence[str],
-        qos: int,
-        *,
-        as_published: bool = False,
-        live_only: bool = False,
-    ) -> str:
-        """Subscribe. Returns the first filter that the broker refuses, with its reason; empty if there is none.
-
-        Args:
-            topic_filters: What to subscribe to.
-            qos: The highest QoS of the messages.
-            as_published: Get the retained flag as it was published, not only on values from before the subscription.
-                MQTT 3.1.1 does not offer that.
-            live_only: Do not get values from before the subscription. MQTT 3.1.1 does not offer that either, and sends
-                them again to a kept session.
-        """
-        packet_id, mqtt5 = self._free_id(), self._mqtt5
-        handling = _NO_RETAINED if live_only else _ONLY_IF_NEW if self._is_kept else 0
-        filters = [(each, qos | handling if mqtt5 else qos) for each in topic_filters]
-        self.write(
-            packets.encode_subscribe(
-                packet_id, filters, mqtt5=mqtt5, retain_as_published=as_published
-            )
-        )
-        codes = await self._answer(packet_id, ACKNOWLEDGED_S)
-        for topic_filter, code in zip(topic_filters, codes, strict=False):
-            if code >= FAILURE:
-                return f"{topic_filter}: {reason_text(code)}"
-        return ""
-
-    async def unsubscribe(self, topic_filters: Sequence[str]) -> None:
-        """Remove filters from the session. Raises as `send`."""
-        packet_id = self._free_id()
-        self.write(packets.encode_unsubscribe(packet_id, topic_filters, mqtt5=self._mqtt5))
+        packet_id, filters = self._free_id(), [(each, 1) for each in topic_filters]
+        self.write(packets.encode_subscribe(packet_id, filters, mqtt5=self._mqtt5))
         await self._answer(packet_id, ACKNOWLEDGED_S)
 
     @property
@@ -280,31 +216,19 @@ class DeviceClient(PacketConnection):
 
     async def __anext__(self) -> Message:
         while not self._messages:
-            self.pause(paused=False)
             self._arrived.clear()
             await self._until(self._arrived.wait(), None)
-        message = self._messages.popleft()
-        if not self._is_kept:
-            self._acknowledge(message)
+        message, packet_id = self._messages.popleft()
+        if packet_id:
+            self.write(packets.encode_ack(packets.PUBACK, packet_id))
         return message
-
-    def acknowledge(self, message: Message) -> None:
-        """Acknowledge a message of a kept session, which the broker keeps until then; others need no call."""
-        if self._is_kept:
-            self._acknowledge(message)
-
-    def _acknowledge(self, message: Message) -> None:
-        if message.qos:
-            kind = packets.PUBACK if message.qos == 1 else packets.PUBREC
-            self.write(packets.encode_ack(kind, message.packet_id))
 
     def _free_id(self) -> int:
         return next(each for each in self._ids if each not in self._answers)
 
-    async def _answer(self, packet_id: int, timeout_s: float) -> bytes:
-        """Return the reason codes with which the broker answers a packet."""
+    async def _answer(self, packet_id: int, timeout_s: float) -> int:
+        """Return the reason code with which the broker answers a packet."""
         self._answers[packet_id] = self._loop.create_future()
-        self.pause(paused=False)
         try:
             return await self._until(self._answers[packet_id], timeout_s)
         finally:
@@ -347,7 +271,6 @@ class DeviceClient(PacketConnection):
 
     def packet(self, kind: int, flags: int, body: bytes) -> None:
         """Handle what the broker sends."""
-        self._pings = 0
         if not self.ready.done():
             self._code = self._read_connack(kind, body)
             self.ready.set_result(None)
@@ -360,37 +283,29 @@ class DeviceClient(PacketConnection):
             if kind == packets.PUBREC and code < FAILURE:
                 self.write(packets.encode_ack(packets.PUBREL, packet_id))
             else:
-                self._on_answer(packet_id, bytes((code,)))
-        elif kind == packets.PUBREL:
-            self.write(packets.encode_ack(packets.PUBCOMP, packets.parse_packet_id(body[:2])))
-        elif kind in {packets.SUBACK, packets.UNSUBACK}:
-            self._on_answer(packets.parse_packet_id(body[:2]), read_suback(body, mqtt5=self._mqtt5))
+                self._on_answer(packet_id, code)
+        elif kind == packets.SUBACK:
+            self._on_answer(packets.parse_packet_id(body[:2]), SUCCESS)
         elif kind == packets.DISCONNECT:
             self._code, self.closing_reason = read_disconnect(body)
             self.abort()
 
-    def _on_answer(self, packet_id: int, codes: bytes) -> None:
+    def _on_answer(self, packet_id: int, code: int) -> None:
         if packet_id in self._answers and not self._answers[packet_id].done():
-            self._answers[packet_id].set_result(codes)
+            self._answers[packet_id].set_result(code)
 
     def _on_publish(self, flags: int, body: bytes) -> None:
         """Queue a message. Its length has no other limit than that of MQTT."""
         start = 2 + int.from_bytes(body[:2], "big")
-        topic, qos = body[2:start].decode(errors="replace"), flags >> 1 & 3
-        packet_id, block = 0, b""
-        if qos:
+        topic, packet_id = body[2:start], 0
+        if flags & 0x06:
             packet_id, start = packets.parse_packet_id(body[start : start + 2]), start + 2
         if self._mqtt5:
-            block, start = take_block(body, start)
-            split_properties(block)  # raises here what it would raise in the command
-        is_full = len(self._messages) >= MESSAGES_MAX
-        if qos or self._streams or not is_full:
-            self._messages.append(
-                Message(topic, body[start:], bool(flags & 1), qos, block, packet_id)
-            )
+            _, start = take_block(body, start)
+        if packet_id or len(self._messages) < MESSAGES_MAX:
+            message = Message(topic.decode(errors="replace"), body[start:], bool(flags & 1))
+            self._messages.append((message, packet_id))
             self._arrived.set()
-        if is_full and self._streams and not self._answers:
-            self.pause(paused=True)
 
     def _read_connack(self, kind: int, body: bytes) -> int:
         """Return the reason code of MQTT 5 with which the broker refuses the client; 0 if it does not."""
@@ -416,9 +331,5 @@ class DeviceClient(PacketConnection):
         self._room.set()
 
     def _keep_alive(self) -> None:
-        if self._pings == PINGS_MAX and not self._messages:  # else its answers may be unread
-            self.abort()
-            return
-        self._pings = min(self._pings + 1, PINGS_MAX)
         self.write(packets.PINGREQ_PACKET)
         self._ping = self._loop.call_later(KEEP_ALIVE_S / 2, self._keep_alive)

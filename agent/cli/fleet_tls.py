@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from typing import TYPE_CHECKING, Any
 
 from flockmq.broker.errors import NotAdmitted
@@ -28,6 +29,18 @@ class FleetTls:
         """Why the device that answered was not accepted."""
         self._trust = trust
         self._expected = expected
+        tls = self
+
+        class CheckedSocket(ssl.SSLSocket):
+            def do_handshake(self, *arguments: Any) -> None:
+                super().do_handshake(*arguments)
+                try:
+                    tls.check(self.getpeercert(), str(self.getpeername()[0]))
+                except ConnectionError:
+                    self.close()  # paho would leave it open
+                    raise
+
+        self.context.sslsocket_class = CheckedSocket
 
     def check(self, certificate: Any, where: str) -> None:
         """Check the certificate of the device at an address, after the handshake.

@@ -10,7 +10,6 @@ from flockmq.agent.errors import NoDevice
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.limits import MESSAGE_BYTES_MAX
 from tests.program import DEADLINE_S
-from tests.waiting import until
 
 
 def ask(answer, question):
@@ -76,41 +75,3 @@ def test_broker_that_sends_something_else_is_reported():
 
     with pytest.raises(NoDevice, match="closed the connection"):
         ask(b"\0\0", question)
-
-
-def test_stream_loses_no_message_but_lets_the_broker_wait(monkeypatch):
-    monkeypatch.setattr(device_client, "MESSAGES_MAX", 3)
-    payloads = [b"%9999d" % n for n in range(300)]
-
-    async def question(target):
-        async with connect(target, streams=True) as asked:
-            await asked.subscribe("a")
-            await until(lambda: not asked._transport.is_reading(), "that it reads no more")
-            assert len(asked._messages) < len(payloads)
-            return [(await anext(asked.messages)).payload for _ in payloads]
-
-    assert ask(b"".join(map(published, payloads)), question) == payloads
-
-
-def test_broker_that_answers_no_ping_is_reported(monkeypatch):
-    async def question(target):
-        async with connect(target) as asked:
-            await asked.subscribe("a")
-            monkeypatch.setattr(device_client, "KEEP_ALIVE_S", 0.002)
-            asked._ping.cancel()
-            asked._keep_alive()
-            await anext(asked.messages)
-
-    with pytest.raises(NoDevice, match="closed the connection"):
-        ask(b"", question)
-
-
-def test_invalid_properties_end_the_connection():
-    async def question(target):
-        async with connect(target) as asked:
-            await asked.subscribe("a")
-            await anext(asked.messages)
-
-    invalid = packets.publish_frame(0, packets.string_field("a"), b"", block=b"\x02\x03\x00")
-    with pytest.raises(NoDevice, match="closed the connection"):
-        ask(invalid, question)

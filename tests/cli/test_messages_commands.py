@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from flockmq.agent.cli.client import Target, connect, first_payload
+from flockmq.agent.cli.client import Target, connect, first_payload, listen
 from flockmq.agent.cli.messages.message_line import MessageProperties
 from flockmq.agent.cli.messages.printer import OutputForm
 from flockmq.agent.cli.messages.pub import Repetition, pub
@@ -96,7 +96,7 @@ def test_binary_file_survives(target, tmp_path, capsysbinary):
 
 async def received(target, topic, count, publishing):
     """Return the payloads that a subscriber gets while `publishing` runs."""
-    async with connect(target) as client:
+    async with listen(target) as client:
         await client.subscribe_all([topic], 2)
         await publishing
         return [bytes((await anext(client.messages)).payload) for _ in range(count)]
@@ -211,7 +211,7 @@ def test_properties_need_a_broker_with_mqtt_5(target):
             with pytest.raises(NotAccepted, match="MQTT 5, which a message with properties"):
                 await pub(old, "a/plain", b"x", 1, retained=False, properties=properties)
             with pytest.raises(NotAccepted, match="MQTT 5, which --session-expiry-interval"):
-                async with connect(old, session=Session("away", 60)):
+                async with listen(old, session=Session("away", 60)):
                     pass
 
     asyncio.run(story())

@@ -10,8 +10,8 @@ import pytest
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
-from flockmq.agent.cli.client import Target, connect
-from flockmq.agent.cli.messages.message_line import MessageProperties, decoded, encoded
+from flockmq.agent.cli.client import Target, connect, listen
+from flockmq.agent.cli.messages.message_line import MessageProperties, encoded
 from flockmq.agent.cli.messages.record import record
 from flockmq.agent.cli.messages.recording import HEADER, open_recording
 from flockmq.agent.cli.messages.replay import due_times
@@ -52,11 +52,12 @@ def payloads(path):
 
 async def received(target, topic_filter, count):
     """Return what a later subscriber gets: topic, payload, QoS, and the user properties."""
-    async with connect(target) as client:
+    async with listen(target) as client:
         await client.subscribe_all([topic_filter], 2)
         messages = [await anext(client.messages) for _ in range(count)]
     return [
-        (m.topic, m.payload, m.qos, getattr(decoded(m.properties), "user", None)) for m in messages
+        (str(m.topic), bytes(m.payload), m.qos, getattr(m.properties, "UserProperty", None))
+        for m in messages
     ]
 
 

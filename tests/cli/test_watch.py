@@ -3,10 +3,10 @@
 import io
 
 import pytest
+from aiomqtt import Message, Topic
 from rich.console import Console
 
 from flockmq.agent.cli.device.status import render
-from flockmq.agent.cli.device_client import Message
 from flockmq.agent.cli.messages.printer import format_message
 from flockmq.agent.cli.text import printable
 from flockmq.agent.reports.report_fields import (
@@ -24,7 +24,7 @@ NESTED = b'{"x":' * 300 + b"1" + b"}" * 300
 
 
 def shown(topic, payload, *, retain=False, characters_max=None):
-    message = Message(topic, payload, retain)
+    message = Message(Topic(topic), payload, 0, retain, 0, None)
     return format_message(message, NOW_MS, characters_max).plain
 
 

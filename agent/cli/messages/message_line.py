@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64decode, b64encode
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 import msgspec
 
@@ -13,9 +13,9 @@ from flockmq.broker.mqtt.limits import PROPERTIES_BYTES_MAX
 from flockmq.broker.mqtt.packets import string_field
 
 if TYPE_CHECKING:
-    from flockmq.agent.cli.device_client import Message
+    import aiomqtt
 
-__all__ = ["MessageLine", "MessageProperties", "decoded", "encoded", "line_of"]
+__all__ = ["MessageLine", "MessageProperties", "encoded", "line_of"]
 
 Text = Annotated[str, msgspec.Meta(max_length=PROPERTIES_BYTES_MAX - 3)]
 """A text that fits in a property."""
@@ -51,55 +51,49 @@ class MessageLine(msgspec.Struct, omit_defaults=True):
         return self.payload.encode()
 
 
-_FIELDS: Final = {
-    of_mqtt.PAYLOAD_FORMAT: "payload_format",
-    of_mqtt.MESSAGE_EXPIRY: "expiry_s",
-    of_mqtt.CONTENT_TYPE: "content_type",
-    of_mqtt.RESPONSE_TOPIC: "response_topic",
-    of_mqtt.CORRELATION_DATA: "correlation_data",
+_NAMES: Final = {
+    "payload_format": (of_mqtt.PAYLOAD_FORMAT, "PayloadFormatIndicator"),
+    "expiry_s": (of_mqtt.MESSAGE_EXPIRY, "MessageExpiryInterval"),
+    "content_type": (of_mqtt.CONTENT_TYPE, "ContentType"),
+    "response_topic": (of_mqtt.RESPONSE_TOPIC, "ResponseTopic"),
+    "correlation_data": (of_mqtt.CORRELATION_DATA, "CorrelationData"),
+    "user": (of_mqtt.USER_PROPERTY, "UserProperty"),
 }
-"""By identifier in MQTT: the field of `MessageProperties`."""
+"""By field of `MessageProperties`: its identifier in MQTT, and paho's name."""
 
 
 def encoded(properties: MessageProperties | None) -> bytes:
     """Return the properties of a message, if any, as they follow its topic in a packet."""
     properties = properties or MessageProperties()
-    given = [(number, getattr(properties, field)) for number, field in _FIELDS.items()]
-    single = [(number, value) for number, value in given if value is not None]
+    given = [(number, getattr(properties, field)) for field, (number, _) in _NAMES.items()]
+    single = [(number, value) for number, value in given[:-1] if value is not None]
     block, _ = of_mqtt.take_block(of_mqtt.encode_properties(single), 0)
     for name, value in properties.user:
         block += bytes((of_mqtt.USER_PROPERTY,)) + string_field(name) + string_field(value)
     return of_mqtt.with_length(block)
 
 
-def decoded(block: bytes) -> MessageProperties | None:
-    """Return the properties of a received message; None if it has none."""
-    found: dict[str, Any] = {}
-    for each in of_mqtt.split_properties(block):
-        if each[0] == of_mqtt.USER_PROPERTY:
-            end = 3 + int.from_bytes(each[1:3], "big")
-            found.setdefault("user", []).append((each[3:end].decode(), each[end + 2 :].decode()))
-        elif each[0] in _FIELDS:
-            found[_FIELDS[each[0]]] = of_mqtt.parse_properties(each, _FIELDS)[each[0]]
-    return MessageProperties(**found) if found else None
-
-
-def line_of(message: Message, at_ms: int) -> bytes:
+def line_of(message: aiomqtt.Message, at_ms: int) -> bytes:
     """Return a message as JSON, without a line end."""
-    payload = message.payload
+    payload = bytes(message.payload)
     encoding: Literal["utf-8", "base64"] = "utf-8"
     try:
         text = payload.decode()
     except UnicodeDecodeError:
         text, encoding = b64encode(payload).decode(), "base64"
+    found = {
+        field: getattr(message.properties, name)
+        for field, (_, name) in _NAMES.items()
+        if hasattr(message.properties, name)
+    }
     return msgspec.json.encode(
         MessageLine(
             at_ms,
-            message.topic,
+            str(message.topic),
             text,
             message.qos,
-            message.retained,
+            message.retain,
             encoding,
-            decoded(message.properties),
+            MessageProperties(**found) if found else None,
         )
     )

@@ -18,7 +18,7 @@ import orjson
 from rich.console import Console
 from rich.text import Text
 
-from flockmq.agent.cli.messages.message_line import decoded, line_of
+from flockmq.agent.cli.messages.message_line import line_of
 from flockmq.agent.cli.text import print_line, printable
 from flockmq.agent.messages import PayloadInvalid, decode
 from flockmq.broker.mqtt.made_time import TIME_NAME
@@ -27,7 +27,7 @@ from flockmq.broker.topics import classify
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq.agent.cli.device_client import Message
+    import aiomqtt
 
 __all__ = ["OutputForm", "format_message", "printer"]
 
@@ -53,20 +53,20 @@ class OutputForm(Enum):
     """Payloads without line ends."""
 
 
-def printer(form: OutputForm) -> Callable[[Message], None]:
+def printer(form: OutputForm) -> Callable[[aiomqtt.Message], None]:
     """Return a function that prints a message, and flushes it."""
     console = Console(soft_wrap=True, highlight=False)
     characters_max = CHARACTERS_SHOWN_MAX if console.is_terminal else None
     line_end = b"" if form is OutputForm.BYTES else b"\n"
 
-    def show_text(message: Message) -> None:
+    def show_text(message: aiomqtt.Message) -> None:
         console.print(format_message(message, _now_ms(), characters_max))
 
-    def show_json(message: Message) -> None:
+    def show_json(message: aiomqtt.Message) -> None:
         print_line(line_of(message, _now_ms()).decode())
 
-    def show_payload(message: Message) -> None:
-        payload = message.payload
+    def show_payload(message: aiomqtt.Message) -> None:
+        payload = bytes(message.payload)
         if console.is_terminal:
             print_line(printable(_as_text(payload)))
         else:
@@ -85,16 +85,15 @@ def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _made_ms(message: Message) -> int:
+def _made_ms(message: aiomqtt.Message) -> int:
     """Return when a past message says that it was made; 0 if it does not."""
-    properties = decoded(message.properties)
-    text = dict(properties.user if properties else ()).get(TIME_NAME, "")
+    text = dict(getattr(message.properties, "UserProperty", ())).get(TIME_NAME, "")
     return int(text) if re.fullmatch("[0-9]{13}", text) else 0
 
 
-def format_message(message: Message, now_ms: int, characters_max: int | None) -> Text:
+def format_message(message: aiomqtt.Message, now_ms: int, characters_max: int | None) -> Text:
     """Format a message as one line, with at most `characters_max` of its payload (None: all)."""
-    payload, topic = message.payload, message.topic
+    payload, topic = bytes(message.payload), str(message.topic)
     at_ms = _made_ms(message) or now_ms
     at = datetime.fromtimestamp(at_ms / 1000).astimezone()
     day = f"{at:%Y-%m-%d} " if abs(now_ms - at_ms) > DAY_SHOWN_MS else ""
@@ -102,7 +101,7 @@ def format_message(message: Message, now_ms: int, characters_max: int | None) ->
     hidden = len(shown[characters_max:]) if characters_max else 0
     text = Text.assemble(
         (f"{day}{at:%H:%M:%S}.{at_ms % 1000:03d}", "dim"), " ", age, " ", (printable(topic), "cyan"),
-        (" retained" if message.retained else "", "dim"), " ", printable(shown[:characters_max]),
+        (" retained" if message.retain else "", "dim"), " ", printable(shown[:characters_max]),
         (f"… and {hidden:,} more characters" if hidden else "", "dim"),
     )  # fmt: skip
     problem = _problem(topic, payload)

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.agent.cli.client import connect
 from flockmq.agent.cli.messages.message_line import encoded
-from flockmq.agent.cli.session import Session
 from flockmq.agent.errors import ConfigError, NotAccepted
 from flockmq.broker.mqtt.limits import MESSAGE_BYTES_MAX
 from flockmq.broker.mqtt.packets import UnfitPublish, decode_topic
@@ -96,7 +95,7 @@ async def pub(
     """
     mqtt5_for = "" if properties is None else "a message with properties"
     sent = encoded(properties)
-    async with connect(target, mqtt5_for=mqtt5_for, session=Session(client_id)) as client:
+    async with connect(target, mqtt5_for=mqtt5_for, client_id=client_id) as client:
         number = 0
         async for each in _lines() if payload is None else _repeated(payload, repetition):
             number += 1

@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, BinaryIO
 
-from flockmq.agent.cli.client import connect
+from flockmq.agent.cli.client import listen
 from flockmq.agent.cli.messages.message_line import line_of
 from flockmq.agent.cli.messages.recording import HEADER
 from flockmq.agent.cli.progress import waiting
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from flockmq.agent.cli.client import Target
-    from flockmq.agent.cli.device_client import DeviceClient
+    from flockmq.agent.cli.listening_client import ListeningClient
 
 __all__ = ["record"]
 
@@ -41,7 +41,7 @@ async def record(
         NotAccepted: The broker refuses a filter.
         RecordingUnusable: The file exists, or cannot be written.
     """
-    async with connect(target, streams=True) as client:
+    async with listen(target) as client:
         refused = await client.subscribe_all(topic_filters, 2, as_published=True)
         if refused:
             raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
@@ -68,7 +68,7 @@ def _created(path: Path) -> BinaryIO:
 
 
 async def _save(
-    client: DeviceClient, path: Path, messages_max: int | None, seconds: float | None
+    client: ListeningClient, path: Path, messages_max: int | None, seconds: float | None
 ) -> None:
     start_ns = time.time_ns() - time.monotonic_ns()
     saved = 0
@@ -76,7 +76,7 @@ async def _save(
         try:
             with waiting(lambda: f"saved {count_of(saved, 'message')}"):
                 async with asyncio.timeout(seconds):
-                    async for message in client.messages:
+                    async for message in client.received():
                         at_ms = (start_ns + time.monotonic_ns()) // 1_000_000
                         file.write(line_of(message, at_ms) + b"\n")
                         file.flush()

@@ -10,7 +10,7 @@ import asyncio
 from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from flockmq.agent.cli.client import connect
+from flockmq.agent.cli.client import connect, listen
 from flockmq.agent.cli.messages.printer import OutputForm, printer
 from flockmq.agent.cli.session import ONE_CONNECTION, Session
 from flockmq.agent.errors import NotAccepted
@@ -20,8 +20,11 @@ from flockmq.broker.topic_names import topic_matcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    import aiomqtt
+
     from flockmq.agent.cli.client import Target
-    from flockmq.agent.cli.device_client import DeviceClient, Message
+    from flockmq.agent.cli.device_client import DeviceClient
+    from flockmq.agent.cli.listening_client import ListeningClient
 
 __all__ = ["MessageSelection", "sub"]
 
@@ -46,13 +49,14 @@ class MessageSelection(NamedTuple):
     deletes: bool = False
     """Whether to delete the retained values that are printed."""
 
-    def matcher(self) -> Callable[[Message], bool]:
+    def matcher(self) -> Callable[[aiomqtt.Message], bool]:
         """Return a function that decides whether a message is printed."""
         excluded = [topic_matcher(topic_filter) for topic_filter in self.excluded]
 
-        def matches(message: Message) -> bool:
-            return self.retained in {None, message.retained} and not any(
-                excludes(message.topic) for excludes in excluded
+        def matches(message: aiomqtt.Message) -> bool:
+            topic = str(message.topic)
+            return self.retained in {None, message.retain} and not any(
+                excludes(topic) for excludes in excluded
             )
 
         return matches
@@ -83,13 +87,13 @@ async def sub(
     mqtt5_for = "--retain-as-published" if wanted.as_published else ""
     async with AsyncExitStack() as stack:
         client = await stack.enter_async_context(
-            connect(target, mqtt5=mqtt5, mqtt5_for=mqtt5_for, session=session, streams=True)
+            listen(target, mqtt5=mqtt5, mqtt5_for=mqtt5_for, session=session)
         )
         deletes = None
         if wanted.deletes:
             deletes = await stack.enter_async_context(connect(target))
         if wanted.unsubscribed:
-            await client.unsubscribe(wanted.unsubscribed)
+            await client.unsubscribe([*wanted.unsubscribed])
         refused = wanted.topic_filters and await client.subscribe_all(
             wanted.topic_filters, wanted.qos, as_published=wanted.as_published
         )
@@ -105,21 +109,21 @@ async def sub(
 
 
 async def _print_messages(
-    client: DeviceClient,
+    client: ListeningClient,
     wanted: MessageSelection,
-    show: Callable[[Message], None],
+    show: Callable[[aiomqtt.Message], None],
     deletes: DeviceClient | None,
 ) -> None:
     """Print messages until there were as many as wanted, and delete their retained values through `deletes`."""
     left, matches = wanted.messages_max, wanted.matcher()
     if left == 0:
         return
-    async for message in client.messages:
+    async for message in client.received():
         is_shown = matches(message)
         if is_shown:
             show(message)
             if deletes is not None and message.payload:
-                await _delete(deletes, message.topic)
+                await _delete(deletes, str(message.topic))
         client.acknowledge(message)
         if is_shown and left is not None:
             left -= 1

@@ -7,7 +7,7 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from flockmq.agent.cli.client import connect
+from flockmq.agent.cli.client import listen
 from flockmq.agent.cli.device.report import read_report
 from flockmq.agent.cli.device.world import read_world
 from flockmq.agent.cli.top.picture import draw
@@ -18,9 +18,10 @@ from flockmq.agent.local_topics import NODE_TOPIC, STATUS_TOPIC, WORLD_TOPIC
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from paho.mqtt.client import MQTTMessage
+
     from flockmq.agent.cli.client import Target
     from flockmq.agent.cli.device.world_fields import WorldView
-    from flockmq.agent.cli.device_client import Message
     from flockmq.agent.cli.top.picture import Picture
     from flockmq.agent.reports.report_fields import DeviceReport
 
@@ -42,24 +43,23 @@ async def follow(target: Target, show: Callable[[Picture], bool], *, quiet: bool
         NoDevice: No flockmq broker answers, or the connection breaks.
         NotAccepted: The broker does not show its report to this user.
     """
-    async with connect(target, streams=True, quiet=quiet) as client:
+    async with listen(target, quiet=quiet) as client:
         refused = await client.subscribe_all([STATUS_TOPIC, NODE_TOPIC], 1)
         if refused:
             raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
         seen = _Arrivals(target)
+        client.passes = seen.count
         seen.topics_problem = await client.subscribe_all(["#"], 0, live_only=True)
         clock = asyncio.get_running_loop().time
         try:
             async with asyncio.timeout(SILENCE_S) as limit:
-                async for message in client.messages:
-                    if not seen.count(message):
-                        continue
-                    topic, payload = message.topic, message.payload
+                async for message in client.received():
+                    topic, payload = str(message.topic), bytes(message.payload)
                     if topic != WORLD_TOPIC:
                         limit.reschedule(clock() + SILENCE_S)
                         seen.on_report(payload)
                         if seen.asks_for_world():  # subscribing again brings the present one
-                            await client.subscribe(WORLD_TOPIC)
+                            await client.subscribe(WORLD_TOPIC, 1)
                             continue
                     else:
                         seen.on_world(payload)
@@ -91,10 +91,10 @@ class _Arrivals:
         """Between the last two worlds."""
         self._is_asking = False
 
-    def count(self, message: Message) -> bool:
+    def count(self, message: MQTTMessage) -> bool:
         """Count a message; return whether it is a report, or the world that was asked for."""
         topic = message.topic
-        if not message.retained:
+        if not message.retain:
             self._rates.count(topic, len(message.payload))
         return topic in {STATUS_TOPIC, NODE_TOPIC} or (topic == WORLD_TOPIC and self._is_asking)
 
