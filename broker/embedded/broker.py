@@ -383,6 +383,7 @@ class EmbeddedBroker:
         self._listeners.clear()
 
     async def _listen(self, name: str, host: str, port: int) -> _Listener:
+        address: dict[str, Any] = {"host": host or None, "port": port}
         try:
             if name == _TLS and self._trust is not None:
                 from flockmq.broker.embedded.admission.tls_listener import TlsListener  # noqa: PLC0415 - a device without an identity saves 0.3 MB
@@ -392,7 +393,6 @@ class EmbeddedBroker:
                 )
                 tls.listen(host, port)
                 return tls
-            address: dict[str, Any] = {"host": host or None, "port": port}
             # On `::`, asyncio would listen on IPv6 alone. For any address it starts a resolver, which takes 0.4 MB.
             if is_any_ipv6(host) or is_ipv4(host):
                 address = {"sock": listen_on(host, port)}
@@ -403,6 +403,8 @@ class EmbeddedBroker:
             loop = asyncio.get_running_loop()
             return await loop.create_server(self._new_connection, reuse_address=True, **address)
         except OSError as error:
+            if "sock" in address:
+                address["sock"].close()
             if error.errno == errno.EADDRINUSE:
                 raise PortInUse(name, host or "*", port) from None
             raise CannotListen(name, host or "*", port, error_text(error)) from None
