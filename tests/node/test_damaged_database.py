@@ -26,18 +26,18 @@ def test_values_and_sessions_stay_and_old_messages_are_not_delivered_again(tmp_p
             b, other = nodes.values()
             await other.publish("from/other", b"1", qos=1)
             await other.publish("value", b"kept", qos=1, retained=True)
+            await until(lambda: b.retained_value("value") == b"kept", "the value")
             async with client(SimpleNamespace(broker=b), "logger", clean=False) as logger:
                 await logger.subscribe("from/#", 1)
-                await until(lambda: b.retained_value("value") == b"kept", "the value")
             await until(lambda: not other.joining, "a device that knows what is old")
-            port = b.port
             await b.stop()
             damage(tmp_path / "b" / "mesh.sqlite")
-            again = await start("b", tmp_path, [other], port=port)
+            again = await start("b", tmp_path, [other])
             try:
                 heard = Listener(again)
                 assert again.retained_value("value") == b"kept"
                 await until(lambda: "b" in established(other), "a link")
+                await until(lambda: not again.joining, "the end of what counts as old")
                 await other.publish("from/other", b"2", qos=1)
                 await until(lambda: heard.payloads("from/other", rebuild=False), "a new message")
                 assert heard.payloads("from/other", rebuild=False) == [b"2"]
