@@ -53,7 +53,9 @@ class Runs:
         """Note an event of the mesh, before its messages are routed."""
         if isinstance(event, Gap):
             self._runs.pop((event.origin, event.lane), None)
-        elif isinstance(event, Deliver) and not event.rebuild:
+        elif isinstance(event, Deliver) and event.rebuild:
+            self._arrived = 0, ALONE  # of history, only the new retained values are routed
+        elif isinstance(event, Deliver):
             header = event.header
             run = ALONE if header is None else self._run_of(header, len(event.messages))
             self._arrived = event.incarnation, run

@@ -68,6 +68,20 @@ def test_short_gap_in_a_kept_stream_is_left_to_the_other_gateway(pair):
     assert standby.progress.left_to == {"a": 6}
 
 
+def test_value_that_comes_as_history_begins_no_range(pair):
+    active, standby = pair
+    standby.get(*range(1, 10), retained=True)
+    active.get(8, retained=True)
+    active.runs.on_event(Deliver("x", 1, [None], rebuild=True))
+    old = Entry(2, NOW_MS, b"", "t", b"2", 1, "x", NOW_MS + 2 << LOGICAL_BITS, retained=True)
+    active.runs.stamp(old)
+    active.entries.append(old)
+    active.get(9, retained=True)
+    active.send()
+    standby.hear(active)
+    assert standby.unsent() == [*range(1, 8)]
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_exactly_the_lost_ones_of_a_fresh_stream_are_left_to_the_other_gateway(pair, seed):
     (active, standby), chance = pair, Random(seed)
