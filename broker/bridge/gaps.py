@@ -49,6 +49,8 @@ STORE_READINGS: Final = 50
 """After so many, a gap is stored anew. A restart repeats the others."""
 GAPS_MAX: Final = 1_000
 """Two for each of 500 devices. A further one is named as a loss."""
+LOST_MAX: Final = 2**32
+"""Readings that one loss counts: 49 days of 1,000 a second. Sums of false numbers could not be stored."""
 _AWAY: Final = 0
 """The position of a gap whose source does not answer."""
 
@@ -179,6 +181,8 @@ class Gaps:
                 return Found([], 0, wanted.after, 0)
             logger.debug("no readings from %s: %s", origin, error)
             return None
+        if any(each.bundle < 0 for each in found.entries) or min(found.oldest or (0,)) < 0:
+            return None
         goes_on = found.entries and found.position > wanted.position
         return found if goes_on or not found.position else None
 
@@ -192,10 +196,11 @@ class Gaps:
             self._lose(missed, after, gone, Cause.SOURCE_LACKS)
             after = gone
             missed.after = missed.after if fetch.unfinished else gone
-        ahead_ms = found.now_ms - self._log.entries.clock.now_ms()
+        now_ms = self._log.entries.clock.now_ms()
         entries = [each for each in found.entries if self._is_reading(each, missed.origin)]
         for entry in entries:
-            entry.position, entry.at_ms, entry.run = 0, entry.at_ms - ahead_ms, -missed.upto[1]
+            entry.at_ms = max(0, now_ms - max(0, found.now_ms - entry.at_ms))
+            entry.position, entry.run = 0, -missed.upto[1]
             entry.origin, entry.qos, entry.retained = missed.origin, 1, False
         if found.entries:
             after = found.entries[-1].incarnation, found.entries[-1].bundle - 1
@@ -214,7 +219,7 @@ class Gaps:
 
     def _lose(self, missed: _Missed, after: Position, upto: Position, cause: Cause) -> None:
         """Name the loss of some bundles. Each had one reading at least."""
-        bundles = upto[1] - after[1] * (after[0] == upto[0])
+        bundles = min(upto[1] - after[1] * (after[0] == upto[0]), LOST_MAX)
         reader, times_ms = self._reader, (0, missed.at_ms)
         self._log.lose(reader.kind, reader.name, max(1, bundles), times_ms, cause)
 

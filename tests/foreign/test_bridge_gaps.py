@@ -330,6 +330,28 @@ def test_source_gives_only_its_own_readings_and_only_to_devices(tmp_path):
     assert not client_may_publish(call, "a", None, secured=True)
 
 
+@pytest.mark.parametrize(
+    ("at_ms", "bundle", "oldest"),
+    [(-(2**63), 11, (0, 1)), (2**64 - 1, -(2**63), (0, 1)), (0, 11, (0, 2**64 - 1))],
+)
+def test_numbers_of_a_false_answer_stop_nothing(tmp_path, at_ms, bundle, oldest):
+    async def story():
+        async with site_of(tmp_path, "a", "barn") as site:
+            entry = Entry(1, at_ms, b"", TOPIC, b"-1", 1, "barn", 1, bundle=bundle)
+
+            def answer(request):
+                position = 0 if msgspec.msgpack.decode(request.payload)[2] else 1
+                return msgspec.msgpack.encode(Found([entry], position, oldest, 2**64 - 1))
+
+            site["barn"].calls.serve(SERVICE, answer, binary=True)
+            await site.miss(50)
+            site.cables["a"].mend()
+            await until(lambda: 69 in site.received, "the later readings")
+            await site["a"].publish("t", b"stored", qos=1)
+
+    run(story())
+
+
 @pytest.mark.parametrize(("more_s", "too_old"), [(-20, 2), (20, 3)])
 def test_hub_that_is_away_for_eight_days_gets_exactly_the_last_seven(tmp_path, more_s, too_old):
     """Of two readings a day, the third is some minutes younger than a week in the end, or older."""
