@@ -336,7 +336,7 @@ class Node:
         """Publish a message as `publish_nowait` does, and return once it is stored.
 
         It then survives a power cut, unless `durability` says less. Waits while a neighbour that reads is far behind,
-        and for a while if a reader of the delivery log is.
+        and for a while if a reader of the delivery log is that gets this topic.
 
         Raises:
             StoreFailed: The disk could not be written.
@@ -346,8 +346,8 @@ class Node:
         )
         await self.committed()
         await self._turn.wait_while_congested()
-        if qos and (ended := self._broker.log.pace.ended) is not None:
-            await ended.wait()
+        if qos:
+            await self._broker.log.pace.wait(topic)
         return clock
 
     async def committed(self) -> None:

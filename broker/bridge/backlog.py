@@ -155,6 +155,7 @@ class Backlog:
     def settle(self) -> None:
         """Move the position past the messages that are done."""
         done: list[Entry] = []
+        sent_bytes = 0
         while self._taken and self._taken[0].is_done:
             ticket = self._taken.popleft()
             entry = ticket.entry
@@ -163,12 +164,14 @@ class Backlog:
             elif self._gaps and ticket.fetch:
                 self._gaps.on_done(ticket.fetch, entry)
             if ticket.is_sent:
+                sent_bytes += entry.size_bytes
                 stream = stream_of(entry, is_kept=self.is_kept)
                 self._progress.on_sent(stream, entry.run, entry.clock)
         reader = self.reader
         if done:
             reader.advance(done)
-            self._log.pace.on_read(reader)
+        if sent_bytes:  # messages are also dropped while the broker is away
+            self._log.pace.on_read(reader, sent_bytes)
         if reader.waiting and not self._head and not self._taken and self._read_to >= reader.end:
             reader.lose_rest(self._read_to)
 

@@ -125,7 +125,7 @@ class DeliveryLog:
         entry.slots = slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
         entries.add(entry, size_bytes)
         if entry.qos and entry.origin == self.device:
-            self.pace.on_published(readers)
+            self.pace.on_published(readers, entry.topic, size_bytes)
 
     def lose(
         self, kind: Kind, name: str, messages: int, times_ms: tuple[int, int], cause: Cause

@@ -1,8 +1,9 @@
 """Slows this device's publishers before a reader that reads would lose messages to a full log.
 
 Decides: when acknowledgements wait. That is while a reader pins a large part of the log, and more than it did before;
-so one that returns to a long backlog and catches up holds up nobody. Publishers are never stopped: each wait ends,
-and a reader that has stopped reading causes none. Messages of other devices are not slowed.
+so one that returns to a long backlog and catches up holds up nobody. Only those wait who publish on its topics, and
+only if this device adds enough that waiting helps. Publishers are never stopped: each wait ends, and a reader that has
+stopped reading causes none. Messages of other devices are not slowed.
 
 Assumes: one event loop. No method raises.
 """
@@ -11,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,12 +25,25 @@ PINNED_PARTS: Final = 4
 """A reader may pin one of so many parts of the log. With more, it could be the largest of a few in a full one."""
 GROWTH_PARTS: Final = 64
 """Beyond that, its backlog may grow by one of so many parts: a burst. Guess."""
+OWN_PARTS: Final = 8
+"""This device may always publish one of so many parts of what a reader takes, however much others send. Guess."""
 STALLED_S: Final = 10.0
 """A reader that has taken nothing for so long does not read. Guess."""
 WAIT_S_MAX: Final = 2.0
 """The longest wait, as for a client that lags. Publishers then get their acknowledgements, and send one window more."""
 LOOK_S: Final = 0.01
 """Between two looks while they wait."""
+
+
+class _Reading(NamedTuple):
+    """A reader that reads."""
+
+    read_s: float
+    """When it last took something."""
+    least_bytes: int
+    """The fewest that have waited since it began to."""
+    own_bytes: int
+    """What this device has lately published for it beyond its part."""
 
 
 class Pace:
@@ -40,30 +54,40 @@ class Pace:
     """
 
     def __init__(self, bytes_max: Callable[[], int]) -> None:
-        self.hold: Callable[[bool], None] = lambda _: None
-        """Is called with whether clients' acknowledgements have to wait."""
-        self.ended: asyncio.Event | None = None
-        """Is set at the end of the present wait; None if there is none."""
+        self.topics: set[str] = set()
+        """Those whose publishers wait now. Is emptied at the end of each wait."""
+        self.on_ended: Callable[[], None] = lambda: None
+        """Is called then."""
+        self._ended = asyncio.Event()
         self._bytes_max = bytes_max
         self._timer: asyncio.TimerHandle | None = None
-        self._reading: dict[Reader, tuple[float, int]] = {}
-        """When each reader last took something, and the fewest bytes that have waited since it began to."""
+        self._reading: dict[Reader, _Reading] = {}
 
-    def on_read(self, reader: Reader) -> None:
-        """Note that the client or broker of a reader has taken messages."""
-        now_s, least_bytes = time.monotonic(), reader.waiting_bytes
-        if (before := self._reading.get(reader)) and now_s - before[0] < STALLED_S:
-            least_bytes = min(least_bytes, before[1])
-        self._reading[reader] = now_s, least_bytes
+    def on_read(self, reader: Reader, size_bytes: int) -> None:
+        """Note that the client or broker of a reader takes messages, and how much has left the log for it."""
+        now_s, least_bytes, own_bytes = time.monotonic(), reader.waiting_bytes, 0
+        if (before := self._reading.get(reader)) and now_s - before.read_s < STALLED_S:
+            least_bytes = min(least_bytes, before.least_bytes)
+            own_bytes = max(0, before.own_bytes - size_bytes // OWN_PARTS)
+        self._reading[reader] = _Reading(now_s, least_bytes, own_bytes)
 
-    def on_published(self, readers: list[Reader]) -> None:
+    def on_published(self, readers: list[Reader], topic: str, size_bytes: int) -> None:
         """Note that a message of this device at QoS 1 or 2 was logged for these readers."""
-        if self.ended is None and self._reading:
-            for reader in filter(self._is_overrun, readers):
-                self.ended = asyncio.Event()
-                self.hold(True)  # noqa: FBT003 - a callback
-                self._look(reader, time.monotonic() + WAIT_S_MAX)
-                break
+        for reader in readers if self._reading else ():
+            if (before := self._reading.get(reader)) is None:
+                continue
+            # The limit lets a flood be forgotten soon after its end.
+            own_bytes = min(before.own_bytes, 2 * self._bytes_max() // GROWTH_PARTS) + size_bytes
+            self._reading[reader] = _Reading(before.read_s, before.least_bytes, own_bytes)
+            if topic not in self.topics and self._is_overrun(reader):
+                self.topics.add(topic)
+                if self._timer is None:
+                    self._look(reader, time.monotonic() + WAIT_S_MAX)
+
+    async def wait(self, topic: str) -> None:
+        """Return when a publisher on a topic may go on."""
+        if topic in self.topics:
+            await self._ended.wait()
 
     def forget(self, reader: Reader) -> None:
         """Note that a reader has ended."""
@@ -74,14 +98,18 @@ class Pace:
         self._reading.clear()
         if self._timer is not None:
             self._timer.cancel()
-        self._release()
+            self._release()
 
     def _is_overrun(self, reader: Reader) -> bool:
-        if reader not in self._reading:
+        if (reading := self._reading.get(reader)) is None:
             return False
-        (read_s, least_bytes), bytes_max = self._reading[reader], self._bytes_max()
-        allowed_bytes = max(bytes_max // PINNED_PARTS, least_bytes + bytes_max // GROWTH_PARTS)
-        return reader.waiting_bytes > allowed_bytes and time.monotonic() - read_s < STALLED_S
+        bytes_max = self._bytes_max()
+        burst_bytes = bytes_max // GROWTH_PARTS
+        return (
+            reader.waiting_bytes > max(bytes_max // PINNED_PARTS, reading.least_bytes + burst_bytes)
+            and reading.own_bytes > burst_bytes
+            and time.monotonic() - reading.read_s < STALLED_S
+        )
 
     def _look(self, reader: Reader, until_s: float) -> None:
         if time.monotonic() < until_s and self._is_overrun(reader):
@@ -90,7 +118,7 @@ class Pace:
             self._release()
 
     def _release(self) -> None:
-        if self.ended is not None:
-            self.ended.set()
-            self.ended = None
-            self.hold(False)  # noqa: FBT003 - a callback
+        self.topics.clear()
+        self._ended.set()
+        self._ended, self._timer = asyncio.Event(), None
+        self.on_ended()

@@ -244,3 +244,17 @@ def test_absurd_claim_is_counted(fields):
     claims = Claims("a", 0)
     assert claims.on_claim("b", b'{"state":"active","connected":true,%s}' % fields, 0) is None
     assert claims.invalid == 1
+
+
+def test_broker_that_is_away_slows_nobody_when_messages_are_dropped():
+    async def scenario():
+        async with running() as gateway:
+            log = gateway.log
+            log.device, log.bytes_max = "x", 1_000
+            gateway.publish("no longer/sent", b"dropped")
+            await gateway.work()
+            assert not gateway.outward.waiting
+            gateway.publish("plain/x", bytes(log.bytes_max))
+            assert not log.pace.topics
+
+    asyncio.run(scenario())

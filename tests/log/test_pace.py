@@ -27,7 +27,7 @@ async def small_node(folder):
     await node.start()
     try:
         async with client(SimpleNamespace(port=node.port, broker=node), "all") as subscriber:
-            await subscriber.subscribe("#", 1)
+            await subscriber.subscribe("t", 1)
             yield node, subscriber
     finally:
         await node.stop()
@@ -66,12 +66,31 @@ def test_subscriber_that_never_reads_stops_no_publisher(tmp_path):
         async with small_node(tmp_path) as (node, _):
             log = node.clients.log
             await as_client(node)
-            waits = []
-            log.pace.hold = waits.append
-            await node.publish("t", b"later", qos=1)
-            assert not waits
+            node.publish_nowait("t", b"later", qos=1)
+            await node.committed()
+            assert not log.pace.topics
             await until(lambda: log.losses, "a full log")
             assert [(each.name, each.cause) for each in log.losses] == [("all", Cause.LOG_FULL)]
+
+    run(story())
+
+
+@pytest.mark.slow
+def test_publishers_on_other_topics_do_not_wait(tmp_path):
+    async def story():
+        async with small_node(tmp_path) as (node, _):
+            pace, loop = node.clients.log.pace, asyncio.get_running_loop()
+            async with client(SimpleNamespace(port=node.port, broker=node), "lamp") as raw:
+                publishing = asyncio.create_task(as_program(node))
+                await asyncio.sleep(3)  # at first all wait once, since its queue is full
+                await until(lambda: pace.topics, "a wait")
+                start_s = loop.time()
+                for _ in range(2):
+                    raw.send(packets.encode_publish("lamp", b"on", 1, packet_id=1))
+                    await raw.expect(packets.PUBACK)
+                    await node.publish("lamp", b"off", qos=1)
+                assert loop.time() - start_s < WAIT_S_MAX
+                publishing.cancel()
 
     run(story())
 
@@ -85,17 +104,31 @@ class Behind:
 def test_reader_that_catches_up_holds_up_nobody_and_one_that_stops_not_for_long():
     async def story():
         pace, reader = Pace(lambda: LOG_BYTES), Behind()
-        pace.on_read(reader)
+        pace.on_read(reader, 0)
         reader.waiting_bytes += 1_000
-        pace.on_published([reader])
-        assert pace.ended is None
+        pace.on_published([reader], "t", SIZE)
+        assert not pace.topics
         reader.waiting_bytes += LOG_BYTES // 10
         for _ in range(int(STALLED_S / WAIT_S_MAX)):
-            pace.on_published([reader])
-            assert pace.ended is not None
+            pace.on_published([reader], "t", SIZE)
+            assert pace.topics == {"t"}
             await asyncio.sleep(WAIT_S_MAX + 3 * LOOK_S)
-            assert pace.ended is None
-        pace.on_published([reader])
-        assert pace.ended is None
+            assert not pace.topics
+        pace.on_published([reader], "t", SIZE)
+        assert not pace.topics
+
+    run(story())
+
+
+def test_modest_publisher_does_not_wait_for_what_other_devices_send():
+    async def story():
+        pace, reader = Pace(lambda: LOG_BYTES), Behind()
+        for _ in range(1_000):
+            pace.on_read(reader, 1_000)
+            reader.waiting_bytes += 500
+            pace.on_published([reader], "t", 100)
+            assert not pace.topics
+        pace.on_published([reader], "t", SIZE)
+        assert pace.topics == {"t"}
 
     run(story())

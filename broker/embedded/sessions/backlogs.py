@@ -115,10 +115,9 @@ class Backlogs:
         """Note whether the client of a session reads. Read more if it `wants_more`, unless that has begun."""
         if session.reader is not None and session.output is not None:
             queued = len(session.queue.messages)
-            if queued < self._queued.get(
-                session, queued + 1
-            ):  # at first it may have had no time to
-                self._log.pace.on_read(session.reader)
+            # At first it counts as reading, since it may have had no time to.
+            if queued < self._queued.get(session, queued + 1):
+                self._log.pace.on_read(session.reader, 0)
             self._queued[session] = queued
         if session.wants_more and session not in self._filling:
             task = self._filling[session] = start_task(self._fill(session), "reading the log")
@@ -160,8 +159,9 @@ class Backlogs:
                 return
             # The reader was moved on meanwhile if the log is full.
             entries = [entry for entry in found.entries if entry.position >= reader.position]
+            before_bytes = reader.waiting_bytes
             reader.advance(entries)
-            self._log.pace.on_read(reader)
+            self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
             self._deliver(session, entries)
         if reader is None or not reader.waiting:
             self.forget(session)

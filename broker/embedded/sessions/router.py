@@ -142,7 +142,8 @@ class Router:
         self.log = DeliveryLog(log)
         self.log.on_lost, self.log.device = self._count_lost, device
         self.backlogs = Backlogs(self.log, self.trie.match, self.flush_session)
-        self.writes.fill, self.log.pace.hold = self.backlogs.fill, self.writes.hold_for_log
+        self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
+        self.log.pace.on_ended = self.writes.release_slowed
         self.reader_filters = 0  # those in the trie that are no subscriptions
         self._last_refusal = ""
         self._copies_max = limits.copies_max  # or 0 while memory is short

@@ -26,7 +26,8 @@ class WriteScheduler:
     """
 
     def __init__(self, request_flush: Callable[[], None], slices: TimeSlices) -> None:
-        self.lagging: set[Output | None] = set()  # whom publishers wait for; None: the log
+        self.lagging: set[Output] = set()  # connections that publishers wait for; see `Session`
+        self.slowed_topics: set[str] = set()  # whose publishers wait for the log; see `Pace`
         self.fill: Callable[[Session], None] = lambda _: None  # reads the log for a session
         self._request_flush = request_flush
         self._slices = slices
@@ -35,6 +36,7 @@ class WriteScheduler:
         self._continuation_scheduled = False  # whether a later turn continues with those
         self._prepared = False
         self._held_back: list[Session] = []  # their acknowledgements wait until no client lags
+        self._slowed: dict[Session, None] = {}  # theirs wait until no topic is slowed
         self._awaiting_sync: dict[Session, None] = {}  # theirs wait until the disk has synced
         self._durable = 0
         self._is_stored = True  # whether the last turn was
@@ -92,8 +94,9 @@ class WriteScheduler:
         for number, session in enumerate(dirty):
             session.dirty = False
             messages = not number or not self._slices.is_over()
-            session.flush(result, acknowledge=not hold_back, messages=messages)
-            if session.replies.held_back:
+            is_slowed = self._hold_if_slowed(session) if self.slowed_topics else False
+            session.flush(result, acknowledge=not (hold_back or is_slowed), messages=messages)
+            if session.replies.held_back and not is_slowed:
                 self._held_back.append(session)
             if session.replies.awaits_sync:
                 self._awaiting_sync[session] = None
@@ -116,9 +119,10 @@ class WriteScheduler:
         hold_back = self._is_congested or bool(self.lagging)
         waiting, self._awaiting_sync = self._awaiting_sync, {}
         for session in waiting:
-            session.replies.end_sync(durable, acknowledge=not hold_back)
+            is_slowed = self._hold_if_slowed(session) if self.slowed_topics else False
+            session.replies.end_sync(durable, acknowledge=not (hold_back or is_slowed))
             session.write_replies()
-            if session.replies.held_back:
+            if session.replies.held_back and not is_slowed:
                 self._held_back.append(session)
             if session.replies.awaits_sync:
                 self._awaiting_sync[session] = None
@@ -129,16 +133,18 @@ class WriteScheduler:
         if not self.lagging:
             self._release_acknowledgements()
 
-    def hold_for_log(self, holds: bool) -> None:  # noqa: FBT001 - a callback
-        """Hold acknowledgements back for a reader of the delivery log (`log/pace.py`), or no longer."""
-        if holds:
-            self.lagging.add(None)
-            return
-        # At once, since the next message may begin another wait before the next flush.
-        self.lagging.discard(None)
-        self._awaiting_sync.update(dict.fromkeys(self._held_back))
-        self._held_back.clear()
+    def release_slowed(self) -> None:
+        """Release what has waited for the log; at once, since the next message may begin another wait."""
+        self._awaiting_sync.update(self._slowed)
+        self._slowed.clear()
         self.on_synced(self._durable)
+
+    def _hold_if_slowed(self, session: Session) -> bool:
+        """Return whether a client has published on a topic that is slowed, and remember it then."""
+        if self.slowed_topics.isdisjoint(session.writable_topics):
+            return False
+        self._slowed[session] = None
+        return True
 
     def _merge_early_writes(self) -> None:
         for session in self._early_writes:
