@@ -92,9 +92,9 @@ class Holder:
 
     async def leave(self) -> None:
         """Let clients acknowledge what they have, disconnect them, and have the keeper make exact copies."""
-        connected = [each for each in self.sessions.values() if each.session.output is not None]
-        if not self.sessions or self._directory.keeper not in self._host.linked:
+        if not self.sessions or not await self.reports.find_keeper():
             return
+        connected = [each for each in self.sessions.values() if each.session.output is not None]
         for held in connected:
             held.session.window.messages_max = 0
         await wait_until(

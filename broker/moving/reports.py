@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from typing import TYPE_CHECKING
 
 from flockmq.broker.mesh.wire.hashes import text_hash
-from flockmq.broker.moving.host import NotMoved
+from flockmq.broker.moving.host import NotMoved, wait_until
 from flockmq.broker.moving.limits import (
+    ANSWER_S,
     ASK_AGAIN_S,
     KEEPER_AWAY_S,
     LAST_ANSWER_S,
@@ -69,6 +71,15 @@ class Reports:
             self._heard_s, self._is_reset = time.monotonic(), True
         if up:
             self.wake()
+
+    async def find_keeper(self) -> bool:
+        """Wait no longer for a keeper that is away, since the device stops. Return whether there is one soon."""
+        linked, directory = self._host.linked, self._directory
+        if directory.keeper and directory.keeper not in linked:
+            self._heard_s = -math.inf
+            self.wake()
+            await wait_until(lambda: not linked or directory.keeper in {"", *linked}, ANSWER_S)
+        return directory.keeper in linked
 
     async def run(self, has_sessions: Callable[[], bool]) -> None:
         """Report until cancelled."""

@@ -13,6 +13,7 @@ from flockmq.agent.cli.device.status import render
 from flockmq.agent.reports.report import node_report
 from flockmq.agent.reports.report_fields import DeviceReport
 from flockmq.broker.embedded.admission.admitted_client import AdmittedClient
+from flockmq.broker.errors import StoreFailed
 from flockmq.broker.identity.identity import Role
 from flockmq.broker.identity.users import User
 from flockmq.broker.log.losses import Cause
@@ -322,6 +323,25 @@ async def test_device_without_room_refuses_the_client_and_the_session_stays_whol
     with pytest.raises(Refusal, match="3"):
         await client.connect("b")
     assert await client.connect("a")
+    await asyncio.sleep(0.1)
+    assert client.got == [b"0"]
+
+
+@story
+async def test_device_with_a_full_disk_takes_no_session_away(site):
+    def fail(*_):
+        raise StoreFailed("the disk is full")
+
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    await site.publish("a", [b"0"])
+    site["b"]._commits._store.commit = fail
+    with pytest.raises(Refusal, match="3"):
+        await client.connect("b")
+    assert site.holders() == ["a"]
+    await site.kill("a")
+    assert await client.connect("b")  # now there is nothing to lose
     await asyncio.sleep(0.1)
     assert client.got == [b"0"]
 

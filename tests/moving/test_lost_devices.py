@@ -143,6 +143,34 @@ async def test_another_neighbour_gets_the_backlog_if_the_keeper_is_lost(site):
 
 
 @story
+async def test_device_that_stops_right_after_its_keeper_hands_over_to_another(site):
+    await site.boot("abc")
+    client, device = await site.subscribed("a"), target(site, "other")
+    await site.stop(site.keeper_of("a"))
+    await site.publish("a", [b"0"])
+    await site.stop("a")
+    await site.publish(device, [b"1"])
+    assert await client.connect(device)
+    await asyncio.sleep(0.1)
+    assert client.got == numbers(0, 2)
+
+
+@story
+async def test_new_device_takes_a_session_at_once_although_nobody_has_the_history(site):
+    await site.boot("ax")
+    client = await site.subscribed("a")
+    await site.publish("x", [b"0"])
+    await site.kill("x")
+    await client.leave()
+    await site.stop("a")
+    await site.boot("ab", 4)
+    began_s = time.monotonic()
+    assert await client.connect("b")
+    assert time.monotonic() - began_s < 0.5
+    assert site.lost("b") == []
+
+
+@story
 async def test_stale_device_that_returns_drops_its_session_and_can_get_it_back(site):
     await site.boot("ab")
     client = await site.subscribed("a")

@@ -1,0 +1,66 @@
+"""A session moves through a device of an earlier release, between real processes."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from flockmq.broker.mqtt import packets
+from tests.embedded.harness import RawClient, connect_packet
+from tests.program import broker
+from tests.releases import COMMITS, environment, old_broker
+from tests.waiting import DEADLINE_S
+
+
+async def connected(port, name, address="127.0.0.2"):
+    """Return a client with a persistent session, whether that was present, and CONNACK's code."""
+    streams = await asyncio.open_connection("127.0.0.1", port, local_addr=(address, 0))
+    client = RawClient(*streams)
+    client.send(connect_packet(name, clean=False))
+    return client, *await client.expect(packets.CONNACK)
+
+
+async def publish(client, topic, payload):
+    field = packets.string_field(topic)
+    client.send(packets.publish_frame(2, field, payload, 1))
+    await client.expect(packets.PUBACK)
+
+
+async def move(a, old, b):
+    local_a, *_ = await connected(a, "local", "127.0.0.1")
+    local_b, *_ = await connected(b, "local", "127.0.0.1")
+    # Messages that arrive show that all three are linked, and that earlier ones have arrived.
+    await local_b.subscribe("ready", 1)
+    async with asyncio.timeout(DEADLINE_S):
+        while not await local_b.messages():
+            await publish(local_a, "ready", b"")
+            await asyncio.sleep(0.1)
+    client, *_ = await connected(a, "c")
+    await client.subscribe("t", 1)
+    client.send(b"\xe0\0")
+    await client.closed()
+    await publish(local_a, "t", b"waits")
+    await publish(local_a, "ready", b"listed")
+    while (await local_b.publish())[2] != b"listed":
+        pass
+    async with asyncio.timeout(DEADLINE_S):
+        while (moved := await connected(b, "c"))[2]:
+            moved[0].writer.close()
+    assert moved[1] == 1
+    assert await moved[0].take(1) == [b"waits"]
+    at_old, is_present, _ = await connected(old, "c")
+    assert not is_present
+    for each in (local_a, local_b, client, moved[0], at_old):
+        each.writer.close()
+        with suppress(ConnectionError):
+            await each.writer.wait_closed()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", COMMITS)
+def test_session_moves_through_an_earlier_release_but_not_to_it(tmp_path, release):
+    env = environment(release, tmp_path / release)
+    with old_broker(env, tmp_path / "old") as (_, old):
+        link = "--neighbour", f"old=127.0.0.1:{old}"
+        with broker("--name", "a", *link) as (_, a), broker("--name", "b", *link) as (_, b):
+            asyncio.run(move(a, old, b))
