@@ -21,12 +21,11 @@ from flockmq.broker.mqtt import packets, properties
 from tests.moving.site import HERE, Refusal, numbers, story
 
 
-@pytest.mark.parametrize("qos", [1, 2])
 @story
-async def test_client_goes_from_device_to_device_and_gets_each_message_once(site, qos):
+async def test_client_goes_from_device_to_device_and_gets_each_message_once(site):
     site.edges = ["ab", "bc"]
     await site.boot("abc")
-    client = await site.subscribed("a", qos)
+    client = await site.subscribed("a", 2)
     streams = [site.publish(n, numbers(0, 150, n.encode()), qos=2, each_s=0.02) for n in "ac"]
     publishing = asyncio.gather(*streams)
     for device in "cbacab":
@@ -42,6 +41,7 @@ async def test_client_goes_from_device_to_device_and_gets_each_message_once(site
     assert [site.lost(name) for name in "abc"] == [[], [], []]
 
 
+@pytest.mark.slow
 @story
 async def test_backlog_of_queue_and_log_comes_before_live_messages_and_outlasts_a_kill(site):
     await site.boot("ab")

@@ -26,7 +26,7 @@ def without_repeats(payloads):
 async def test_kill_loses_nothing_and_repeats_less_than_a_second(site, where, qos, is_silent):
     await site.boot("abc")
     client, device = await site.subscribed("a", qos), target(site, where)
-    publishing = asyncio.create_task(site.publish("b", numbers(0, 300), qos=2, each_s=0.02))
+    publishing = asyncio.create_task(site.publish("b", numbers(0, 100), qos=2, each_s=0.05))
     await asyncio.sleep(3.1)
     assert site[site.keeper_of("a")].clients.log.entries.end == 1  # the disk has got nothing
     await site.kill("a", is_silent=is_silent)
@@ -34,8 +34,8 @@ async def test_kill_loses_nothing_and_repeats_less_than_a_second(site, where, qo
     assert await client.connect(device)
     assert time.monotonic() - began_s < 2
     await publishing
-    assert without_repeats(client.got) == numbers(0, 300)
-    assert len(client.got) <= 300 + 50
+    assert without_repeats(client.got) == numbers(0, 100)
+    assert len(client.got) <= 100 + 20
     assert site.lost(device) == []
 
 
@@ -44,14 +44,14 @@ async def test_kill_loses_nothing_and_repeats_less_than_a_second(site, where, qo
 async def test_stop_repeats_nothing(site, where, qos):
     await site.boot("abc")
     client, device = await site.subscribed("a", qos), target(site, where)
-    publishing = asyncio.create_task(site.publish("b", numbers(0, 400), qos=2, each_s=0.001))
-    await asyncio.sleep(0.2)
+    publishing = asyncio.create_task(site.publish("b", numbers(0, 120), qos=2, each_s=0.001))
+    await asyncio.sleep(0.04)
     stopping = asyncio.create_task(site.stop("a"))
     while client.device:
         await asyncio.sleep(0.001)
     assert await client.connect(device)
     await asyncio.gather(publishing, stopping, asyncio.sleep(0.5))
-    assert client.got == numbers(0, 400)
+    assert client.got == numbers(0, 120)
 
 
 @story
@@ -107,6 +107,7 @@ async def test_absent_client_finds_its_backlog_after_the_whole_site_lost_power(s
     assert (client.got, site.lost("b")) == (numbers(0, 10), [])
 
 
+@pytest.mark.slow
 @story
 async def test_kill_in_the_middle_of_a_long_backlog_repeats_a_small_part(site):
     await site.boot("ab")

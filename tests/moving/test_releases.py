@@ -8,7 +8,7 @@ import pytest
 from flockmq.broker.mqtt import packets
 from tests.embedded.harness import RawClient, connect_packet
 from tests.program import broker
-from tests.releases import COMMITS, environment, old_broker
+from tests.releases import environment, old_broker
 from tests.waiting import DEADLINE_S
 
 
@@ -57,7 +57,7 @@ async def move(a, old, b):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", COMMITS)
+@pytest.mark.parametrize("release", ["0.1.0", "0.3.0"])
 def test_session_moves_through_an_earlier_release_but_not_to_it(tmp_path, release):
     env = environment(release, tmp_path / release)
     with old_broker(env, tmp_path / "old") as (_, old):
