@@ -106,6 +106,9 @@ class _Subscriber:
                 if not data:
                     break
                 self._writer.write(b"".join(self._answer(*each) for each in parser.packets(data)))
+
+    def close(self) -> None:
+        """End its connection."""
         self._writer.close()
 
     @property
@@ -163,9 +166,11 @@ async def _start(processes: Processes) -> list[RoleProcess]:
 async def _move(result: BenchResult, how: str, count: int) -> None:
     async def follow(subscriber: _Subscriber, then: RoleProcess) -> None:
         await subscriber.receive(count)
+        subscriber.close()
         if not await subscriber.connect(then.opened):
             result.problems.append(f"after a {how}, a session is not present on {then.name}")
         await subscriber.receive(count)
+        subscriber.close()
 
     async with Processes() as processes:
         first, *others = await _start(processes)
@@ -206,6 +211,7 @@ async def _cost(address: str, count: int) -> dict[str, float]:
             devices[1].ask("publish", count=count, in_groups=True), subscriber.receive(count)
         )
         after = await spent()
+        subscriber.close()
     traffic, written, cpu_s = ((a - b) / count for a, b in zip(after, before, strict=True))
     latency_s = statistics.median(came - made for made, came in subscriber.times_s.values())
     return {
