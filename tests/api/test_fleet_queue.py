@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from flockmq.broker.embedded.shares.notice import ShareNotice
 from flockmq.testing import LocalFleet, run, until
 
 TASKS = "$share/robots/tasks/+"
@@ -271,5 +272,31 @@ def test_jobs_go_on_here_if_the_robot_that_was_given_them_has_not_taken_them():
             for each in late:
                 shares.on_notice(*each)
             assert await robots.finish(40) == set()
+
+    run(story())
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("leaves", [False, True])
+def test_older_report_of_another_robot_takes_no_job_that_was_reported_since(leaves):
+    """That robot leaves the job to the newer report, which came with its copy, so both would wait."""
+
+    async def story():
+        async with LocalFleet("a", "b") as fleet:
+            jobs = fleet["a"].messages(TASKS)
+            await fleet["a"].publish("tasks/1", "paint", qos=1)
+            await anext(jobs)
+            await asyncio.sleep(3)
+            async with fleet["b"].messages(TASKS):
+                before = fleet["b"].clock()
+                await asyncio.sleep(0.1)
+                shares = fleet["a"].clients.shares
+                ((key, group),) = shares._groups.items()
+                ((origin, clock),) = group._held
+                if leaves:
+                    jobs.abandon()
+                    await asyncio.sleep(0.01)
+                shares.on_notice(ShareNotice(clock=before, taken={key: {origin: [clock]}}), "b")
+                assert group._held[origin, clock].responsible != "b"
 
     run(story())

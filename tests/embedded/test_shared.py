@@ -367,3 +367,15 @@ async def test_device_does_not_claim_a_message_that_it_has_just_left_to_another(
         shares.on_notice(ShareNotice(clock=now + 2, taken=ids), "y")
         shares.report()
         assert not any(notice.taken for notice in told)
+
+
+async def test_message_that_is_done_is_not_taken_from_a_second_copy():
+    async with running() as node, client(node) as one:
+        await one.subscribe(JOBS, 1)
+        shares = node.broker._router.shares
+        ((key, group),) = shares._groups.items()
+        job = SharedMessage(("x", 1), 2, packets.string_field("jobs/a"), b"", b"")
+        shares.on_notice(ShareNotice(done={key: {"x": [1]}}), "x")
+        for device in "yz":
+            shares.on_notice(ShareNotice(moved=[MovedMessage(key, *job.stored())]), device)
+        assert group.is_empty

@@ -36,6 +36,7 @@ class SharedMessage:
         "message_id",
         "passed_on",
         "payload",
+        "reported",
         "responsible",
         "serial",
         "topic_field",
@@ -56,9 +57,8 @@ class SharedMessage:
         self.passed_on = passed_on  # MQTT 5 properties
         self.responsible = WAITS  # the device that hands it out; empty if no member is connected
         self.claimed = 0  # the hybrid clock at which that device reported to have it; 0: not yet
-        self.is_offered = (
-            False  # whether this device has given it to that one, which has not reported it yet
-        )
+        self.is_offered = False  # whether that device was given it, and has not reported it yet
+        self.reported = 0  # the hybrid clock at which this device last reported to have it
         self.attempt = 0  # devices that should have handed it out and did not
         self.check_s = 0.0  # when to check it again; 0: not planned
         self.serial = 0  # in the journal; 0: not stored

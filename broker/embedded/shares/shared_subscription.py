@@ -199,9 +199,9 @@ class SharedSubscription:
     def offer(self, message: SharedMessage, *, late: bool) -> None:
         """Take a message that matches. `late`: it was repaired, so others may have it or have finished it."""
         message_id = message.message_id
-        early = self._early.pop(message_id, None)
-        if message_id in self._held or early == _DONE:
+        if message_id in self._held or self._early.get(message_id) == _DONE:  # more copies may come
             return
+        early = self._early.pop(message_id, None)
         if not message.qos:
             if self._choose(message) == self._device:
                 self._hand_to_next(message)
@@ -298,17 +298,13 @@ class SharedSubscription:
         message.responsible = self._choose(message)
         message.check_s = 0.0
         if message.responsible == self._device and message.attempt:
-            self._take_over(message)
+            self.taken.append(message.message_id)
+            self._check_at(message, time.monotonic() + TAKE_OVER_S)
         elif message.responsible == self._device:
             self._ready.append(message)
             self._unclaimed[message.message_id] = time.monotonic()
         elif message.responsible:
             self._check_at(message, time.monotonic() + UNCLAIMED_S)
-
-    def _take_over(self, message: SharedMessage) -> None:
-        """Report to have a message, and hand it out unless a later report comes."""
-        self.taken.append(message.message_id)
-        self._check_at(message, time.monotonic() + TAKE_OVER_S)
 
     def hand_out(self) -> None:
         """Give waiting messages to members that are free."""
@@ -439,6 +435,8 @@ class SharedSubscription:
         if message is None:
             if self._early.get(message_id) != _DONE:
                 self._note_early(message_id, (clock, device))
+        elif (clock, device) < (message.reported, self._device):
+            return  # that device leaves it to this one's report
         elif (clock, device) > (message.claimed, message.responsible):
             message.claimed, message.responsible, message.is_offered = clock, device, False
             self._unclaimed.pop(message_id, None)
@@ -450,7 +448,8 @@ class SharedSubscription:
         """Note that the other devices learn which messages this device has."""
         for message_id in message_ids:
             if self._is_here(message_id):
-                self._held[message_id].claimed = clock
+                message = self._held[message_id]
+                message.claimed = message.reported = clock
 
     def check(self) -> bool:
         """Assign the messages whose time has come, and note what to report. Returns whether there are more."""
@@ -511,20 +510,21 @@ class SharedSubscription:
         is_late = self.members.came_after(heir, message_id[1]) or (among and heir not in among)
         return heir if is_late and heir != self._device and heir in self._divisions else ""
 
-    def give(self, message_id: MessageId, device: str, clock: int) -> None:
-        """Leave a message to another device, and take it back unless that reports to have it."""
-        self.on_given(message_id, device, clock)
+    def on_given(self, message_id: MessageId, device: str, clock: int) -> None:
+        """Leave a message to a device, which may be this one, since the one that had it has decided so.
+
+        Unless that device reports to have it, it is assigned anew.
+        """
+        self.on_taken(message_id, device, clock + 1)
         message = self._held.get(message_id)
-        if message is not None and message.responsible == device:
+        if message is None or message.responsible != device:
+            return
+        if device == self._device:
+            self.taken.append(message_id)
+            self._check_at(message, time.monotonic())
+        elif message.claimed == clock + 1:  # otherwise its report has come first
             message.is_offered = True
             self._check_at(message, time.monotonic() + UNCLAIMED_S)
-
-    def on_given(self, message_id: MessageId, device: str, clock: int) -> None:
-        """Leave a message to a device, which may be this one, since the one that had it has decided so."""
-        self.on_taken(message_id, device, clock + 1)
-        if device == self._device and self._is_here(message_id):
-            self.taken.append(message_id)  # for the giver, and devices of earlier releases
-            self._check_at(self._held[message_id], time.monotonic())
 
     def _is_here(self, message_id: MessageId) -> bool:
         message = self._held.get(message_id)
@@ -534,14 +534,11 @@ class SharedSubscription:
         if message.responsible == self._device:
             self._ready.append(message)
             return
-        if message.is_offered:
-            message.responsible, message.is_offered = self._device, False
-            self._take_over(message)
-            return
         if message.claimed:
-            if 0 < self.members.since(message.responsible) <= message.claimed + LEAD:
+            since = self.members.since(message.responsible)
+            if 0 < since <= message.claimed + LEAD and not message.is_offered:
                 return  # that device has it
-            message.claimed = message.attempt = 0
+            message.claimed, message.attempt, message.is_offered = 0, 0, False
         elif now_s < self.settles_s:
             self._check_at(message, self.settles_s)
             return

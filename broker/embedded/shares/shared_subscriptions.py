@@ -575,9 +575,10 @@ class SharedSubscriptions:
         )
         if not self._notify(notice, 1):
             return  # they stay here
+        group.on_reported((each.message_id for each in found), now)
         for heir, message_ids in given.items():
             for message_id in message_ids:
-                group.give(message_id, heir, now)
+                group.on_given(message_id, heir, now)
 
     def _copy_for_absent(self, key: str, group: SharedSubscription) -> None:
         """Copy what waits for absent members here to devices whose connected members came later."""
