@@ -24,7 +24,9 @@ from typing import Any, Final
 from bench.common.node_role import NodeRole
 from bench.common.processes import BenchFailed, Processes, RoleProcess
 from bench.common.result import BenchResult
+from bench.common.waiting import until
 from flockmq.broker.mqtt import packets
+from flockmq.broker.mqtt.bodies import REFUSED_UNAVAILABLE
 from flockmq.broker.store.store import JOURNAL
 
 __all__ = ["Device", "run"]
@@ -36,7 +38,7 @@ ELSEWHERE: Final = "127.0.0.2"
 SILENCE_S: Final = 30.0
 """After so long without a message, the others count as missing."""
 SETTLE_S: Final = 1.5
-"""For the copies of new sessions."""
+"""Until devices that have met send no more about that."""
 
 
 class Device(NodeRole):
@@ -65,6 +67,10 @@ class Device(NodeRole):
         written = sum(len(path.read_bytes().rstrip(b"\0")) for path in journals)
         return [sent, written, time.process_time()]
 
+    async def copied(self, *, count: int) -> None:
+        """Return when so many sessions have a copy."""
+        await until(lambda: self.node.statistics().broker.log.movable.copied >= count)
+
     async def stop(self) -> None:
         """Stop properly."""
         await self.node.stop()
@@ -84,11 +90,16 @@ class _Subscriber:
     async def connect(self, port: int) -> bool:
         """Return whether its session is present. If not, subscribe."""
         self.connected_s = time.monotonic()
-        self._reader, self._writer = await asyncio.open_connection(
-            HERE, port, local_addr=(self._address, 0)
-        )
-        self._writer.write(packets.encode_connect(self._name, 0, clean_session=False))
-        *_, is_present, code = await self._reader.readexactly(4)
+        while True:
+            self._reader, self._writer = await asyncio.open_connection(
+                HERE, port, local_addr=(self._address, 0)
+            )
+            self._writer.write(packets.encode_connect(self._name, 0, clean_session=False))
+            *_, is_present, code = await self._reader.readexactly(4)
+            if code != REFUSED_UNAVAILABLE or time.monotonic() - self.connected_s > SILENCE_S:
+                break
+            self.close()
+            await asyncio.sleep(1)
         if code:
             raise BenchFailed(f"{self._name} is refused with {code}")
         if not is_present:
@@ -177,7 +188,7 @@ async def _move(result: BenchResult, how: str, count: int) -> None:
         ways = [(_Subscriber(f"{o.name}{qos}", qos), o) for qos in (1, 2) for o in others]
         for subscriber, _ in ways:
             await subscriber.connect(first.opened)
-        await asyncio.sleep(SETTLE_S)
+        await first.ask("copied", count=len(ways))
         running = asyncio.gather(
             others[0].ask("publish", count=count), *(follow(*way) for way in ways)
         )

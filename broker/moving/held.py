@@ -60,6 +60,8 @@ class Held:
         """Whether the keeper must hear of it, even if no message is done."""
         self.verdict = Verdict.MISSING
         """The keeper's last one, or WAITING if messages have come since."""
+        self.copied_version: int | None = None
+        """That of the last report."""
         self.done: Vector = {}
         self.reported: Vector = {}
         """The last `done` that the keeper has."""
@@ -81,6 +83,11 @@ class Held:
         if self._version is None:
             self._version = version_of(self.session.subscriptions)
         return self._version
+
+    @property
+    def is_copied(self) -> bool:
+        """Whether the keeper has said that it has a copy with these filters."""
+        return self.verdict < Verdict.MISSING and self.copied_version == self.version
 
     @property
     def standing(self) -> Standing:

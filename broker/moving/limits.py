@@ -9,8 +9,10 @@ CONNECT_S: Final = 5.0
 """How long it waits for its session; then it is told to try again. Many clients give up soon after. Guess."""
 ANSWER_S: Final = 1.0
 """How long the holder may take to answer before the copy is used: half of the 2 s that a move may take."""
+LOST_ANSWER_S: Final = 0.3
+"""The same if the link to the holder has just ended, so it is probably dead. A way through others is quicker."""
 LAST_ANSWER_S: Final = 3.0
-"""The same for the last device that has the session. Without it, the client begins a new one."""
+"""The same for the last device that has the session. Then the client begins a new one. A neighbour has CALL_S."""
 PROBE_S: Final = 1.25
 """How long a connection has to show that it lives. The kernel probes it after a second of silence."""
 START_S: Final = 3.0

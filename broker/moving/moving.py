@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from itertools import takewhile
 from typing import TYPE_CHECKING
 from weakref import WeakSet
@@ -19,6 +20,7 @@ from weakref import WeakSet
 from flockmq.broker.embedded.sessions.client_notice import MOVING_LIST, MOVING_PART
 from flockmq.broker.embedded.shares.shared_subscriptions import PREFIX
 from flockmq.broker.errors import StoreFailed
+from flockmq.broker.links.links import LINKS_MAX
 from flockmq.broker.log.losses import Cause, Kind, Movable
 from flockmq.broker.moving.arrival import doubtful_ids, name_losses, open_session
 from flockmq.broker.moving.channel import Channel
@@ -29,8 +31,16 @@ from flockmq.broker.moving.holder import Holder, key_of
 from flockmq.broker.moving.host import NotMoved, wait_until
 from flockmq.broker.moving.keeper import Keeper
 from flockmq.broker.moving.lender import Lender
-from flockmq.broker.moving.limits import ANSWER_S, CONNECT_S, FETCHES_MAX, LAST_ANSWER_S, START_S
-from flockmq.broker.moving.wire import Ask, Has, Open, Report, Row, Verdict
+from flockmq.broker.moving.limits import (
+    ANSWER_S,
+    CALL_S,
+    CONNECT_S,
+    FETCHES_MAX,
+    LAST_ANSWER_S,
+    LOST_ANSWER_S,
+    START_S,
+)
+from flockmq.broker.moving.wire import Ask, Has, Open, Report, Row
 
 if TYPE_CHECKING:
     from flockmq.broker.embedded.admission.admitted_client import AdmittedClient
@@ -59,6 +69,8 @@ class Moving:
         self._failed: WeakSet[asyncio.Task[None]] = WeakSet()
         self._mending = asyncio.Semaphore(FETCHES_MAX)
         self._gaps = 0
+        self._lost: deque[str] = deque(maxlen=LINKS_MAX)
+        """The last neighbours whose links have ended, and are not up again."""
         self.keeps_copies = True
         """Whether neighbours may choose this device as their keeper."""
         self.directory.on_notice = self._on_notice
@@ -81,11 +93,14 @@ class Moving:
 
     def on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called for each link
         """Note that the link to a neighbour came up or went down."""
+        if peer in self._lost:
+            self._lost.remove(peer)
         if up:
             self._host.linked.add(peer)
             self.directory.on_link_up()
         else:
             self._host.linked.discard(peer)
+            self._lost.append(peer)
             self.keeper.on_link_down(peer)
         self.holder.reports.on_link(peer, up=up)
 
@@ -120,7 +135,7 @@ class Moving:
         """Return how many sessions can move, and how many of them have a copy."""
         keeper, sessions = self.directory.keeper, self.holder.sessions.values()
         is_there = keeper in self._host.linked
-        copied = sum(is_there and held.verdict < Verdict.MISSING for held in sessions)
+        copied = sum(is_there and held.is_copied for held in sessions)
         return Movable(len(sessions), copied, keeper if copied else "", len(self.keeper.copies))
 
     def on_message(self, payload: bytes, sender: str) -> None:
@@ -195,7 +210,7 @@ class Moving:
             if source == self._host.device:
                 await self._take_copy(request, newest.epoch)
                 return
-            seconds = LAST_ANSWER_S if source == sources[-1] else ANSWER_S
+            seconds = self._patience_s(source, is_last=source == sources[-1])
             try:
                 has = await self._channel.call(source, Ask(request.line), bool, seconds)
             except NotMoved:
@@ -214,6 +229,12 @@ class Moving:
             self._host.log.lose(Kind.CLIENT, request.name, 0, (now_ms, now_ms), Cause.UNREACHABLE)
         elif now:
             raise NotMoved("it has moved meanwhile")
+
+    def _patience_s(self, source: str, *, is_last: bool) -> float:
+        """Return how long a device may take to say that it has a session."""
+        if is_last:
+            return CALL_S if source in self._host.linked else LAST_ANSWER_S
+        return LOST_ANSWER_S if source in self._lost else ANSWER_S
 
     async def _mend(self, request: Open) -> None:
         """Replace a session of this device by its copy, if that has messages that the mesh has given up here."""

@@ -160,8 +160,8 @@ class Reports:
         verdicts: list[Verdict] = await self._channel.call(
             keeper, report, list[Verdict], LAST_ANSWER_S
         )
-        for (held, done), verdict in zip(due, verdicts, strict=False):
-            held.verdict = verdict
+        for (held, done), sent, verdict in zip(due, report.sessions, verdicts, strict=False):
+            held.verdict, held.copied_version = verdict, sent.version
             held.pauses_until_s = now_s + KEEPER_AWAY_S * (verdict is Verdict.NO_ROOM)
             held.reported = done if verdict < Verdict.MISSING and not held.is_changed else {}
             if verdict < Verdict.MISSING and not held.is_changed:

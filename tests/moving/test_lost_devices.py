@@ -8,7 +8,7 @@ import pytest
 
 from flockmq.broker.log.losses import Cause, Kind
 from flockmq.broker.mqtt import packets
-from tests.moving.site import numbers, story
+from tests.moving.site import Refusal, numbers, story
 
 
 def target(site, where):
@@ -292,6 +292,9 @@ async def test_client_whose_session_nobody_can_give_is_told_so_and_the_old_one_s
     await client.leave()
     await site.publish("a", [b"0"])
     site.cut(device)
+    with pytest.raises(Refusal, match="3"):  # its neighbours may only be slow
+        await client.connect(device)
+    await asyncio.sleep(2)
     assert await client.connect(device) is False
     assert site.lost(device) == [(0, Cause.UNREACHABLE)]
     await site.heal()

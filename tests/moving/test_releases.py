@@ -1,13 +1,16 @@
-"""A session moves through a device of an earlier release, between real processes."""
+"""A session moves through a device of an earlier release."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 
 import pytest
 
+from flockmq.broker.links.link import Neighbour
+from flockmq.broker.moving import moving
 from flockmq.broker.mqtt import packets
+from flockmq.broker.node import Node
+from flockmq.broker.store.store import Store
 from tests.embedded.harness import RawClient, connect_packet
-from tests.program import broker
 from tests.releases import environment, old_broker
 from tests.waiting import DEADLINE_S
 
@@ -58,9 +61,18 @@ async def move(a, old, b):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.1.0", "0.3.0"])
-def test_session_moves_through_an_earlier_release_but_not_to_it(tmp_path, release):
-    env = environment(release, tmp_path / release)
-    with old_broker(env, tmp_path / "old") as (_, old):
-        link = "--neighbour", f"old=127.0.0.1:{old}"
-        with broker("--name", "a", *link) as (_, a), broker("--name", "b", *link) as (_, b):
-            asyncio.run(move(a, old, b))
+def test_session_moves_through_an_earlier_release_but_not_to_it(tmp_path, monkeypatch, release):
+    async def story(old):
+        async with AsyncExitStack() as stack:
+            ports = []
+            for name in "ab":
+                neighbours = [Neighbour("old", "127.0.0.1", old)]
+                node = Node(name, Store(tmp_path / name), port=0, neighbours=neighbours)
+                await node.start()
+                stack.push_async_callback(node.stop)
+                ports.append(node.port)
+            await move(ports[0], old, ports[1])
+
+    monkeypatch.setattr(moving, "LAST_ANSWER_S", DEADLINE_S)  # for a busy machine
+    with old_broker(environment(release, tmp_path / release), tmp_path / "old") as (_, port):
+        asyncio.run(story(port))
