@@ -8,8 +8,8 @@ calls, so heartbeats and other work at the same time do not count. Unlike times,
 `--only calls` also lists the functions in the order of their first call.
 
 Why `broker_lines` misses its target: 58 % are code, 8 % imports, 18 % docstrings and comments, and 16 % blank. Release
-0.3.0 had 40,000, and features came since, above all the delivery log. To reach it, all of these would have to go, and
-also bridges, hubs and shared subscriptions.
+0.3.0 had 40,000, and features came since, above all sessions that move and the delivery log. To reach it, all of these
+would have to go, and also bridges, hubs, shared subscriptions and discovery.
 """
 
 from __future__ import annotations
