@@ -12,7 +12,7 @@ PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
 # The quick tests wait more.
 QUICK := -n $(shell expr 3 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
 HERE := not docker and not tflite_runtime
-BENCHMARKS := path reading chain fleet overhead heal slow idle memory watched placement durability backlog outage broker mqtt5 tags attacks infer models together results learn
+BENCHMARKS := path reading chain fleet overhead heal slow idle memory watched placement durability backlog outage moving clients broker mqtt5 tags attacks infer models together results learn
 
 # Otherwise each process that a test starts compiles the source again, in half a second.
 unexport PYTHONDONTWRITEBYTECODE

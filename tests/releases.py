@@ -4,12 +4,11 @@ import contextlib
 import os
 import subprocess
 import sys
-import tarfile
-from io import BytesIO
 from pathlib import Path
 
 import pytest
 
+from bench.common.archives import unpack
 from tests.program import started
 
 ROOT = Path(__file__).parents[1]
@@ -29,8 +28,7 @@ def environment(release, folder):
     )
     if packed.returncode:
         pytest.skip("needs the history of the repository")
-    with tarfile.open(fileobj=BytesIO(packed.stdout)) as archive:
-        archive.extractall(folder, filter="data")
+    unpack(packed.stdout, folder)
     paths = os.pathsep.join((f"{folder}/{NAMES}", str(folder)))
     return os.environ | {"PYTHONPATH": paths, "RELEASE": release}
 

@@ -14,7 +14,6 @@ The wire format has tests of its own, in `tests/mesh/test_golden.py`.
 import importlib
 import inspect
 import re
-import tarfile
 from contextlib import closing
 from importlib.util import find_spec
 from pathlib import Path
@@ -22,6 +21,7 @@ from pathlib import Path
 import pytest
 import typer.main
 
+from bench.common.archives import unpack
 from flockmq.agent.cli.commands import program
 from flockmq.agent.config.config import load
 from flockmq.agent.history.file import HistoryFile
@@ -159,8 +159,7 @@ def test_device_toml_of_release_0_3_0_has_the_same_meaning():
 
 @pytest.fixture
 def folders(tmp_path):
-    with tarfile.open(RELEASE / "folders.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack((RELEASE / "folders.tar.gz").read_bytes(), tmp_path)
     return tmp_path
 
 
@@ -215,8 +214,7 @@ def test_packed_models_and_manifest_history_of_the_release_are_read(folders):
 
 
 def test_state_of_release_0_3_0_is_restored(tmp_path):
-    with tarfile.open(DATA / "release-0.3.0" / "folders.tar.gz") as archive:
-        archive.extractall(tmp_path, filter="data")
+    unpack((DATA / "release-0.3.0" / "folders.tar.gz").read_bytes(), tmp_path)
     state = tmp_path / "state-lot-1"
     with closing(Store(state)) as store:
         restored = store.boot()

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import tarfile
-from io import BytesIO
 from typing import TYPE_CHECKING, Final
 
 from bench.brokers.brokers import PlainBroker
+from bench.common.archives import unpack
 from bench.common.compiled import ROOT
 from bench.common.processes import free_port, program
 
@@ -50,6 +49,5 @@ def _extract_release(folder: Path) -> str | None:
     )
     if packed.returncode:
         return "needs the history of the repository"
-    with tarfile.open(fileobj=BytesIO(packed.stdout)) as archive:
-        archive.extractall(folder, filter="data")
+    unpack(packed.stdout, folder)
     return None

@@ -68,9 +68,11 @@ FLOODS = {
     "deep filters full of wildcards": "embedded/test_bounds",
     "retained values on ever new topics": "node/test_clients_wait mesh/test_retained_full",
     "invalid names": "embedded/conformance/test_strings embedded/test_packets",
+    "false claims to have sent a [bridge's messages](delivery-log.md#bridges)": "foreign/test_bridge_progress",
+    "endless answers for a [gap](delivery-log.md#gaps)": "foreign/test_bridge_gaps",  # not prevented
     "subscribers that never read": "embedded/test_slow_clients embedded/test_handshakes",
 }
-"""Tests in addition to bench/test_attacks, which runs all of these attacks."""
+"""Tests in addition to bench/test_attacks, which runs the attacks on the broker."""
 
 
 @pytest.mark.parametrize(("heading", "table"), [("## Threats", THREATS), ("### Floods", FLOODS)])

@@ -60,6 +60,9 @@ async def test_session_from_before_a_restart_gets_changes(monkeypatch) -> None:
     async with running() as node, client(node, "tool", clean=False) as tool:
         await tool.subscribe("$SYS/broker/bytes/received")
         async with restart(node) as again, client(again, "tool", clean=False) as back:
+            back.send(
+                publish("t", b"x")
+            )  # its CONNECT may have been counted before it was admitted
             assert (await back.publish())[1] == "$SYS/broker/bytes/received"
 
 

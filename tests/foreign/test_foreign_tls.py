@@ -19,7 +19,7 @@ from flockmq.broker.mqtt.client.tls import foreign_context
 from flockmq.broker.runtime.host_lookup import Lookup
 from tests.foreign.brokers import free_port, needs_mosquitto
 from tests.foreign.certificates import DAY, Authority
-from tests.node.fleet import Listener, established
+from tests.node.fleet import established
 from tests.waiting import DEADLINE_S, until
 
 LISTENERS = {
@@ -227,11 +227,13 @@ in = [{{ filter = "machines/#" }}]
         await until(
             lambda: "active" in [d.report()["bridges"][0]["state"] for d in devices], "the bridge"
         )
-        received = Listener(other.node)
-        arguments = ["-p", str(ports["plain"]), "-t", "machines/press", "-m", "12", "-q", "1"]
+        # Retained, since the other device may yet take over.
+        arguments = ["-p", str(ports["plain"]), "-t", "machines/press", "-m", "12", "-q", "1", "-r"]
         machine = await asyncio.create_subprocess_exec("mosquitto_pub", *arguments)
         await machine.wait()
-        await until(lambda: received.payloads("machines/press") == [b"12"], "the machine's message")
+        await until(
+            lambda: other.node.retained_value("machines/press") == b"12", "the machine's message"
+        )
         for device in devices:
             await device.stop()
 

@@ -82,9 +82,16 @@ def test_connack_has_the_brokers_limits():
     client = answered(packets.encode_connack(0, LIMITS, session_present=True))
     assert client.mqtt5
     assert client.session_present
-    assert client.connack[2:] == (3, 500, True, 2, "fine")
+    assert client.connack[2:] == (3, 500, True, 2, "fine", True)
     others = b"\x24\1\x25\0\x28\1\x29\1\x2a\0\x12\0\1x\x26\0\1a\0\1b\x1c\0\1y"
-    assert read_connack(b"\0\0" + p.with_length(others))[2:] == (0xFFFF, 0xFFFFFFFF, False, 1, "")
+    assert read_connack(b"\0\0" + p.with_length(others))[2:] == (
+        0xFFFF,
+        0xFFFFFFFF,
+        False,
+        1,
+        "",
+        True,
+    )
     for invalid in (b"", b"\x21\0\0", b"\x27\0", b"\x7f\0", b"\x1f\0\5x"):
         with pytest.raises(MalformedPacket):
             read_connack(b"\0\0" + p.with_length(invalid) if invalid else b"\0\0")

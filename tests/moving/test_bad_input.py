@@ -1,13 +1,13 @@
 """What a faulty device sends about sessions does no harm, and what was stored opens."""
 
 import asyncio
-import tarfile
 from itertools import pairwise
 from pathlib import Path
 
 import msgspec
 import pytest
 
+from bench.common.archives import unpack
 from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC, MOVING_PART
 from flockmq.broker.log.entry import Entry
 from flockmq.broker.moving.host import NotMoved
@@ -119,8 +119,7 @@ async def test_session_with_invalid_messages_or_filters_is_not_taken(site, answe
 @story
 async def test_stored_session_and_copy_open(site, device):
     """Both devices were stopped while the client had not answered two of three messages."""
-    with tarfile.open(STORED) as archive:
-        archive.extractall(site.folder, filter="data")
+    unpack(STORED.read_bytes(), site.folder)
     await site.boot(device + "c", 2)
     client = site.client()
     assert await client.connect("c")
