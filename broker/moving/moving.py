@@ -116,8 +116,12 @@ class Moving:
             if name not in self._host.router.sessions and self.directory.lines(key):
                 self._begin(Open(name, key, 0, address))
         if (task := self._arriving.get(name)) is not None:
+            if clean:
+                task.cancel()
             await asyncio.wait([task], timeout=CONNECT_S)
-            if not task.done() or task.cancelled() or task.exception() or task in self._failed:
+            if not task.done():
+                return False
+            if not clean and (task.cancelled() or task.exception() or task in self._failed):
                 return False
         return not self.holder.is_leaving
 
@@ -184,7 +188,9 @@ class Moving:
 
     def _begin(self, request: Open) -> None:
         if request.name not in self._arriving:
-            self._arriving[request.name] = self._host.spawn(self._arrive(request))
+            task = self._arriving[request.name] = self._host.spawn(self._arrive(request))
+            # Not in the task, which may be cancelled before it begins.
+            task.add_done_callback(lambda _: self._arriving.pop(request.name))
 
     async def _arrive(self, request: Open) -> None:
         try:
@@ -194,8 +200,6 @@ class Moving:
             logger.log(level, "the session of %s cannot be fetched: %s", request.name, error)
             if request.address:
                 self._failed.add(self._arriving[request.name])
-        finally:
-            del self._arriving[request.name]
 
     async def _find(self, request: Open) -> None:
         """Fetch the newest session with a name, from the first device that answers."""
@@ -239,9 +243,10 @@ class Moving:
     async def _mend(self, request: Open) -> None:
         """Replace a session of this device by its copy, if that has messages that the mesh has given up here."""
         async with self._mending:
-            if (held := self.holder.sessions.get(request.name)) is None:
+            held, keeper = self.holder.sessions.get(request.name), self.directory.keeper
+            if held is None or keeper not in self._host.linked:
                 return
-            session, visit, keeper = held.session, held.visit, self.directory.keeper
+            session, visit = held.session, held.visit
             fetched = await Fetch(
                 self._host, self._channel, keeper, request, needs_whole=True
             ).run()

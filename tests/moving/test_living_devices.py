@@ -168,6 +168,20 @@ async def test_programs_of_the_devices_keep_their_own_sessions_under_one_id(site
     assert await local.connect("a")
 
 
+@pytest.mark.parametrize("address", ["127.0.0.1", "::ffff:127.0.0.1"])
+@story
+async def test_programs_that_connect_to_their_machines_name_keep_their_sessions(site, address):
+    """Debian gives that name the address 127.0.1.1, and connections to it come from 127.0.0.1."""
+    await site.boot("ab")
+    program = await site.subscribed("a", address=address)
+    await program.leave()
+    await site.publish("a", [b"0"])
+    assert await site.client(address=address).connect("b") is False
+    assert await program.connect("a")
+    await asyncio.sleep(0.1)
+    assert program.got == [b"0"]
+
+
 @story
 async def test_two_machines_with_one_id_each_keep_their_session(site):
     await site.boot("ab")

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from flockmq.broker.log.losses import Cause, Kind
+from flockmq.broker.moving.limits import CALL_S, FETCHES_MAX
 from flockmq.broker.mqtt import packets
 from tests.moving.site import Refusal, numbers, story
 
@@ -200,6 +201,21 @@ async def test_clean_start_while_the_device_is_dead_holds_when_it_returns(site):
 
 
 @story
+async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    site["a"]._moving._lender.go_on = lambda *_: asyncio.Event().wait()
+    with pytest.raises(Refusal, match="3"):
+        await client.connect("b")
+    began_s = time.monotonic()
+    assert await client.connect("b", clean=True) is False
+    assert time.monotonic() - began_s < 0.1
+    await client.leave()
+    assert (site.holders(), site.copies(), site["b"].clients.filters.count) == ([], {}, 0)
+
+
+@story
 async def test_session_expires_although_its_device_is_dead(site):
     await site.boot("abc")
     client, device = await site.subscribed("a", expiry_s=5), target(site, "other")
@@ -257,6 +273,20 @@ async def test_what_a_device_has_given_up_comes_from_the_copy(site, monkeypatch)
     assert await client.connect("a")
     await site.publish("b", [b"40"])
     assert (client.got, site.holders()) == (numbers(0, 41), ["a"])
+
+
+@story
+async def test_clients_do_not_queue_for_a_keeper_that_is_lost_after_a_gap(site):
+    await site.boot("ab")
+    clients = [site.client(f"c{number}") for number in range(2 * FETCHES_MAX + 1)]
+    for client in clients:
+        await client.connect("a")
+        client.close()
+    await asyncio.sleep(1)
+    await site.kill("b", is_silent=True)
+    site["a"]._problems.gaps += 1
+    await asyncio.sleep(CALL_S + 1)
+    assert await clients[-1].connect("a")
 
 
 @story

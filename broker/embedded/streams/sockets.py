@@ -31,6 +31,9 @@ _LAST_ACK_MS: Final = slice(56, 60)
 _CLOSED_BY_PEER: Final = frozenset({7, 8})
 """CLOSE and CLOSE_WAIT, states of a connection that `tcp_info` begins with (`net/tcp_states.h`)."""
 
+_OWN_SOURCES: Final = frozenset({"127.0.0.1", "::ffff:127.0.0.1"})
+"""Where connections to other loopback addresses come from. Debian gives the machine's own name 127.0.1.1."""
+
 
 def listen_on(host: str, port: int, backlog: int = 128) -> socket.socket:
     """Return a socket that listens on one address. With `::` it also accepts IPv4.
@@ -64,9 +67,9 @@ def is_ipv4(host: str) -> bool:
 
 
 def is_local(transport: asyncio.Transport) -> bool:
-    """Return whether the peer is on this machine, since both ends have the same address."""
+    """Return whether the peer is on this machine: both ends have the same address, or it comes from 127.0.0.1."""
     here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
-    return bool(here and there) and here[0] == there[0]
+    return bool(here and there) and (here[0] == there[0] or there[0] in _OWN_SOURCES)
 
 
 def peer_address(transport: asyncio.Transport) -> str:
