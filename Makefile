@@ -79,9 +79,11 @@ check: develop
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-# Lint and types run beside the tests, and are printed after them.
+# Lint and types run beside the tests, and are printed after them. The first time, one process compiles the tests, or each
+# worker would.
 test: develop
 	@log=$$(mktemp); $(MAKE) check >$$log 2>&1 & \
+	[ -e tests/__pycache__ ] || $(BIN)/pytest --quiet --collect-only >/dev/null; \
 	$(BIN)/pytest $(QUICK) --hypothesis-profile quick -m "not slow and not long and $(HERE)"; tests=$$?; \
 	wait $$!; checked=$$?; cat $$log; rm $$log; \
 	[ $$tests = 0 ] || echo "make test: tests have failed, see above"; [ $$tests$$checked = 00 ]

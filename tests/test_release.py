@@ -197,6 +197,7 @@ def test_program_with_its_own_listener_can_refuse_plain_links(folders):
     assert trust.statistics().refused == {"a link without TLS": 1}
 
 
+@pytest.mark.slow
 def test_passwords_of_the_release_are_accepted(folders):
     (anna,) = read_users(folders / "users").values()
     assert (anna.name, anna.role) == ("anna", Role.VIEWER)

@@ -95,6 +95,7 @@ def test_wrong_arguments_are_explained(tmp_path):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_device_keeps_its_place_in_a_work_queue_over_a_kill():
     async def story():
         async with LocalFleet("desk") as fleet:

@@ -139,6 +139,7 @@ def test_readings_from_before_are_there_at_once(tmp_path, monkeypatch):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_notebook_of_the_manual_runs(tmp_path, capsys):
     """A robot that shares a model takes part."""
     draft = good(tmp_path / "models")

@@ -79,6 +79,7 @@ def test_jobs_right_after_two_devices_have_linked_are_done_once(seed):
     run(story())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(RUNS))
 def test_robots_that_are_killed_or_restart_repeat_only_the_task_in_hand(seed):
     random = Random(seed)
@@ -153,6 +154,7 @@ def test_robot_that_comes_late_helps_with_the_backlog_and_keeps_it(first_dies, h
     run(story())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("returns_s", [None, 5, 7])
 @pytest.mark.parametrize("restarts", [False, True])
 def test_robot_that_comes_late_gets_what_waits_in_sessions_elsewhere(restarts, returns_s):

@@ -53,11 +53,13 @@ def run(code, *, folder, path=ROOT):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["", "import flockmq\n"])
 def test_earlier_names_are_the_same_modules(first, tmp_path):
     assert run(first + OLD_NAMES, folder=tmp_path).stderr == ""
 
 
+@pytest.mark.slow
 def test_earlier_names_are_the_same_modules_in_the_checkout():
     done = subprocess.run(
         [sys.executable, "-c", OLD_NAMES], cwd=ROOT, capture_output=True, text=True, check=False
@@ -75,6 +77,7 @@ def test_earlier_names_can_be_run(tmp_path):
     assert (done.stdout[:8], done.stderr) == ("flockmq ", "")
 
 
+@pytest.mark.slow
 def test_program_may_have_an_agent_and_a_broker_of_its_own(tmp_path):
     (tmp_path / "agent.py").write_text("mine = True\n")
     (tmp_path / "broker").mkdir()

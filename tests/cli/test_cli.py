@@ -48,6 +48,7 @@ def publish(port, topic, payload, *arguments):
     subprocess.run(command, check=True, timeout=DEADLINE_S)
 
 
+@pytest.mark.slow
 def test_broker_deletes_its_temporary_folder_when_the_terminal_closes(tmp_path):
     environment = os.environ | {"TMPDIR": str(tmp_path)}
 
@@ -134,6 +135,7 @@ def test_broker_runs_with_closed_standard_streams(closed):
         assert process.returncode == 0
 
 
+@pytest.mark.slow
 def test_broker_runs_when_its_output_is_not_read():
     reader, writer = os.pipe()
     os.close(reader)
@@ -335,6 +337,7 @@ def test_unusable_configuration_is_a_one_line_error(tmp_path, text, reason):
     assert_one_line(run_cli("run", "--config", device_toml(tmp_path, text)), reason)
 
 
+@pytest.mark.slow
 def test_state_directory_in_use_is_refused(lot):
     config, _ = lot
     assert_one_line(flockmq("run", "--config", config), "in use by another")
@@ -371,6 +374,7 @@ def test_plain_connection_to_another_machine_is_told_about_tls():
     assert "devices let other machines in by TLS only: add --identity" in str(failed)
 
 
+@pytest.mark.slow
 def test_invalid_topic_filter_is_refused():
     with closed_port() as port:
         told = run_cli("watch", "a/#/b", "-p", port)

@@ -46,6 +46,7 @@ def test_messages_from_the_absence_are_printed_once(target, capsys, mqtt5):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_filters_can_be_removed(target):
     session = ("-p", target.port, "-i", "mover", "-c")
     assert output_of("sub", "from", "to", *session, "-E") == ""

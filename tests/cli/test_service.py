@@ -43,6 +43,7 @@ def test_broker_reports_again_after_a_full_turn(monkeypatch):
         asyncio.run(serve.report_regularly(node, 0.0))
 
 
+@pytest.mark.slow
 def test_broker_reports_although_its_output_is_on_a_full_disk():
     port = free_ports(1)
     command = [*PROGRAM, "broker", "--port", str(port)]
@@ -126,6 +127,7 @@ def receive_until(ours, last):
     return received[1:]
 
 
+@pytest.mark.slow
 def test_device_notifies_systemd_of_start_keepalives_and_stop(systemd):
     ours, environment = systemd
     environment["WATCHDOG_USEC"] = "300000"
@@ -136,6 +138,7 @@ def test_device_notifies_systemd_of_start_keepalives_and_stop(systemd):
         assert set(receive_until(ours, "STOPPING=1")) <= {"WATCHDOG=1", "STOPPING=1"}
 
 
+@pytest.mark.slow
 def test_aborted_process_prints_a_traceback(tmp_path):
     """Its state is in a folder of the test, since an aborted broker cannot delete a temporary one."""
     with running("broker", "--port", "0", "--state", tmp_path / "state") as process:

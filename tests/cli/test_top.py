@@ -106,6 +106,7 @@ def test_lost_devices_come_first_until_sorted_otherwise(picture):
     assert by_name[first].split() == ["a", "up", "12", "80", "5.0", "m", "2"]
 
 
+@pytest.mark.slow
 def test_tables_can_be_sorted_by_every_column(picture):
     for table in range(3):
         for column in range(6):
@@ -174,6 +175,7 @@ def port(tmp_path_factory):
         yield port
 
 
+@pytest.mark.slow
 def test_output_that_is_no_terminal_gets_one_picture(port):
     found = json.loads(output_of("top", "-p", port, "--json"))
     assert (found["device"], found["site"]) == ("lot-1", "town")

@@ -36,6 +36,7 @@ def options_of(command, *names):
         yield names, option
 
 
+@pytest.mark.slow
 def test_nan_is_refused_by_every_command(call):
     """Limits alone let it through, since nan is neither too low nor too high."""
     numbers = [each for each in options_of(get_command(program())) if "float" in each[1].type.name]

@@ -235,6 +235,7 @@ def test_device_that_ends_by_itself_ends_a_headless_demo(start, tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_port_in_use_is_reported_in_one_line(start, port):
     with socket.create_server(("127.0.0.1", port + 2)):
         process = start("headless=True")
@@ -252,6 +253,7 @@ def test_second_demo_uses_the_next_free_ports(monkeypatch, port):
         assert free_fleet_plan()[0].port > port + 4
 
 
+@pytest.mark.slow
 def test_port_beyond_the_valid_range_is_rejected(start):
     process = start("headless=True", at=65_533)
     _, errors = process.communicate(timeout=DEADLINE_S)

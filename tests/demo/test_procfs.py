@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 from flockmq.agent.demo.fleet import procfs
 
 FORKS = """
@@ -17,6 +19,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.slow
 def test_pages_shared_by_a_fork_count_once() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", FORKS], stdin=subprocess.PIPE, stdout=subprocess.PIPE

@@ -34,6 +34,7 @@ def failed(result):
     return result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("shellcheck") is None, reason="needs shellcheck: apt install")
 def test_installer_passes_shellcheck():
     found = subprocess.run(["shellcheck", INSTALL], capture_output=True, text=True, check=False)

@@ -248,6 +248,7 @@ def test_any_valid_json_with_one_byte_changed_decodes_or_is_invalid(data, name):
     assert decode(name, encode(message)) == message
 
 
+@pytest.mark.slow
 @given(
     st.builds(
         messages.Obstacle,

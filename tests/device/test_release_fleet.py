@@ -118,6 +118,7 @@ def publish(client, topic, payloads):
         client.publish(topic, payload, qos=1).wait_for_publish(DEADLINE_S)
 
 
+@pytest.mark.slow
 def test_session_that_the_release_stored_goes_on_in_either_version(release, tmp_path):
     state = tmp_path / "state"
     command = ["broker", "--name", "old", "--port", "0", "--state", str(state)]

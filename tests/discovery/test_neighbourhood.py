@@ -78,6 +78,7 @@ def address(device):
     return f"127.0.0.1:{device.node.port}"
 
 
+@pytest.mark.slow
 @needs_multicast
 def test_five_devices_find_each_other_by_mdns_and_no_other_site(tmp_path):
     async def story():
@@ -198,6 +199,7 @@ def test_next_one_takes_the_place_of_one_that_does_not_answer(tmp_path, monkeypa
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_round_trips_of_those_without_a_link_are_measured(tmp_path):
     async def story():
         async with running([config(tmp_path, name) for name in "bcdefghij"]) as others:

@@ -211,6 +211,7 @@ def test_remaining_devices_connect_after_many_have_died(kind, seed):
         assert fleet.connected()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(4))
 def test_halves_of_a_partitioned_fleet_stay_connected_and_join_later(kind, seed):

@@ -226,6 +226,7 @@ async def test_filters_over_the_limit_of_a_session_are_refused_individually() ->
         assert node.broker.statistics().subscriptions == 0
 
 
+@pytest.mark.slow
 async def test_subscribe_with_thousands_of_filters_is_accepted() -> None:
     """MQTT.js sends such packets when it reconnects."""
     filters = [f"zigbee2mqtt/0x00158d000{number:07x}/availability/of/it" for number in range(6000)]

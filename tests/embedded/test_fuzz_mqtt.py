@@ -13,6 +13,7 @@ def test_device_survives_malformed_packets(seed):
     asyncio.run(fuzz(2_000, seed))
 
 
+@pytest.mark.slow
 def test_fuzzer_finds_a_handler_that_raises(monkeypatch):
     def defect(*_):
         raise RuntimeError("a defect")

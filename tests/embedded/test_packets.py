@@ -82,6 +82,7 @@ def test_packets_are_parsed_from_any_division_into_reads(
     assert rebuilt == sent
 
 
+@pytest.mark.slow
 @given(st.lists(whole_packets(), max_size=3), st.binary(max_size=80), st.data())
 def test_arbitrary_bytes_parse_the_same_in_any_division_into_reads(
     sent: list[bytes], noise: bytes, data: st.DataObject

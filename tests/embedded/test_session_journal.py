@@ -136,6 +136,7 @@ class World:
             self.router = again
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.interpreted
 def test_stored_changes_restore_every_session(seed, monkeypatch) -> None:

@@ -307,6 +307,7 @@ async def test_reports_about_the_messages_of_a_thousand_devices_fit_in_notices()
         assert not any(group.done for group in shares._groups.values())
 
 
+@pytest.mark.slow
 def test_same_devices_hand_out_messages_in_whatever_order_members_came():
     chance, changed = Random(1), Members()
     counts = {}

@@ -1,5 +1,7 @@
 """The window of messages in flight, without a socket."""
 
+import pytest
+
 from flockmq.broker.embedded.limits import Limits
 from flockmq.broker.embedded.queues.in_flight import InFlightWindow
 from flockmq.broker.mqtt import packets
@@ -9,6 +11,7 @@ def packet_id(frame: bytes) -> int:
     return packets.parse_publish(frame[0] & 15, frame[2:])[2]
 
 
+@pytest.mark.slow
 def test_packet_id_in_use_is_skipped() -> None:
     window = InFlightWindow(Limits())
     held = [packet_id(window.send(2, b"\0\1t", b"")) for _ in range(3)]

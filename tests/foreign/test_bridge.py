@@ -171,6 +171,7 @@ def test_qos_1_messages_wait_until_a_killed_broker_returns(tmp_path, kind):
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_standby_device_takes_over_when_the_active_one_crashes(tmp_path, kind):
     async def scenario():

@@ -190,6 +190,7 @@ def test_gap_over_a_restart_of_the_source_is_filled(tmp_path):
     run(story())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("goes_on", ["a", "b"])
 def test_gateway_that_ends_within_a_gap_is_followed_with_few_repeats(tmp_path, goes_on):
     async def story():

@@ -401,6 +401,7 @@ def test_message_that_the_broker_rejects_is_dropped_and_reported(tmp_path, kind)
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MOSQUITTOS)
 def test_long_backlog_enters_in_order_without_messages_that_are_too_large(tmp_path, kind):
     async def scenario():

@@ -193,6 +193,7 @@ def test_default_port_depends_on_tls(tmp_path, text, port):
     assert load(path).hub[0].port == port
 
 
+@pytest.mark.slow
 @needs_mosquitto
 def test_hub_and_bridge_work_over_tls(plant, tmp_path, monkeypatch):
     monkeypatch.setattr(bridge_claims, "LISTEN_MS", 100)

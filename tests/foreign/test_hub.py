@@ -247,6 +247,7 @@ def test_forged_frames_are_rejected(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_hub_that_does_not_read_delays_only_its_own_link(tmp_path):
     async def scenario():
         async with faulty_hub() as hub, pair(tmp_path, hub) as (a, b):

@@ -22,6 +22,7 @@ def quiet(monkeypatch):
     monkeypatch.setattr(hourly_counts, "noise", lambda size, scale: np.zeros(size, np.int64))
 
 
+@pytest.mark.slow
 def test_mean_noise_is_that_of_the_formula(tmp_path, monkeypatch):
     """Epsilon 1 for ten sightings: 10."""
     counts, number = Here(tmp_path).counts, 100_000
@@ -151,6 +152,7 @@ def test_clock_that_is_not_set_counts_nothing(tmp_path):
     assert here.report().problem == ""
 
 
+@pytest.mark.slow
 def test_no_hour_has_two_values_and_no_sighting_counts_twice(tmp_path, quiet):
     """A clock that jumps, crashes at any step, and a disk that is full at times."""
     random, here, seen = Random(2), Here(tmp_path), 0

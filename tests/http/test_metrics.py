@@ -103,6 +103,7 @@ def test_metrics_tell_what_happens(families):
     assert value(families, "process_resident_memory_bytes") > 1e6
 
 
+@pytest.mark.slow
 def test_models_are_counted(tmp_path):
     draft = good(tmp_path / "models")
     stocked = msgspec.structs.replace(MODEL, directory=str(tmp_path / "models"))

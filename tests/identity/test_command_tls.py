@@ -84,6 +84,7 @@ def test_client_with_a_revoked_certificate_is_told_how_to_renew_it(fleet, tmp_pa
     run(story(), asyncio.new_event_loop)
 
 
+@pytest.mark.slow
 def test_password_is_checked_on_tls_connections_too(fleet, tmp_path):
     users = UsersAt(Users(written(tmp_path / "users", f"anna viewer {STORED}")))
 

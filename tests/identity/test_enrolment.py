@@ -167,6 +167,7 @@ def test_machine_without_a_network_shows_an_address_that_it_has(monkeypatch):
     assert asyncio.run(invite._addresses_to_show("::1")) == ["::1"]
 
 
+@pytest.mark.slow
 def test_first_device_is_made_with_the_fleet_and_known_to_the_next(tmp_path, monkeypatch, call):
     """The new one finds it although their network passes no multicast."""
     monkeypatch.chdir(tmp_path)
@@ -227,6 +228,7 @@ def send_lines(port, *lines):
     return asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_device_joins_with_one_command(here, call):
     """Invalid requests before do not matter, and the new configuration can be loaded."""
     with inviting("--site", "town", "--seed", "192.0.2.7:8883") as (process, code, port):
@@ -248,6 +250,7 @@ def test_device_joins_with_one_command(here, call):
     assert (result[0], "identity already contains an identity" in result[2]) == (2, True)
 
 
+@pytest.mark.slow
 def test_device_joins_although_its_device_toml_cannot_be_written(here, call):
     with inviting() as (process, code, port):
         status, out, _ = call(
@@ -278,6 +281,7 @@ def test_wrong_codes_end_the_invitation(here, call):
     assert "0 members" in call("ca", "list")[1]
 
 
+@pytest.mark.slow
 def test_code_enrols_one_device_whose_repeated_request_is_answered(here):
     with inviting() as (process, text, port):
         code = read_code(text)

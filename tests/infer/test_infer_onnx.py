@@ -100,6 +100,7 @@ def test_failed_inference_reports_the_reason():
 WITHOUT_NETWORK = ["unshare", "--map-root-user", "--net"]
 
 
+@pytest.mark.slow
 def test_no_usage_data_is_collected(tmp_path):
     """With telemetry, ONNX Runtime stores a device id and a database of events in the home folder."""
     if subprocess.run([*WITHOUT_NETWORK, "true"], check=False, capture_output=True).returncode:

@@ -36,6 +36,7 @@ LINE = (
 )
 
 
+@pytest.mark.slow
 def test_every_shipped_trace_is_long_and_valid():
     junctions = sorted(
         p.name.removesuffix(".jsonl.gz") for p in trace.shipped_traces().glob("*.gz")

@@ -110,6 +110,7 @@ def test_wrong_features_are_refused(features, reason):
             space.vector(np.array(features))
 
 
+@pytest.mark.slow
 def test_file_of_labels_survives_encoding():
     space = LabelSpace.fitted(examples(200, labels=1_000, count=2))
     read = LabelSpace.decode(space.encode())

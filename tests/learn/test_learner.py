@@ -105,6 +105,7 @@ def test_examples_outlive_restarts_and_new_versions(tmp_path):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_version_that_recognises_fewer_examples_is_rolled_back(tmp_path, monkeypatch):
     monkeypatch.setattr(own_lessons, "DEVIATIONS", 1.0)
     first = packed(tmp_path / "models")

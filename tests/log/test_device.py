@@ -84,6 +84,7 @@ def test_past_messages_come_from_a_disk_that_takes_nothing(tmp_path, how):
             assert payloads(past(port, 4)) == [*expected, "mended"]
 
 
+@pytest.mark.slow
 def test_since_says_what_is_missing():
     with broker() as (_, port):
         for options, reason in (

@@ -249,6 +249,7 @@ async def test_slow_disk_delays_neither_commits_nor_readers(tmp_path, monkeypatc
         checkpoint.join()
 
 
+@pytest.mark.slow
 async def test_reader_of_everything_that_never_reads_loses_only_its_own(tmp_path):
     with Stored(tmp_path, **SMALL) as stored:
         everything, rare = stored.reader("everything"), stored.reader("rare")

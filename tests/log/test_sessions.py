@@ -71,6 +71,7 @@ class Device:
         self.store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2, 3))])
 async def test_each_message_comes_once_and_in_order(tmp_path, seed):
     random, device = Random(seed), Device(tmp_path)

@@ -88,6 +88,7 @@ def test_relay_slows_down_the_publisher_while_its_neighbour_still_reads():
     assert [p[-8:] for p in network.payloads("c")] == [b"%08d" % n for n in range(accepted)]
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_neighbour_that_accepts_nothing_is_suspended_and_catches_up(monkeypatch):
     edges = [("a", "b"), ("a", "c"), ("b", "d"), ("a", "d")]

@@ -177,6 +177,7 @@ def test_newcomer_deletes_no_old_values():
     assert_values_everywhere(network, {"x": b"1"})
 
 
+@pytest.mark.slow
 def test_newcomer_that_is_killed_while_it_syncs_deletes_nothing():
     network = fleet("abc", [("a", "b"), ("b", "c")])
     for number in range(3_000):

@@ -372,6 +372,7 @@ def test_gap_in_a_stream_without_room_causes_no_busy_loop(small_limits):
     assert not driver.mesh._state.repair._gaps
 
 
+@pytest.mark.slow
 def test_thousand_reconnects_leak_nothing_and_lose_nothing():
     driver = Driver(Random(1))
     introduce(driver, "g")

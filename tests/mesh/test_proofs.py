@@ -158,6 +158,7 @@ def test_relay_cannot_forge_a_proof_if_everything_is_signed(signed_fleet, by):
     assert len(signed_fleet.violations()) == 1
 
 
+@pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize("qos", [0, 1])
 def test_values_published_in_one_turn_have_separate_proofs(tmp_path, strength, qos):

@@ -140,6 +140,7 @@ def test_lost_link_is_replaced_before_a_bundle_is_missed():
     assert counted(network, "wants") == wants
 
 
+@pytest.mark.slow
 def test_missed_messages_cross_a_healed_partition_once_per_device():
     devices = names(10)
     left, right = devices[:5], devices[5:]

@@ -142,6 +142,7 @@ def test_retransmitted_bundle_is_queued_once():
 # False records.
 
 
+@pytest.mark.slow
 def test_tables_of_relays_and_destinations_are_limited(monkeypatch):
     mesh = mesh_linked_to("b", "c")
     for number in range(UNICAST_SENDERS_MAX + 50):

@@ -339,6 +339,7 @@ def test_number_of_remembered_operators_is_limited(device, key):
     assert len(memory._history.keys) == OPERATORS_MAX
 
 
+@pytest.mark.slow
 def test_damaged_manifests_are_refused_and_change_nothing(device, key):
     """Bytes are changed, removed, doubled or moved; manifests are truncated or spliced."""
     chance = random.Random(7)

@@ -125,6 +125,7 @@ def test_unrelated_model_has_no_delta():
     assert make_delta(b"", b"") is None
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
     size=st.integers(1_000, 5_000),
@@ -163,6 +164,7 @@ def test_delta_for_another_base_is_refused():
         apply_delta(DELTA, SMALL[1:])
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.data())
 def test_damaged_delta_is_refused_or_gives_the_right_result(data):

@@ -45,6 +45,7 @@ def test_each_variant_gets_a_delta_or_a_reason(tmp_path):
     assert (delta.base, delta.target) == (content_of(changed(500)).sha256, content_of(NEW).sha256)
 
 
+@pytest.mark.slow
 def test_manifest_lists_the_deltas_that_save_most(tmp_path):
     bases = [
         package(tmp_path, str(number), tflite=changed(200 + 50 * number, seed=number))

@@ -54,6 +54,7 @@ def counted(fleet, what):
     return sum(getattr(d.puller.statistics(fleet.now_ns), what) for d in fleet.devices.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edges", "options"),
     [

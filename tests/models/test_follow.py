@@ -50,6 +50,7 @@ def test_missing_version_is_fetched_and_a_refused_one_changes_nothing(tmp_path):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_device_with_the_previous_version_fetches_a_delta(tmp_path):
     models = tmp_path / "models"
     first, second = good(models), good(models, "2", OTHER)

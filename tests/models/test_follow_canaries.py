@@ -77,6 +77,7 @@ def test_waiting_for_canaries_is_no_warning(tmp_path, models, caplog):
     assert [steps[0].levelname, steps[-1].levelname] == ["INFO", "WARNING"]
 
 
+@pytest.mark.slow
 def test_refused_manifest_does_not_replace_one_in_progress(tmp_path, models):
     first = good(models)
     second = good(models, "2", OTHER, rollout=Rollout(canary_share=0.5))
@@ -107,6 +108,7 @@ def test_version_that_failed_on_a_canary_is_held_until_a_newer_one(tmp_path, mod
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_winner_of_a_counter_conflict_runs_and_is_restored_on_the_topic(tmp_path, models):
     first = good(models)
     second = good(models, "2", OTHER, rollout=CAREFUL)
@@ -181,6 +183,7 @@ def test_version_that_failed_on_a_canary_loses_a_counter_conflict(tmp_path, mode
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_version_of_an_operator_revoked_during_the_wait_is_refused(tmp_path, models):
     desk = Desk(tmp_path / "fleet")
     second = good(models, "2", OTHER, rollout=CAREFUL)

@@ -59,6 +59,7 @@ async def fetch_all(fleet):
         assert member.store.read(CONTENT.sha256) == DATA
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edges", "copies"),
     [

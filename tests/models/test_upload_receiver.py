@@ -122,6 +122,7 @@ def test_only_missing_files_and_deltas_are_uploaded(tmp_path):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_files_of_stages_reach_a_device_that_asks_for_them(tmp_path):
     """It is two links away from the device that got them, and runs none of them before."""
     whole = on_the_desk(tmp_path / "desk", big=False)

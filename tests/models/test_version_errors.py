@@ -142,6 +142,7 @@ def test_version_with_worse_forecasts_is_rolled_back(tmp_path, make):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_equally_good_version_is_kept(tmp_path):
     models = tmp_path / "models"
     first = good(models, "1", OTHER)
@@ -241,6 +242,7 @@ def compare(*, horizon_s=30.0, on_edge_tpu=False, seconds=0, start_s=0):
     return comparison
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start_s", [0, 400, 1_000])
 @pytest.mark.parametrize("horizon_s", [30.0, 900.0])
 def test_versions_with_long_horizons_are_compared(horizon_s, start_s):

@@ -21,6 +21,7 @@ from flockmq.broker.mqtt import packets, properties
 from tests.moving.site import HERE, Refusal, numbers, story
 
 
+@pytest.mark.slow
 @story
 async def test_client_goes_from_device_to_device_and_gets_each_message_once(site):
     site.edges = ["ab", "bc"]

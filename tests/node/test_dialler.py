@@ -237,6 +237,7 @@ def test_refused_connections_do_not_cause_more_attempts(monkeypatch):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_neighbour_that_rejects_us_is_dialled_less_and_less(monkeypatch):
     async def scenario():
         async with dialling(monkeypatch, code=5) as (one, node, network):
@@ -264,6 +265,7 @@ def test_busy_neighbour_is_dialled_as_often_as_an_absent_one(monkeypatch):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_slow_handshake_is_not_repeated_until_it_succeeds(monkeypatch):
     """Otherwise a fleet that boots together would be busy with handshakes that nobody waits for."""
 
@@ -341,6 +343,7 @@ def test_long_absent_neighbour_is_dialled_rarely_until_it_is_seen(monkeypatch):
     run(scenario())
 
 
+@pytest.mark.slow
 def test_repeated_sightings_cause_no_more_attempts(monkeypatch):
     async def scenario():
         async with dialling(monkeypatch, refuses=True) as (one, _, network):

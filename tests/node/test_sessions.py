@@ -162,6 +162,7 @@ def test_clean_session_leaves_nothing_on_disk(tmp_path):
     run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.interpreted
 def test_retained_messages_not_yet_sent_arrive_after_a_restart(tmp_path):
     async def scenario():

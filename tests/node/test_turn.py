@@ -188,6 +188,7 @@ def restored_state(bundles, messages):
     return Restored(2, own=mesh.take_changes().own, first_boot=False)
 
 
+@pytest.mark.slow
 def test_boot_does_not_decode_all_stored_bundles_at_once():
     async def scenario():
         now_ns = time.monotonic_ns()

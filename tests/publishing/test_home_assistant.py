@@ -179,6 +179,7 @@ class Blind:
         yield
 
 
+@pytest.mark.slow
 def test_named_sensors_have_entities_until_they_are_removed(tmp_path):
     states = {"sensors": {"door": "away", "till": "delivering"}}
     trace = {"junction": "j-1-1"}
@@ -369,6 +370,7 @@ def test_results_of_the_model_become_entities(tmp_path):
     asyncio.run(story())
 
 
+@pytest.mark.slow
 def test_killed_device_is_unavailable(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq.agent.publishing.periodic.LOST_FROM_S", 0)
     monkeypatch.setattr("flockmq.agent.publishing.periodic.HEARTBEAT_S", 0.1)

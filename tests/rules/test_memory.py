@@ -52,6 +52,7 @@ def test_sensor_that_reports_seldom_is_not_silent_because_of_a_restart():
     assert not fleet.commands
 
 
+@pytest.mark.slow
 def test_door_that_stays_open_over_a_restart():
     fleet = RuleFleet("a", rules=[gas(**OPEN, for_s=3_600)])
     fleet.measure("open", device="a")

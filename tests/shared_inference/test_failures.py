@@ -48,6 +48,7 @@ def fleet(tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_impossible_requests_are_refused_with_the_reason(fleet):
     async def story(members, draft, wanted):
         asks = runner(members["asks"])

@@ -153,6 +153,7 @@ async def summary_with(folder, port, counter):
                 return
 
 
+@pytest.mark.slow
 @needs_mosquitto
 def test_history_has_the_value_of_an_operator_who_lost_at_the_broker(fleet, call):
     """Both replaced nothing, and the newer value comes first."""
@@ -243,6 +244,7 @@ def test_site_cannot_write_for_another(fleet):
     assert asyncio.run(story()) == ALLOWED
 
 
+@pytest.mark.slow
 @needs_mosquitto
 def test_setting_for_a_site_that_is_away_outlives_a_kill_of_the_broker(fleet, call):
     assert call("ca", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0

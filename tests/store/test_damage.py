@@ -78,6 +78,7 @@ def test_records_behind_a_damaged_one_still_count(tmp_path, caplog):
     assert f"{journal} is damaged: " in caplog.text
 
 
+@pytest.mark.slow
 def test_damaged_byte_costs_at_most_two_turns(tmp_path):
     """Wherever it is. Two are lost if it is the checksum of a record."""
     store_turns(tmp_path)

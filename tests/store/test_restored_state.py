@@ -48,6 +48,7 @@ def test_state_directory_that_is_a_file_is_reported(tmp_path):
         Store(path)
 
 
+@pytest.mark.slow
 def test_clocks_of_devices_that_are_gone_are_dropped(tmp_path):
     commit(tmp_path, Changes(heard={f"d{n}": (1, n + 1) for n in range(STREAMS_MAX)}))
     commit(tmp_path, Changes(heard={"new": (1, 1 << 59)}))

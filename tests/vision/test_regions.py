@@ -85,6 +85,7 @@ def test_hundred_crossings_with_every_tenth_frame_missing_are_hundred(missing):
     assert scene.crossed == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "behind"), [(6, 1), (6, 2), (2, 1), (1, 2), (1, 6)])
 def test_who_is_seen_for_a_moment_on_one_side_is_counted(before, behind):
     random, scene = Random(3), Scene(lines=DOOR)
@@ -109,6 +110,7 @@ def test_person_who_walks_past_at_five_frames_a_second_is_one(size):
     assert scene.crossed == [("way", -1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "places",
     [
@@ -129,6 +131,7 @@ def test_object_that_flickers_over_a_line_is_not_counted(places):
     assert scene.crossed == []
 
 
+@pytest.mark.slow
 def test_box_that_jumps_over_a_line_and_back_is_not_counted():
     scene = Scene(lines=DOOR)
     for number in range(2_000):

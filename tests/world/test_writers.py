@@ -71,6 +71,7 @@ def taking(bytes_max):
         gc.enable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("extra", COSTLY)
 def test_one_device_takes_at_most_16_mb_with_all_its_messages(extra):
     subject = World(SITE, "j-1")
@@ -97,6 +98,7 @@ def test_many_small_values_take_no_more():
                 subject.apply(costly(name, number, b"[[],[]]"), 1)
 
 
+@pytest.mark.slow
 def test_usual_device_meets_no_limit():
     """It has a dozen vibration sensors, a gateway for 200 thermometers, 16 models, and acts for all rules."""
     subject, numbers = World(SITE, "j-1"), count()
