@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-__all__ = ["parse_duration"]
+__all__ = ["duration_text", "parse_duration"]
 
 DURATION_MAX_S: Final = 100 * 365 * 86_400
 """Anything longer is a typing error."""
@@ -38,3 +38,9 @@ def parse_duration(text: str) -> float:
     if not 0 < seconds <= DURATION_MAX_S:
         raise ValueError(f"a duration is longer than 0 and at most 100 years, not {text[:40]!r}")
     return seconds
+
+
+def duration_text(seconds: float) -> str:
+    """Write a duration in the largest unit that fits: `7d`, `90m`."""
+    unit = next((each for each in "dhm" if not seconds % _UNITS[each]), "s")
+    return f"{seconds / _UNITS[unit]:.12g}{unit}"

@@ -69,6 +69,8 @@ class ListeningClient(aiomqtt.Client):
         """Sees each message first; only those for which it returns True are queued, which takes much longer."""
         self.closing_reason = ""
         """The text with which the broker has closed the connection, if it uses MQTT 5."""
+        self.remark = ""
+        """The text of the last SUBACK: why a filter is refused, or gets less than it asks for."""
 
     async def subscribe_all(
         self,
@@ -128,6 +130,12 @@ class ListeningClient(aiomqtt.Client):
     def _on_message(self, client: Any, userdata: Any, message: MQTTMessage) -> None:
         if self.passes is None or self.passes(message):
             super()._on_message(client, userdata, message)
+
+    def _on_subscribe(
+        self, client: Any, userdata: Any, mid: int, reason_codes: Any, properties: Any = None
+    ) -> None:
+        self.remark = getattr(properties, "ReasonString", "")
+        super()._on_subscribe(client, userdata, mid, reason_codes, properties)
 
     def _on_disconnect(
         self, client: Any, userdata: Any, flags: Any, reason_code: Any, properties: Any = None

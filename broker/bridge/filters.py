@@ -7,17 +7,17 @@ Mosquitto does.
 
 from __future__ import annotations
 
-from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
 from flockmq.broker.mesh.limits import RETAINED_ENTRIES_MAX
+from flockmq.broker.mqtt.topic_filters import overlap
 from flockmq.broker.topic_names import topic_matcher, unfit_character
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["BridgeFilters", "Filter", "never_crosses", "overlap", "without_covered"]
+__all__ = ["BridgeFilters", "Filter", "never_crosses", "without_covered"]
 
 TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
 """Topics in the cache, which is emptied when full. While the broker is away, all retained ones are looked up each
@@ -154,16 +154,6 @@ def _covers(wide: str, narrow: str) -> bool:
         if other == "#" or level not in {"+", other}:
             return False
     return next(left, None) is None
-
-
-def overlap(one: str, other: str) -> bool:
-    """Return whether a topic can match both filters."""
-    for left, right in zip_longest(one.split("/"), other.split("/")):
-        if "#" in {left, right}:
-            return True
-        if None in {left, right} or (left != right and "+" not in {left, right}):
-            return False
-    return True
 
 
 def never_crosses(topic: str) -> bool:

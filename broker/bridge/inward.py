@@ -27,13 +27,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from flockmq.broker.bridge.copies import Copies, identifier_of, without_identifiers
 from flockmq.broker.bridge.echo import Echoes
-from flockmq.broker.bridge.filters import overlap, without_covered
+from flockmq.broker.bridge.filters import without_covered
 from flockmq.broker.bridge.properties import are_equal, without_times
 from flockmq.broker.errors import MalformedPacket, Refused, StoreFailed, TooLong
 from flockmq.broker.mesh.limits import MS
 from flockmq.broker.mesh.wire.expiry import reduce_expiry
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.topic_aliases import NO_ALIASES
+from flockmq.broker.mqtt.topic_filters import overlap
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -183,7 +183,8 @@ class EmbeddedBroker:
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
         """Keep messages that match valid filters for those who subscribe with `$past/`. Call before `start`."""
-        self._router.log_reader(Kind.PAST, "", filters, keep_s)
+        kept = self._router.backlogs.kept = list(filters)
+        self._router.log_reader(Kind.PAST, "", kept, keep_s)
 
     def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
         """Call back with each filter to which a client subscribes."""

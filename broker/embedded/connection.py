@@ -648,8 +648,16 @@ class Connection(ByteStream):
             linked = link_peer(self.name, topic_filter, self._router.device)
             peer = linked or peer
             codes.append(0 if linked else self._router.subscribe(session, topic_filter, options))
-        suback = packets.encode_suback(packet_id, bytes(codes), mqtt5=session.mqtt5)
-        self._subscribed(session, suback, peer)
+        self._subscribed(session, self._encode_suback(session, packet_id, bytes(codes)), peer)
+
+    def _encode_suback(self, session: Session, packet_id: int, codes: bytes) -> bytes:
+        """Encode a SUBACK, with the session's remark if the client accepts it (3.1.2-29, 3.9.2-1)."""
+        remark, session.remark, options = session.remark, "", self._options
+        if remark and options is not None and options.wants_problem_information:
+            suback = packets.encode_suback(packet_id, codes, mqtt5=True, reason=remark)
+            if len(suback) <= options.packet_bytes_max:
+                return suback
+        return packets.encode_suback(packet_id, codes, mqtt5=session.mqtt5)
 
     def _subscribed(self, session: Session, suback: bytes, peer: str | None) -> None:
         if peer is None or self._pipe is not None:

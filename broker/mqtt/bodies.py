@@ -135,6 +135,7 @@ class ConnectOptions(NamedTuple):
     wants_response_information: bool = False
     authentication_method: bool = False
     """Whether it wants enhanced authentication."""
+    wants_problem_information: bool = True
 
 
 class Will(NamedTuple):
@@ -245,6 +246,7 @@ def _read_connect_options(fields: FieldReader) -> ConnectOptions:
         properties.number_of(found, properties.TOPIC_ALIAS_MAXIMUM, 0),
         bool(found.get(properties.REQUEST_RESPONSE_INFORMATION)),
         properties.AUTHENTICATION_METHOD in found,
+        properties.number_of(found, properties.REQUEST_PROBLEM_INFORMATION, 1) > 0,
     )
 
 

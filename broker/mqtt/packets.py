@@ -191,8 +191,11 @@ def encode_unsubscribe(packet_id: int, filters: Iterable[str], *, mqtt5: bool = 
     return _numbered(UNSUBSCRIBE << 4 | 2, packet_id, fields, mqtt5=mqtt5)
 
 
-def encode_suback(packet_id: int, codes: bytes, *, mqtt5: bool = False) -> bytes:
-    """Encode a SUBACK: for each filter in order the granted QoS, or why it is refused."""
+def encode_suback(packet_id: int, codes: bytes, *, mqtt5: bool = False, reason: str = "") -> bytes:
+    """Encode a SUBACK: for each filter in order the granted QoS, or why it is refused. MQTT 5 can add a text."""
+    if mqtt5 and reason:
+        block = properties.encode_properties([(properties.REASON_STRING, reason)])
+        return _packet(SUBACK << 4, packet_id.to_bytes(2, "big") + block + codes)
     return _numbered(SUBACK << 4, packet_id, codes, mqtt5=mqtt5)
 
 

@@ -1,5 +1,6 @@
 """Checks of topics and topic filters. Source: MQTT 3.1.1, section 4.7."""
 
+from itertools import zip_longest
 from typing import Final
 
 from flockmq.broker.mqtt.limits import TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX
@@ -29,6 +30,16 @@ def is_valid_filter(topic_filter: str) -> bool:
         and is_well_formed(topic_filter)
         and not unfit_character(topic_filter)
     )
+
+
+def overlap(one: str, other: str) -> bool:
+    """Return whether a topic can match both filters."""
+    for left, right in zip_longest(one.split("/"), other.split("/")):
+        if "#" in {left, right}:
+            return True
+        if None in {left, right} or (left != right and "+" not in {left, right}):
+            return False
+    return True
 
 
 def unfit_topic(topic: str) -> str:

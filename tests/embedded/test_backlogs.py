@@ -4,12 +4,13 @@ import pytest
 
 from flockmq.broker.embedded.limits import Limits
 from flockmq.broker.embedded.sessions import session_expiry
-from flockmq.broker.embedded.sessions.backlogs import PASTS_MAX
+from flockmq.broker.embedded.sessions.backlogs import MESSAGES_AT_ONCE, PASTS_MAX
 from flockmq.broker.log import clock
+from flockmq.broker.log.losses import Cause, Kind
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt import properties as p
 from flockmq.broker.mqtt.bodies import NO_LOCAL, RETAIN_AS_PUBLISHED
-from tests.embedded.client5 import client5, publish5
+from tests.embedded.client5 import client5, publish5, subscribe5
 from tests.embedded.harness import client, running
 
 STAYS = [(p.SESSION_EXPIRY, 3600)]
@@ -21,6 +22,10 @@ async def leave(node, *filters, values=()):
     async with client5(node, clean=False, values=STAYS) as five:
         await five.subscribe(*filters, values=values)
     await node.until(lambda: node.broker.statistics().connections == 0)
+
+
+def lost(node):
+    return [(each.name, each.messages, each.cause) for each in node.broker.log.losses]
 
 
 def block(*values):
@@ -112,6 +117,7 @@ async def test_client_that_returns_after_its_session_expired_finds_no_backlog(mo
             assert node.broker.log.readers
         await node.until(lambda: not node.broker.sessions)
         assert not node.broker.log.readers
+        assert lost(node) == [("c", 1, Cause.EXPIRED)]
         async with client5(node, clean=False, values=STAYS) as five:
             await five.subscribe(("t", 1))
             node.broker.route("t", b"new", 1)
@@ -168,7 +174,7 @@ async def test_past_begins_at_its_time_and_not_before_what_is_kept(monkeypatch):
             passed_ms[0] += 50 * 60_000
         for since, expected in (("1h", [b"50"]), ("7d", [b"100", b"50"]), ("1m", [])):
             async with client5(node) as late:
-                assert await late.subscribe((f"$past/{since}/t", 0)) == [0]
+                assert (await late.subscribe((f"$past/{since}/t", 0)))[-1] == 0
                 if not expected:
                     node.broker.route("t", b"now", 0)
                 node.request_flush()
@@ -185,11 +191,15 @@ async def test_past_begins_at_its_time_and_not_before_what_is_kept(monkeypatch):
         ("$past/60/t", "'60' is no duration"),
         ("$past/0s/t", "longer than 0"),
         ("$past/1h/mesh/#", ""),
+        ("$past", "must be like $past/1h/home/#"),
+        ("$PAST/1h/t", "must be like $past/1h/home/#"),
+        ("$share/g/$past/1h/t", "no other `$` filter"),
+        ("$past/1h/office/+", "`keep_topics` in [store] has none of these"),
     ],
 )
 async def test_invalid_past_is_refused_with_the_reason(topic_filter, reason, caplog):
     async with running() as node, client(node) as late:
-        node.broker.keep_past(["#"], 60)
+        node.broker.keep_past(["+", "mesh/#"], 60)
         assert await late.subscribe(topic_filter) == packets.SUBACK_REFUSED
         assert reason in caplog.text
 
@@ -203,7 +213,57 @@ async def test_filters_that_read_the_past_at_once_are_limited():
         await late.quiet()
 
 
-async def test_past_is_refused_where_nothing_is_kept(caplog):
+@pytest.mark.parametrize("was_kept", [False, True])
+async def test_past_is_refused_where_nothing_is_kept(caplog, was_kept):
     async with running() as node, client(node) as late:
+        if was_kept:  # before a restart without `keep`
+            node.broker.log.open(Kind.PAST, "", 3600)
         assert await late.subscribe("$past/1h/t") == packets.SUBACK_REFUSED
         assert "set `keep` in [store]" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("since", "said"),
+    [
+        ("60", b"'60' is no duration"),
+        ("2h", b"keeps only the last 90m"),
+        ("1h", b""),
+    ],
+)
+async def test_suback_says_why_a_past_is_refused_or_shortened(since, said):
+    async with running() as node, client5(node) as late:
+        node.broker.keep_past(["#"], 5400)
+        late.send(subscribe5((f"$past/{since}/t", 0)), subscribe5(("u", 0)))
+        first, second = await late.expect(packets.SUBACK), await late.expect(packets.SUBACK)
+        assert said in first
+        assert (first[2] > 0, second[2:]) == (bool(said), b"\0\0")
+
+
+async def test_past_that_a_client_does_not_get_is_named():
+    async with running(limits=Limits(inflight_messages_max=1)) as node:
+        node.broker.keep_past(["#"], 60)
+        for _ in range(MESSAGES_AT_ONCE + 1):
+            node.broker.route("t", b"", 1)
+        for name in ("gone", "slow"):
+            async with client(node, name, clean=name == "slow") as late:
+                await late.subscribe("$past/1m/t", 1)
+                await late.take(1)
+                if name == "slow":
+                    reader = node.broker.log.readers[Kind.PAST, ""]
+                    await reader.skip_to(reader.end)
+                    await late.take(MESSAGES_AT_ONCE - 1)
+                    await node.until(lambda: not node.broker.sessions["slow"].pasts)
+            await node.until(lambda: node.broker.statistics().connections == 0)
+        assert lost(node) == [("gone", 0, Cause.PAST_LEFT), ("slow", 0, Cause.PAST_GONE)]
+
+
+async def test_session_that_has_to_go_also_loses_what_is_in_flight():
+    async with running(limits=Limits(sessions_max=1)) as node:
+        async with client(node, "first", clean=False) as first:
+            await first.subscribe("t", 1)
+            node.broker.route("t", b"", 1)
+            node.request_flush()
+            await first.publish()
+        await node.until(lambda: node.broker.statistics().connections == 0)
+        await leave(node, ("t", 1))
+        assert lost(node) == [("first", 1, Cause.TOO_MANY_SESSIONS)]

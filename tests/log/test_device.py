@@ -54,6 +54,8 @@ def test_past_messages_are_there_after_a_kill(tmp_path):
         assert name == "at_ms"
         assert int(made_ms) < first["at_ms"]
         assert re.match(rf"\d\d:\d\d:\d\d\.{made_ms[-3:]} .*home/a 1\n", past(port, 1, "home/a"))
+        longer = run_cli("sub", "-p", port, "--since", "2d", "-C", 2)
+        assert (longer.code, longer.err.count("keeps only the last 1d")) == (0, 1)
         kept = "kept for late subscribers: 2 messages"
         poll_until(lambda: output_of("status", "-p", port), lambda shown: kept in shown)
 
@@ -88,7 +90,7 @@ def test_past_messages_come_from_a_disk_that_takes_nothing(tmp_path, how):
 def test_since_says_what_is_missing():
     with broker() as (_, port):
         for options, reason in (
-            (["--since", "1h"], r"past messages need `keep` in \[store\]"),
+            (["--since", "1h"], r"keeps no past messages; set `keep` in \[store\]"),
             (["--since", "60"], "'60' is no duration"),
             (["--since", "1h", "$SYS/#"], "not for filters that begin with"),
             (["--since", "1h", "--retained", "only"], "no retained values"),

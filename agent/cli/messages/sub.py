@@ -7,6 +7,7 @@ the same client id gets them again.
 from __future__ import annotations
 
 import asyncio
+import sys
 from contextlib import AsyncExitStack, suppress
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -98,9 +99,10 @@ async def sub(
             wanted.topic_filters, wanted.qos, as_published=wanted.as_published
         )
         if refused and stops_if_refused:
-            if str(refused).startswith("$past/"):
-                refused = f"{refused}; past messages need `keep` in [store] of its device.toml"
-            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
+            said = f"; it says {client.remark!r}" if client.remark else ""
+            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}{said}")
+        if client.remark:
+            sys.stderr.write(f"flockmq: the broker on {target} says {client.remark!r}\n")
         with suppress(TimeoutError):
             async with asyncio.timeout(wanted.seconds):
                 await _print_messages(client, wanted, printer(form), deletes)

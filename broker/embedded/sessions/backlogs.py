@@ -9,18 +9,19 @@ meanwhile, it gets what waited for it at QoS 1.
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from flockmq.broker.durations import duration_text
 from flockmq.broker.embedded.queues.queued_message import expires_flags
 from flockmq.broker.embedded.queues.routed_message import RoutedMessage, with_properties
 from flockmq.broker.embedded.sessions.past import Past, live_filter, past_seconds
-from flockmq.broker.log.losses import Kind, LogStatistics, Movable, Waiting
+from flockmq.broker.log.losses import Cause, Kind, LogStatistics, Movable, Waiting
 from flockmq.broker.mesh.clock import wall_ms_of
 from flockmq.broker.mqtt.bodies import QOS_MASK
 from flockmq.broker.mqtt.made_time import with_time
 from flockmq.broker.mqtt.packets import string_field
+from flockmq.broker.mqtt.topic_filters import overlap
 from flockmq.broker.runtime.tasks import start_task
 from flockmq.broker.topic_names import topic_matcher
 
@@ -37,8 +38,6 @@ if TYPE_CHECKING:
     from flockmq.broker.log.reader import Reader
 
 __all__ = ["Backlogs"]
-
-logger = logging.getLogger(__name__)
 
 MESSAGES_AT_ONCE: Final = 500
 """Moved to a queue in one turn, which takes 2 ms (guess): as many as one read from a client brings."""
@@ -64,6 +63,8 @@ class Backlogs:
         match: Callable[[str, int], tuple[Targets[object], bytes]],
         flush: Callable[[Session], None],
     ) -> None:
+        self.kept: list[str] = []
+        """The filters whose past messages are kept."""
         self._log = log
         self._match = match
         self._flush = flush
@@ -100,16 +101,22 @@ class Backlogs:
         """Return the past that a filter with `$past/` asks for.
 
         Raises:
-            ValueError: The filter is invalid, nothing is kept, or the session reads too many pasts.
+            ValueError: The filter is invalid, none of its topics is kept, or the session reads too many pasts.
         """
-        seconds, reader = past_seconds(topic_filter), self._log.readers.get((Kind.PAST, ""))
-        if reader is None:
+        seconds, inner = past_seconds(topic_filter), live_filter(topic_filter)
+        if not self.kept:
             raise ValueError("this device keeps no past messages; set `keep` in [store]")
+        if not any(overlap(inner, each) for each in self.kept):
+            raise ValueError("`keep_topics` in [store] has none of these topics")
         if len(session.pasts) >= PASTS_MAX:
             raise ValueError(f"{PASTS_MAX} filters of this client still get past messages")
         self._log.follow_clock()
-        since_ms = self._log.entries.clock.now_ms() - int(min(seconds, reader.keep_s) * 1000)
-        return Past(live_filter(topic_filter), options, since_ms, self._log.entries.end)
+        entries, keep_s = self._log.entries, self._log.readers[Kind.PAST, ""].keep_s
+        since_ms = entries.clock.now_ms() - int(min(seconds, keep_s) * 1000)
+        past = Past(inner, options, since_ms, entries.end)
+        if seconds > keep_s:
+            past.shortened = f"this device keeps only the last {duration_text(keep_s)}"
+        return past
 
     def fill(self, session: Session) -> None:
         """Note whether the client of a session reads. Read more if it `wants_more`, unless that has begun."""
@@ -196,9 +203,8 @@ class Backlogs:
         if past.position is None:
             past.position = await reader.position_at(past.since_ms)
         elif past.position < min(reader.position, past.end):
-            logger.warning(
-                "client %s reads past messages so slowly that some are gone", session.client_id
-            )
+            times_ms = past.since_ms, reader.since_ms
+            self._log.lose(Kind.CLIENT, session.client_id, 0, times_ms, Cause.PAST_GONE)
         matches = topic_matcher(past.topic_filter)
         found = await reader.read(past.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE, matches)
         if not session.pasts or session.pasts[0] is not past:

@@ -9,25 +9,33 @@ from dataclasses import dataclass
 from typing import Final
 
 from flockmq.broker.durations import parse_duration
+from flockmq.broker.mqtt.topic_filters import first_level
 
-PAST_PREFIX: Final = "$past/"
+_PREFIX: Final = "$past/"
+
+
+def asks_for_past(topic_filter: str) -> bool:
+    """Return whether a filter is meant to begin in the past, even if it is written wrongly."""
+    return first_level(topic_filter).lower() == "$past"
 
 
 def live_filter(topic_filter: str) -> str:
     """Return the inner filter of one that begins in the past, and any other one as it is."""
-    if not topic_filter.startswith(PAST_PREFIX):
+    if not topic_filter.startswith(_PREFIX):
         return topic_filter
-    return topic_filter.removeprefix(PAST_PREFIX).partition("/")[2]
+    return topic_filter.removeprefix(_PREFIX).partition("/")[2]
 
 
 def past_seconds(topic_filter: str) -> float:
-    """Return how far back a filter with PAST_PREFIX begins.
+    """Return how far back a filter that `asks_for_past` begins.
 
     Raises:
         ValueError: It is not of the form `$past/1h/FILTER`.
     """
     if live_filter(topic_filter)[:1] in {"", "$"}:
-        raise ValueError("it must be like $past/1h/home/#, with no other `$` filter inside")
+        raise ValueError(
+            "it must be like $past/1h/home/#, with no other `$` filter around or inside it"
+        )
     return parse_duration(topic_filter.split("/")[1])
 
 
@@ -40,5 +48,7 @@ class Past:
     since_ms: int
     end: int
     """The position in the log from which it gets messages live."""
+    shortened: str = ""
+    """Why it begins later than it asks for; empty if it does not."""
     position: int | None = None
     """Where it reads on; None: that has to be found."""

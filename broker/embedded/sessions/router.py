@@ -32,7 +32,7 @@ from flockmq.broker.embedded.sessions.client_notice import (
 from flockmq.broker.embedded.sessions.client_publisher import ClientPublisher
 from flockmq.broker.embedded.sessions.moves import Moves, Tap
 from flockmq.broker.embedded.sessions.output import Output
-from flockmq.broker.embedded.sessions.past import PAST_PREFIX, Past, live_filter
+from flockmq.broker.embedded.sessions.past import Past, asks_for_past, live_filter
 from flockmq.broker.embedded.sessions.session import Session
 from flockmq.broker.embedded.sessions.session_expiry import SessionExpiry, least_used
 from flockmq.broker.embedded.sessions.session_journal import Change, SessionJournal, StoredSession
@@ -145,7 +145,7 @@ class Router:
         self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
         self.log.pace.on_ended = self.writes.release_slowed
         self.reader_filters = 0  # those in the trie that are no subscriptions
-        self._last_refusal = ""
+        self._last_remark = ""
         self._copies_max = limits.copies_max  # or 0 while memory is short
         self._unchecked_bytes = 0  # routed at QoS 1 and 2 since all queues were measured
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
@@ -291,7 +291,8 @@ class Router:
     def _lose(self, session: Session, messages: int, cause: Cause) -> None:
         """Name the loss of the oldest messages of a session."""
         if messages:
-            times_ms = session.waiting_since_ms, self.log.entries.clock.now_ms()
+            now_ms = self.log.entries.clock.now_ms()
+            times_ms = session.waiting_since_ms if session.waiting else now_ms, now_ms
             self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, cause)
 
     def _wrote(self, session: Session | ProgramMember) -> None:
@@ -334,7 +335,7 @@ class Router:
             if longest.queue.messages:
                 self._lose(longest, longest.queue.drop_older_half(), Cause.MEMORY_FULL)
             else:
-                self._lose(longest, longest.waiting, Cause.MEMORY_FULL)
+                self._lose(longest, longest.unacknowledged, Cause.MEMORY_FULL)
                 logger.warning(
                     "removing the session of %s: too much is in flight", longest.client_id
                 )
@@ -467,6 +468,10 @@ class Router:
         self.connected -= 1
         if session.output is not None and session.output is not output:
             return
+        if session.expiry_s and session.lacks_past:
+            now_ms = self.log.entries.clock.now_ms()
+            since_ms = min((each.since_ms for each in session.pasts), default=now_ms)
+            self.log.lose(Kind.CLIENT, session.client_id, 0, (since_ms, now_ms), Cause.PAST_LEFT)
         session.detach()
         self.shares.client_left(session)
         if self.sessions.get(session.client_id) is not session:
@@ -485,7 +490,7 @@ class Router:
                 len(self.sessions),
                 absent.waiting,
             )
-            self._lose(absent, absent.waiting, Cause.TOO_MANY_SESSIONS)
+            self._lose(absent, absent.unacknowledged, Cause.TOO_MANY_SESSIONS)
             self.remove_session(absent)
 
     def drop_changed_users(self, users: Users) -> None:
@@ -519,6 +524,7 @@ class Router:
 
     def _on_expired(self, session: Session) -> None:
         logger.info("the session of %s has expired", session.client_id)
+        self._lose(session, session.unacknowledged, Cause.EXPIRED)
         self.remove_session(session)
         self.ingress.request_flush()
 
@@ -558,13 +564,15 @@ class Router:
         For filters that begin in the past, see `past.py`.
         """
         past: Past | None = None
-        if topic_filter.startswith(PAST_PREFIX):
+        if asks_for_past(matched_filter(topic_filter)):
             try:
                 past = self.backlogs.past_of(session, topic_filter, options)
             except ValueError as error:
                 self.counters.subscriptions_refused += 1
-                self._log_refusal(f"refusing the filter {topic_filter[:80]!r}: {error}")
+                self._remark(session, f"{topic_filter[:80]!r} is refused: {error}")
                 return SUBACK_REFUSED
+            if past.shortened:
+                self._remark(session, f"{topic_filter[:80]!r} begins later: {past.shortened}")
             topic_filter = past.topic_filter
         matched = matched_filter(topic_filter)
         if (
@@ -600,10 +608,11 @@ class Router:
             self._replay(session, topic_filter, options)
         return options & QOS_MASK
 
-    def _log_refusal(self, refusal: str) -> None:
-        if refusal != self._last_refusal:
-            logger.warning("%s", refusal)
-        self._last_refusal = refusal
+    def _remark(self, session: Session, remark: str) -> None:
+        """Say something about a filter in the SUBACK, and in the log, since MQTT 3.1.1 has no room for it."""
+        if remark != self._last_remark:
+            logger.warning("the filter %s", remark)
+        self._last_remark = session.remark = remark
 
     def keep_place(self, name: str, topic_filter: str) -> Callable[[], None]:
         """Let a shared subscription collect messages for a program, also while that does not run.

@@ -45,7 +45,13 @@ from flockmq.broker.embedded.sessions.output import Output
 from flockmq.broker.embedded.sessions.past import Past
 from flockmq.broker.embedded.sessions.session_journal import Change, SessionJournal, StoredSession
 from flockmq.broker.embedded.statistics import Counters
-from flockmq.broker.mqtt.bodies import MQTT_PACKET_BYTES_MAX, NEVER_S, NO_LOCAL, ConnectOptions
+from flockmq.broker.mqtt.bodies import (
+    MQTT_PACKET_BYTES_MAX,
+    NEVER_S,
+    NO_LOCAL,
+    QOS_MASK,
+    ConnectOptions,
+)
 from flockmq.broker.mqtt.packets import (
     FLAG_RETAIN,
     PUBCOMP,
@@ -93,6 +99,9 @@ class Session:
         self.reader: Reader | None = None  # of those that do
         self.loans = 0  # devices that read its backlog in the log, which must stay there meanwhile
         self.pasts: list[Past] = []  # of subscriptions that still get past messages
+        self.remark = (
+            ""  # for the next SUBACK: why a filter is refused, or gets less than it asks for
+        )
         self.subscriptions: dict[str, int] = {}
         self.filter_levels = 0  # in all subscriptions
         self.replies = ReplyQueue(client_id, journal)
@@ -165,6 +174,7 @@ class Session:
         )
         self._replay.clear()
         self.pasts.clear()
+        self.remark = ""
         self._set_replaying(replaying=False)
 
     def set_congested(self, *, congested: bool) -> None:
@@ -262,6 +272,13 @@ class Session:
         self._replay.extend(messages)
 
     @property
+    def lacks_past(self) -> bool:
+        """Whether past messages at QoS 1 or 2 may still have to be sent."""
+        return any(each.options & QOS_MASK for each in self.pasts) or any(
+            each[0] & 0x06 and not each[0] & FLAG_RETAIN for each in self._replay
+        )
+
+    @property
     def wants_more(self) -> bool:
         """Whether its client is ready for more messages from the log."""
         if self.pasts:
@@ -272,6 +289,11 @@ class Session:
     def waiting(self) -> int:
         """How many messages wait in its queue and in the log."""
         return len(self._waiting) + (0 if self.reader is None else self.reader.waiting)
+
+    @property
+    def unacknowledged(self) -> int:
+        """How many messages wait, or are in flight and may not have arrived."""
+        return self.waiting + sum(each is not None for _, each in self.window.unfinished())
 
     @property
     def waiting_since_ms(self) -> int:

@@ -149,3 +149,9 @@ async def test_identifiers_stay_with_a_session_and_its_retained_messages() -> No
         async with client5(node, "s", clean=False) as sub:
             _, _, payload, _, values = await sub.publish()
             assert (payload, values) == (b"later", [(p.SUBSCRIPTION_ID, 9)])
+
+
+@pytest.mark.parametrize("value", [(p.REQUEST_PROBLEM_INFORMATION, 0), (p.MAXIMUM_PACKET_SIZE, 40)])
+async def test_reason_string_of_a_suback_is_left_out_if_unwanted_or_too_long(value) -> None:
+    async with serving() as node, client5(node, values=[value]) as raw:
+        assert await raw.subscribe(("$past/60/t", 0)) == [packets.SUBACK_REFUSED]
