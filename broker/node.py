@@ -511,6 +511,7 @@ class Node:
         saved = self._commits.saved
         host = Host(router, self._mesh, stored, self._turn.settle, saved, lambda: problems.gaps)
         router.moves = moving = Moving(host)
+        self._publisher.on_compared = moving.on_compared
         self.watch_links(moving.on_link)
         return moving
 

@@ -81,6 +81,8 @@ class Publisher:
         """Whether `on_turn_end` has anything to do."""
         self.find_current: FindCurrent = lambda _: ()
         """What clients get beside the retained values when they subscribe."""
+        self.on_compared: Callable[[str, int], None] = lambda *_: None
+        """Called with topic and clock of a retained value that has come by comparing maps, before it is delivered."""
         self.links = 0
         """How many neighbours are linked."""
         self.listeners = 0
@@ -236,6 +238,8 @@ class Publisher:
         route, is_heard = self._broker.route, self._filters.count > 0
         routed = self._routed if event.origin == self._device else ()
         for message in event.messages:
+            if not event.incarnation:
+                self.on_compared(message.topic, message.clock)
             if not is_heard and message.topic != CLIENTS_TOPIC:  # which the broker itself reads
                 continue
             if message.clock in routed:

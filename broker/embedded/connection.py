@@ -693,8 +693,17 @@ class Connection(ByteStream):
         if self._options is not None and len(packet) > self._options.packet_bytes_max:
             self.drop("the answer is longer than the client accepts", PACKET_TOO_LARGE)
             return
-        session.replies.reply_when_durable(packet)
+        moves = self._router.moves
+        if moves is not None and moves.delays(session, partial(self._answer_late, session, packet)):
+            self._router.journal.binding = True  # for the changes of this turn
+        else:
+            session.replies.reply_when_durable(packet)
         self._writes.touch(session)
+
+    def _answer_late(self, session: Session, packet: bytes) -> None:
+        if self._session is session:
+            session.replies.reply_when_durable(packet)
+            self._router.flush_session(session)
 
     def _on_pingreq(self, session: Session, body: bytes) -> None:
         if body:

@@ -9,6 +9,7 @@ from flockmq.broker.embedded.queues.routed_message import with_properties
 from flockmq.broker.embedded.sessions.session_journal import StoredMessage, StoredSession
 from flockmq.broker.log.losses import Cause, Kind
 from flockmq.broker.moving.limits import RELEASED_MAX
+from flockmq.broker.moving.listening import may_leave
 from flockmq.broker.mqtt.bodies import QOS_MASK
 from flockmq.broker.mqtt.packets import string_field
 
@@ -49,6 +50,9 @@ def open_session(host: Host, name: str, fetched: Fetched) -> Session:
         expiry_s=state.standing.expiry_s,
     )
     host.log.rename(reader, Kind.CLIENT, name)
+    for entry in host.compared.entries(state.unsure):
+        if may_leave(entry.topic):
+            host.log.append([reader], entry)
     session = host.router.adopt(stored)
     if not messages:
         # After a kill, the client may still have messages under the ids that followed the last report.
@@ -71,9 +75,8 @@ def doubtful_ids(fetched: Fetched) -> list[int]:
 
 def name_losses(host: Host, name: str, fetched: Fetched) -> None:
     """Name what has not arrived with a session."""
-    now_ms = host.log.entries.clock.now_ms()
-    times_ms = fetched.reader.since_ms or now_ms, now_ms
+    since_ms = fetched.reader.since_ms
     if fetched.state.lost or not fetched.state.is_whole:
-        host.log.lose(Kind.CLIENT, name, fetched.state.lost, times_ms, Cause.NOT_IN_COPY)
+        host.lose(name, fetched.state.lost, Cause.NOT_IN_COPY, since_ms)
     if fetched.withheld:
-        host.log.lose(Kind.CLIENT, name, fetched.withheld, times_ms, Cause.STAYED)
+        host.lose(name, fetched.withheld, Cause.STAYED, since_ms)

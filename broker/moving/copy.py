@@ -8,6 +8,7 @@ On failure: a copy knows when it may lack messages, as after a kill. It is then 
 
 from __future__ import annotations
 
+import math
 import time
 from collections import deque
 from typing import TYPE_CHECKING
@@ -15,10 +16,16 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from flockmq.broker.log.losses import Kind
-from flockmq.broker.moving.limits import RECENT_BYTES_MAX, RECENT_MESSAGES_MAX, RECENT_S
+from flockmq.broker.moving.limits import (
+    COMPARED_MAX,
+    RECENT_BYTES_MAX,
+    RECENT_MESSAGES_MAX,
+    RECENT_S,
+)
 from flockmq.broker.moving.listening import Listening, version_of
 from flockmq.broker.moving.marks import Mark, Marks
 from flockmq.broker.moving.wire import Filters, Has, Number, Row, State
+from flockmq.broker.mqtt.bodies import NEVER_S
 
 if TYPE_CHECKING:
     from flockmq.broker.log.entry import Entry
@@ -67,6 +74,7 @@ class Copy:
         self._count = self.reader.waiting
         """The number of its last message."""
         self._marked = 0
+        self._is_stored = True
         self._marks = Marks()
         self._listening = Listening(host.router, filters, self._take)
         self.state.is_whole &= record.is_logged
@@ -88,9 +96,21 @@ class Copy:
         """Whether messages have come since the last mark."""
         return self._count > self._marked
 
+    def count_down(self, *, is_away: bool = False) -> None:
+        """Begin to count the time until it expires, unless its client is connected to a holder that is not away."""
+        standing = self.state.standing
+        if standing.left_s is None and not is_away:
+            self.ends_s = None
+        elif standing.expiry_s == NEVER_S:
+            self.ends_s = math.inf
+        else:
+            left_s = standing.expiry_s if standing.left_s is None else standing.left_s
+            self.ends_s = time.monotonic() + left_s
+
     def store(self) -> None:
         """Store its record."""
         self.state.lost, self.reader.lost = self.state.lost + self.reader.lost, 0
+        self._is_stored = True
         self._host.store("copy", self.record.title, self.record)
 
     def follow(self, filters: Filters) -> None:
@@ -129,7 +149,7 @@ class Copy:
         elif self.record.is_logged:
             self.record.is_logged = False
             self.store()
-        if self.reader.lost:
+        if self.reader.lost or not self._is_stored:
             self.store()
 
     def use_log(self) -> None:
@@ -148,6 +168,12 @@ class Copy:
         self._host.store("filters", self.record.title, None)
 
     def _take(self, entry: Entry) -> Reader | None:
+        unsure = self.state.unsure
+        if self._host.compared.has(entry):  # no report says whether the client has it
+            if entry.topic in unsure or len(unsure) < COMPARED_MAX:
+                unsure[entry.topic], self._is_stored = (entry.clock, bool(entry.payload)), False
+                return None
+            self.state.is_whole = self._is_stored = False
         self._count += 1
         if len(self._recent) >= RECENT_MESSAGES_MAX or self._recent_bytes >= RECENT_BYTES_MAX:
             self.use_log()

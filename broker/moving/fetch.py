@@ -71,14 +71,17 @@ class Fetch:
         title = f"session {request.name} from {self._source} ({opened.loan:x})"
         reader = host.log.open(Kind.ARRIVING, title, stored=False)
         try:
-            cut = Cut(opened.loan, host.vector())
+            cut = Cut(opened.loan, host.vector(), host.compared.recent(listening.matches))
             frozen: Frozen = await self._channel.call(
                 self._source, cut, Frozen, CATCH_UP_S + CALL_S
             )
             withheld = await self._read(opened.loan, reader, frozen.state)
             await host.reach(frozen.vector, REPEATS_S)
             for entry in self._new_entries(frozen):
-                host.log.append([reader], entry)
+                if request.address is None and host.compared.has(entry):
+                    frozen.state.unsure[entry.topic] = entry.clock, bool(entry.payload)
+                else:
+                    host.log.append([reader], entry)
             self._check_room(reader)
         except BaseException:
             host.log.close(reader)

@@ -8,15 +8,16 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from flockmq.broker.mesh.wire.hashes import text_hash
 from flockmq.broker.moving.host import wait_until
-from flockmq.broker.moving.limits import PROBE_S, TICK_S
+from flockmq.broker.moving.limits import ENDED_FILTERS_MAX, PROBE_S, TICK_S
 from flockmq.broker.moving.listening import version_of
 from flockmq.broker.moving.marks import Mark, Marks
 from flockmq.broker.moving.wire import Has, Number, Row, Standing, Verdict
 
 if TYPE_CHECKING:
-    from flockmq.broker.embedded.sessions.router import Router
     from flockmq.broker.embedded.sessions.session import Session
+    from flockmq.broker.moving.host import Host
     from flockmq.broker.moving.marks import Vector
 
 __all__ = ["Held", "Name", "new_number"]
@@ -33,12 +34,14 @@ class Name(Struct, array_like=True):
     key: Number
     line: Number
     epoch: Number
+    ahead_ms: Number = 0
+    """Wall time since which a device with the session or its copy may lack a change of its filters; or 0."""
 
 
 class Held:
     """One session."""
 
-    def __init__(self, router: Router, session: Session, name: Name) -> None:
+    def __init__(self, host: Host, session: Session, name: Name) -> None:
         self.session, self.name = session, name
         self.address = ""
         """Of its client."""
@@ -55,6 +58,8 @@ class Held:
         """Monotonic time before which the keeper has no room for it."""
         self.doubtful_ids: list[int] = []
         """Packet ids that a killed device may have left in use."""
+        self.ended: set[int] = set()
+        """The hashes of the filters that have ended since `ahead_ms`."""
         self.wants_exact = False
         self.is_changed = True
         """Whether the keeper must hear of it, even if no message is done."""
@@ -65,7 +70,7 @@ class Held:
         self.done: Vector = {}
         self.reported: Vector = {}
         """The last `done` that the keeper has."""
-        self._router = router
+        self._host, self._router = host, host.router
         self._version: int | None = None
         self._last_id = session.window.last_id
         self._was_busy = False
@@ -115,8 +120,24 @@ class Held:
             await asyncio.sleep(TICK_S)
         return self.session.output is not None
 
-    def on_filters_changed(self) -> None:
-        """Forget the marks, which know nothing of the retained messages of a new filter."""
+    def store(self) -> None:
+        """Store its name."""
+        self._host.store("session", self.session.client_id, self.name)
+
+    def on_known_everywhere(self) -> None:
+        """Note that all devices with the session or its copy have its filters."""
+        self.name.ahead_ms = 0
+        self.ended.clear()
+        self.store()
+
+    def on_filter(self, topic_filter: str) -> None:
+        """Note that a filter has begun, changed or ended."""
+        if not self.name.ahead_ms:
+            self.name.ahead_ms = max(1, self._host.log.entries.clock.now_ms())
+            self.store()
+        if topic_filter not in self.session.subscriptions and len(self.ended) < ENDED_FILTERS_MAX:
+            self.ended.add(text_hash(topic_filter))
+        # The marks know nothing of the retained messages of a new filter.
         self._version, self.is_changed = None, True
         self._in_log, self._in_queue, self.done, self.reported = Marks(), Marks(), {}, {}
 

@@ -15,8 +15,9 @@ from flockmq.broker.mesh.wire.hashes import text_hash
 from flockmq.broker.moving.held import Held, Name, new_number
 from flockmq.broker.moving.host import wait_until
 from flockmq.broker.moving.limits import DRAIN_S, EXACT_MESSAGES_MAX, HAND_OVER_S
+from flockmq.broker.moving.offers import make_offer
 from flockmq.broker.moving.reports import Reports
-from flockmq.broker.moving.wire import NUMBER_MAX, Has, Row, Verdict
+from flockmq.broker.moving.wire import NUMBER_MAX, Has, Offer, Row, Verdict
 from flockmq.broker.mqtt.packets import PUBREL, encode_ack
 from flockmq.broker.mqtt.reason_codes import SESSION_TAKEN_OVER
 from flockmq.broker.mqtt.topic_filters import first_level
@@ -64,26 +65,31 @@ class Holder:
         self.is_leaving = False
         """Whether the device stops."""
         self.reports = Reports(host, channel, directory, reported)
-        self._host, self._directory = host, directory
+        self._host, self._channel, self._directory = host, channel, directory
 
     def start(self) -> None:
         """Go on with the stored sessions. An earlier release may have removed one since."""
         for name, stored in self._host.take_stored("session", Name):
             if (session := self._host.router.sessions.get(name)) is not None:
-                self._add(Held(self._host.router, session, stored))
+                self._add(Held(self._host, session, stored))
             else:
                 self._host.store("session", name, None)
         self._host.spawn(self.reports.run(lambda: bool(self.sessions)))
 
     def hold(self, session: Session, name: Name) -> Held:
         """Let a session move from now on."""
-        held = Held(self._host.router, session, name)
+        held = Held(self._host, session, name)
         self._add(held)
-        self._host.store("session", session.client_id, name)
+        held.store()
         return held
 
     def give_up(self, held: Held) -> None:
-        """Remove a session that goes on elsewhere."""
+        """Remove a session that goes on elsewhere, and offer its filters there if they may be news."""
+        name, rival = held.name, self._rival_of(held)
+        if name.ahead_ms and rival is not None and rival[1].has is not Has.END:
+            filters = dict(held.session.subscriptions)
+            offer = Offer(held.session.client_id, name.key, name.line, filters, name.ahead_ms)
+            self._host.spawn(make_offer(self._host, self._channel, rival[0], offer))
         self._forget(held, Has.NOTHING)
         if held.session.output is not None:
             held.session.output.close("its session has moved", SESSION_TAKEN_OVER)
@@ -156,8 +162,13 @@ class Holder:
         if _is_local(topic_filter):
             self._forget(held, Has.END)
         else:
-            held.on_filters_changed()
+            held.on_filter(topic_filter)
             self.reports.wake()
+
+    def delays(self, session: Session, answer: Callable[[], None]) -> bool:
+        """Return whether the answer to a change of filters waits for the copy. It is then called later."""
+        held = self.sessions.get(session.client_id)
+        return held is not None and self.reports.delays(held, answer)
 
     def on_removed(self, session: Session) -> None:
         """Note that a session has ended."""
@@ -179,9 +190,11 @@ class Holder:
                 held.is_contested = True
                 self._host.spawn(self._contest(held))
 
-    def _rival_of(self, held: Held) -> Row | None:
+    def _rival_of(self, held: Held) -> tuple[str, Row] | None:
+        """Return the other holder with the highest epoch, and its row; None if this device's is the highest."""
         device, row = self._directory.rows(held.name.key, held.name.line)[0]
-        return None if (row.holder or device) == self._host.device else row
+        holder = row.holder or device
+        return None if holder == self._host.device else (holder, row)
 
     async def _contest(self, held: Held) -> None:
         if is_given_away := held.is_given_away:  # its machine answers probes in any case
@@ -201,7 +214,7 @@ class Holder:
             held.reported = {}
         else:
             held.is_defended = True
-            self._rise(held, self._host.epoch_above(rival.epoch))
+            self._rise(held, self._host.epoch_above(rival[1].epoch))
 
     def _add(self, held: Held) -> None:
         self.sessions[held.session.client_id] = self.lines[held.name.line] = held
@@ -210,7 +223,7 @@ class Holder:
 
     def _rise(self, held: Held, epoch: int) -> None:
         held.name.epoch = epoch
-        self._host.store("session", held.session.client_id, held.name)
+        held.store()
         self._directory.put(held.row)
 
     def _forget(self, held: Held, has: Has) -> None:

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from flockmq.broker.embedded.sessions.client_notice import CLIENTS_TOPIC
+from flockmq.broker.log.losses import Cause, Kind
 from flockmq.broker.mesh.events import MeshFull
 from flockmq.broker.mesh.wire.bundle import KEPT, PRIORITIES
+from flockmq.broker.moving.compared import Compared
 from flockmq.broker.moving.limits import LOOK_S
 from flockmq.broker.moving.marks import covers
 from flockmq.broker.moving.wire import NUMBER_MAX
@@ -73,6 +75,7 @@ class Host:
     ) -> None:
         self.device, self.router, self.log, self.mesh = router.device, router, router.log, mesh
         self.settle, self.saved, self.gaps = settle, saved, gaps
+        self.compared = Compared(mesh)
         self.linked: set[str] = set()
         """Its neighbours."""
         self._values = {name: value for name, value in values.items() if name.startswith(_PREFIX)}
@@ -105,6 +108,12 @@ class Host:
     def epoch_above(self, epoch: int) -> int:
         """Return a higher epoch. Of two that are unrelated, the later one is higher if clocks are right."""
         return min(max(epoch + 1, self.router.ingress.clock()), NUMBER_MAX)
+
+    def lose(self, name: str, messages: int, cause: Cause, since_ms: int = 0) -> None:
+        """Name what a client has lost since a time, or just now; 0 messages: nobody knows how many."""
+        now_ms = self.log.entries.clock.now_ms()
+        self.log.lose(Kind.CLIENT, name, messages, (since_ms or now_ms, now_ms), cause)
+        self.router.ingress.request_flush()
 
     def send(self, payload: bytes, to: str = "", deadline_s: float = 0.0) -> bool:
         """Send a message to one device or to all, where no client gets it. Return False if the mesh has no room."""

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import time
 from typing import TYPE_CHECKING
 
-from flockmq.broker.log.losses import Kind
+from flockmq.broker.log.losses import Cause, Kind
 from flockmq.broker.moving.copy import Copy, Record
 from flockmq.broker.moving.fetch import Fetch, Fetched
 from flockmq.broker.moving.host import Declined, NotMoved
@@ -26,14 +25,13 @@ from flockmq.broker.moving.limits import (
 from flockmq.broker.moving.listening import version_of
 from flockmq.broker.moving.marks import covers
 from flockmq.broker.moving.wire import NUMBER_MAX, Filters, Has, Open, Row, Verdict
-from flockmq.broker.mqtt.bodies import NEVER_S
 
 if TYPE_CHECKING:
     from flockmq.broker.moving.channel import Channel
     from flockmq.broker.moving.directory import Directory
     from flockmq.broker.moving.host import Host
     from flockmq.broker.moving.marks import Vector
-    from flockmq.broker.moving.wire import Notice, Progress, Report, Standing
+    from flockmq.broker.moving.wire import Notice, Progress, Report
 
 __all__ = ["Keeper"]
 
@@ -65,7 +63,7 @@ class Keeper:
                 lost = (loss for loss in host.log.losses if loss.name == title)
                 record.state.is_whole &= not any(lost)
                 copy = Copy(host, record, filters[title])
-                copy.ends_s = _end_of(record.state.standing)
+                copy.count_down(is_away=True)
                 self._add(copy)
         for reader in list(host.log.readers.values()):
             if reader.kind is Kind.COPY and reader.name not in self._titles:
@@ -77,6 +75,7 @@ class Keeper:
         self.note_gaps()
         for copy in self.copies.values():
             copy.use_log()
+            copy.store()
 
     def note_gaps(self) -> None:
         """Note that all copies may lack messages, if the mesh has given some up."""
@@ -98,7 +97,7 @@ class Keeper:
         """Let the sessions of a neighbour that may be dead begin to expire."""
         for copy in self.copies.values():
             if copy.record.holder == peer and copy.ends_s is None:
-                copy.ends_s = _end_of(copy.state.standing)
+                copy.count_down(is_away=True)
                 copy.use_log()
 
     def on_notice(self, sender: str, notice: Notice) -> None:
@@ -132,7 +131,7 @@ class Keeper:
         )
         state.is_exact &= not is_new
         state.standing = standing
-        copy.ends_s = None if standing.left_s is None else _end_of(standing)
+        copy.count_down()
         if news.version != copy.version:
             state.is_whole = False
         else:
@@ -191,9 +190,7 @@ class Keeper:
                 self.remove(old)
         self._host.log.rename(fetched.reader, Kind.COPY, record.title)
         copy = Copy(self._host, record, fetched.filters)
-        copy.ends_s = (
-            None if record.state.standing.left_s is None else _end_of(record.state.standing)
-        )
+        copy.count_down()
         copy.mark(self._host.vector())
         self._host.store("filters", record.title, fetched.filters)
         copy.store()
@@ -230,6 +227,8 @@ class Keeper:
             record = copy.record
             is_held = self._directory.lists(record.holder, record.key, record.line)
             if not is_held or record.holder not in self._host.linked:
+                if copy.waiting:
+                    self._host.lose(record.name, copy.waiting, Cause.EXPIRED, copy.reader.since_ms)
                 self.remove(copy)
                 epoch = min(copy.state.epoch + 1, NUMBER_MAX)  # a holder that lives is further
                 self._directory.put(Row(record.key, record.line, epoch, Has.END))
@@ -251,10 +250,3 @@ class Keeper:
                     copy.choose_place()
             if not self.copies:
                 self._has_copies.clear()
-
-
-def _end_of(standing: Standing) -> float:
-    """Return when a session expires whose client is away from now on."""
-    if standing.expiry_s == NEVER_S:
-        return math.inf
-    return time.monotonic() + (standing.expiry_s if standing.left_s is None else standing.left_s)

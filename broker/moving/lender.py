@@ -49,9 +49,10 @@ class Lender:
         is_held = line in self._holder.lines and not self._holder.is_leaving
         return is_held or line in self._keeper.copies or line in self._keeper.fetching
 
-    async def copy_of(self, line: int) -> Copy | None:
+    async def copy_of(self, request: Open) -> Copy | None:
         """Return a copy, or the better one that a holder which lives is handing over."""
-        keeper, copy = self._keeper, self._keeper.copies.get(line)
+        keeper, line = self._keeper, request.line
+        copy = keeper.copies.get(line)
         await wait_until(
             lambda: (
                 line not in keeper.fetching
@@ -61,7 +62,10 @@ class Lender:
         )
         keeper.note_gaps()
         keeper.expire()
-        return keeper.copies.get(line)
+        copy = keeper.copies.get(line)
+        if copy is None or (copy.record.name, copy.record.key) != (request.name, request.key):
+            return None
+        return copy
 
     async def open(self, asker: str, request: Open) -> Opened | None:
         """Begin a loan; None if there is nothing to lend."""
@@ -77,11 +81,8 @@ class Lender:
             ):
                 return None
         else:
-            source = await self.copy_of(request.line) if moves else None
-            if source is None or (source.record.name, source.record.key) != (
-                request.name,
-                request.key,
-            ):
+            source = await self.copy_of(request) if moves else None
+            if source is None:
                 return None
         if len(self._loans) >= REQUESTS_MAX or not await wait_until(self._host.settle, CALL_S):
             raise NotMoved("it is busy")
@@ -97,7 +98,7 @@ class Lender:
             raise NotMoved("the fetch has taken too long")
         try:
             if isinstance(request, Cut):
-                return await loan.cut(request.vector)
+                return await loan.cut(request)
             page = await loan.read()
         except NotMoved:
             self._close(asker, loan)

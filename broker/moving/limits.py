@@ -17,6 +17,8 @@ PROBE_S: Final = 1.25
 """How long a connection has to show that it lives. The kernel probes it after a second of silence."""
 START_S: Final = 3.0
 """How long a device that has started waits for the lists of the others before it serves a session. Guess."""
+SUBACK_S: Final = 1.0
+"""How long a SUBACK waits for the copy to have its filters. That takes five round trips and the backlog. Guess."""
 
 # Fetching a session
 CALL_S: Final = 10.0
@@ -38,6 +40,10 @@ SEEN_MAX: Final = 200_000
 """Messages that the source remembers while a fetch begins, 8 bytes each. Later ones are repeated."""
 FETCHES_MAX: Final = 8
 """Copies that a device fetches at once, so that clients which move do not wait behind a thousand. Guess."""
+COMPARED_S: Final = 60.0
+"""How long a value that came by comparing maps may take to reach the other devices. Guess."""
+COMPARED_MAX: Final = 1_000
+"""Such values that a device remembers, and a copy. Each fetch matches them all, which takes 3 ms (guess)."""
 REQUESTS_MAX: Final = 1_024
 """Requests that a device serves at once, and sessions that it lends: twice as many as it has clients."""
 
@@ -64,6 +70,8 @@ DRAIN_S: Final = 1.0
 """How long a device that stops waits for its clients' acknowledgements. Guess."""
 HAND_OVER_S: Final = 3.0
 """How long it then waits for exact copies. Docker kills it after 10 s."""
+ENDED_FILTERS_MAX: Final = 256
+"""Filters that a session remembers as ended, so that the other side of a split does not bring them back. Guess."""
 RELEASED_MAX: Final = 4_096
 """Packet ids that are released after a kill: a full window, and what a fast client gets between two reports."""
 

@@ -89,6 +89,10 @@ class Listening(Tap):
         """Take a message."""
         return self._take(entry) if may_leave(entry.topic) else None
 
+    def matches(self, topic: str) -> bool:
+        """Return whether it gets the messages on a topic."""
+        return any(each[0] is self for each in self._router.trie.match(topic)[0])
+
     def close(self) -> None:
         """Listen no more. Harmless if repeated."""
         filters, self._filters = self._filters, []

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from flockmq.broker.log.reader import Reader
     from flockmq.broker.moving.held import Held
     from flockmq.broker.moving.host import Host
-    from flockmq.broker.moving.marks import Vector
+    from flockmq.broker.moving.wire import Cut
 
 __all__ = ["Loan"]
 
@@ -61,9 +61,9 @@ class Loan:
         self._reader: Reader | None = None
         self._position = self._end = self._unread = 0
 
-    async def cut(self, vector: Vector) -> Frozen:
+    async def cut(self, request: Cut) -> Frozen:
         """Fix what waits, once the session has all messages up to the other device's vector."""
-        has_all = await self._host.reach(vector, CATCH_UP_S)
+        has_all = await self._host.reach(request.vector, CATCH_UP_S)
         self._check(is_cut=False)
         self._listening.close()
         self._is_cut, source = True, self._source
@@ -78,6 +78,7 @@ class Loan:
             self._position, self._unread = self._reader.position, self._reader.waiting
             self._end = self._reader.end
         state.is_whole &= has_all and self._host.gaps() == self._gaps
+        state.unsure = state.unsure | self._host.compared.lacking(request.compared)
         return Frozen(state, self._host.vector(), bytes(self._seen), self._values)
 
     async def read(self) -> Page:
@@ -138,7 +139,8 @@ class Loan:
         standing = held.standing
         if held.doubtful_ids:  # its client has not been here yet
             standing.packet_id = held.doubtful_ids[0]
-        return State(held.name.epoch, standing, is_exact, released, incoming)
+        ahead_ms = 0 if self._visit is None else held.name.ahead_ms
+        return State(held.name.epoch, standing, is_exact, released, incoming, ahead_ms=ahead_ms)
 
     def _read_head(self) -> list[Entry]:
         entries: list[Entry] = []

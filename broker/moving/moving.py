@@ -21,7 +21,7 @@ from flockmq.broker.embedded.sessions.client_notice import MOVING_LIST, MOVING_P
 from flockmq.broker.embedded.shares.shared_subscriptions import PREFIX
 from flockmq.broker.errors import StoreFailed
 from flockmq.broker.links.links import LINKS_MAX
-from flockmq.broker.log.losses import Cause, Kind, Movable
+from flockmq.broker.log.losses import Cause, Movable
 from flockmq.broker.moving.arrival import doubtful_ids, name_losses, open_session
 from flockmq.broker.moving.channel import Channel
 from flockmq.broker.moving.directory import Directory
@@ -40,7 +40,8 @@ from flockmq.broker.moving.limits import (
     LOST_ANSWER_S,
     START_S,
 )
-from flockmq.broker.moving.wire import Ask, Has, Open, Report, Row
+from flockmq.broker.moving.offers import take_offer
+from flockmq.broker.moving.wire import Ask, Has, Offer, Open, Report, Row
 
 if TYPE_CHECKING:
     from flockmq.broker.embedded.admission.admitted_client import AdmittedClient
@@ -75,7 +76,8 @@ class Moving:
         """Whether neighbours may choose this device as their keeper."""
         self.directory.on_notice = self._on_notice
         self.on_left, self.on_filter = self.holder.on_left, self.holder.on_filter
-        self.on_removed = self.holder.on_removed
+        self.on_removed, self.delays = self.holder.on_removed, self.holder.delays
+        self.on_compared = host.compared.note
 
     # Called by the node.
 
@@ -166,6 +168,9 @@ class Moving:
             return self.keeper.on_report(sender, request)
         if isinstance(request, Ask):
             return self._lender.has(request.line) if request.line else self.keeps_copies
+        if isinstance(request, Offer):
+            take_offer(self._host, self.holder.lines.get(request.line), request)
+            return None
         if isinstance(request, Open):
             return await self._lender.open(sender, request)
         return await self._lender.go_on(sender, request)
@@ -229,8 +234,7 @@ class Moving:
             each[0] for each in self.directory.lines(request.key) if each[0][1].line == newest.line
         ]
         if now == rows[:1]:
-            now_ms = self._host.log.entries.clock.now_ms()
-            self._host.log.lose(Kind.CLIENT, request.name, 0, (now_ms, now_ms), Cause.UNREACHABLE)
+            self._host.lose(request.name, 0, Cause.UNREACHABLE)
         elif now:
             raise NotMoved("it has moved meanwhile")
 
@@ -261,8 +265,7 @@ class Moving:
             self._host.log.close(fetched.reader)
 
     async def _take_copy(self, request: Open, epoch: int) -> None:
-        copy = await self._lender.copy_of(request.line)
-        if copy is None or (copy.record.name, copy.record.key) != (request.name, request.key):
+        if (copy := await self._lender.copy_of(request)) is None:
             return
         await copy.drop_done()
         reader, limits = copy.reader, self._host.router.limits
@@ -302,7 +305,9 @@ class Moving:
         if (copy := self.keeper.copies.get(request.line)) is not None:
             self.keeper.remove(copy)
         epoch = host.epoch_above(max(epoch, fetched.state.epoch))
-        held = self.holder.hold(session, Name(request.key, request.line, epoch))
+        held = self.holder.hold(
+            session, Name(request.key, request.line, epoch, fetched.state.ahead_ms)
+        )
         held.doubtful_ids = doubtful
         name_losses(host, name, fetched)
         logger.info("the session of %s has moved here, with %d messages", name, session.waiting)

@@ -21,6 +21,7 @@ from flockmq.broker.moving.limits import (
     LAST_ANSWER_S,
     LOOK_S,
     RETRY_S,
+    SUBACK_S,
     TICK_S,
 )
 from flockmq.broker.moving.wire import Ask, Progress, Report, Verdict
@@ -59,10 +60,34 @@ class Reports:
         """By neighbour that has not answered: when it was asked."""
         self._is_reset = False
         """Whether the keeper may know nothing of earlier reports."""
+        self._answers: dict[Held, tuple[asyncio.TimerHandle, list[Callable[[], None]]]] = {}
+        """Those that wait for a copy, with the end of their time."""
 
     def wake(self) -> None:
         """Report what has changed now."""
         self._woken.set()
+
+    def delays(self, held: Held, answer: Callable[[], None]) -> bool:
+        """Return whether an answer to a client waits until the copy has its filters, for SUBACK_S at most."""
+        if held not in self._answers:
+            if not self._awaits_copy(held):
+                return False
+            timer = asyncio.get_running_loop().call_later(SUBACK_S, self._answer, held)
+            self._answers[held] = timer, []
+            self.wake()
+        self._answers[held][1].append(answer)
+        return True
+
+    def _awaits_copy(self, held: Held) -> bool:
+        keeper = self._directory.keeper
+        is_there = keeper in self._host.linked and keeper not in self._asked_s
+        return is_there and not held.is_copied and held.verdict is not Verdict.NO_ROOM
+
+    def _answer(self, held: Held) -> None:
+        timer, answers = self._answers.pop(held)
+        timer.cancel()
+        for answer in answers:
+            answer()
 
     def on_link(self, peer: str, *, up: bool) -> None:
         """Note that the link to a neighbour came up or went down."""
@@ -84,9 +109,12 @@ class Reports:
     async def run(self, has_sessions: Callable[[], bool]) -> None:
         """Report until cancelled."""
         while True:
+            for held in [each for each in self._answers if not self._awaits_copy(each)]:
+                self._answer(held)
+            pause_s = LOOK_S if self._answers else TICK_S
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(
-                    TICK_S if has_sessions() and self._host.linked else None
+                    pause_s if has_sessions() and self._host.linked else None
                 ):
                     await self._woken.wait()
             self._woken.clear()
@@ -167,3 +195,11 @@ class Reports:
             if verdict < Verdict.MISSING and not held.is_changed:
                 held.wants_exact = False
                 held.is_visited = held.session.output is not None
+                if held.name.ahead_ms and self._is_only_at(keeper, held):
+                    held.on_known_everywhere()
+
+    def _is_only_at(self, keeper: str, held: Held) -> bool:
+        """Return whether a session is still here, and no other device than the keeper has anything of it."""
+        rows = self._directory.rows(held.name.key, held.name.line)
+        devices = {device for device, _ in rows} - {keeper}
+        return devices == {self._host.device} and (self._host.device, held.row) in rows

@@ -18,6 +18,10 @@ PacketId: TypeAlias = Annotated[int, Meta(ge=1, le=65_535)]
 Device: TypeAlias = Annotated[str, Meta(max_length=32)]
 Filters: TypeAlias = dict[str, Annotated[int, Meta(ge=0, lt=1 << 36)]]
 """With their options, as sessions store them."""
+Versions: TypeAlias = dict[str, tuple[int, int, str, bool]]
+"""Retained values by topic: rank, clock, origin, and whether it is no deletion."""
+Unsure: TypeAlias = dict[str, tuple[int, bool]]
+"""The same with the clock and the last field only."""
 
 NUMBER_MAX: Final = (1 << 62) - 1
 
@@ -134,6 +138,8 @@ class Cut(Struct, array_like=True, tag=4):
 
     loan: Number
     vector: Vector
+    compared: Versions = {}
+    """The values for the session that it has lately got by comparing maps."""
 
 
 class State(Struct, array_like=True):
@@ -151,6 +157,10 @@ class State(Struct, array_like=True):
     """False if messages may be missing, and nobody knows how many."""
     lost: Number = 0
     """Messages that were lost on the way from its holder."""
+    unsure: Unsure = {}
+    """Retained values that came by comparing maps, and that its client may not have."""
+    ahead_ms: Number = 0
+    """See `Name`; only for a client that moves."""
 
 
 class Frozen(Struct, array_like=True):
@@ -180,7 +190,18 @@ class Page(Struct, array_like=True):
     """Messages that must not leave their device."""
 
 
-Request: TypeAlias = Report | Ask | Open | Cut | Read
+class Offer(Struct, array_like=True, tag=6):
+    """The filters of a session that has given way to another one of its line. The answer is nil."""
+
+    name: str
+    key: Number
+    line: Number
+    filters: Filters
+    since_ms: Number
+    """Wall time since which they may differ."""
+
+
+Request: TypeAlias = Report | Ask | Open | Cut | Read | Offer
 
 
 class Envelope(Struct, array_like=True):

@@ -219,8 +219,11 @@ async def test_clean_start_does_not_wait_for_a_session_that_is_on_its_way(site):
 async def test_session_expires_although_its_device_is_dead(site):
     await site.boot("abc")
     client, device = await site.subscribed("a", expiry_s=5), target(site, "other")
+    keeper = site.keeper_of("a")
     await site.kill("a")
+    await site.publish(device, numbers(0, 2))
     await asyncio.sleep(6)
+    assert site.lost(keeper) == [(2, Cause.EXPIRED)]
     assert await client.connect(device) is False
     assert (site.lost(device), site.holders()) == ([], [device])
 

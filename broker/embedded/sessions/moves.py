@@ -6,6 +6,8 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from flockmq.broker.embedded.admission.admitted_client import AdmittedClient
     from flockmq.broker.embedded.sessions.session import Session
     from flockmq.broker.log.entry import Entry
@@ -35,6 +37,9 @@ class Moves(Protocol):
 
     def on_filter(self, session: Session, topic_filter: str) -> None:
         """Note that a subscription of a persistent session has begun, changed or ended."""
+
+    def delays(self, session: Session, answer: Callable[[], None]) -> bool:
+        """Return whether the answer to a change of filters waits for another device. It is then called later."""
 
     def on_removed(self, session: Session) -> None:
         """Note that a persistent session has ended."""
