@@ -75,8 +75,9 @@ def doubtful_ids(fetched: Fetched) -> list[int]:
 
 def name_losses(host: Host, name: str, fetched: Fetched) -> None:
     """Name what has not arrived with a session."""
-    since_ms = fetched.reader.since_ms
-    if fetched.state.lost or not fetched.state.is_whole:
-        host.lose(name, fetched.state.lost, Cause.NOT_IN_COPY, since_ms)
+    state, since_ms = fetched.state, fetched.reader.since_ms
+    if state.lost or not state.is_whole:
+        from_ms, to_ms = state.lost_ms
+        host.lose(name, state.lost, Cause.NOT_IN_COPY, from_ms or since_ms, to_ms * state.is_whole)
     if fetched.withheld:
         host.lose(name, fetched.withheld, Cause.STAYED, since_ms)

@@ -109,7 +109,8 @@ class Copy:
 
     def store(self) -> None:
         """Store its record."""
-        self.state.lost, self.reader.lost = self.state.lost + self.reader.lost, 0
+        if self.reader.lost:
+            self._note_loss()
         self._is_stored = True
         self._host.store("copy", self.record.title, self.record)
 
@@ -166,6 +167,12 @@ class Copy:
         self._listening.close()
         self._host.store("copy", self.record.title, None)
         self._host.store("filters", self.record.title, None)
+
+    def _note_loss(self) -> None:
+        state, title = self.state, self.record.title
+        state.lost, self.reader.lost = state.lost + self.reader.lost, 0
+        if named := [each for each in self._host.log.losses if each.name == title]:
+            state.lost_ms = state.lost_ms[0] or named[-1].from_ms, named[-1].to_ms
 
     def _take(self, entry: Entry) -> Reader | None:
         unsure = self.state.unsure

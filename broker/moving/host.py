@@ -109,10 +109,12 @@ class Host:
         """Return a higher epoch. Of two that are unrelated, the later one is higher if clocks are right."""
         return min(max(epoch + 1, self.router.ingress.clock()), NUMBER_MAX)
 
-    def lose(self, name: str, messages: int, cause: Cause, since_ms: int = 0) -> None:
-        """Name what a client has lost since a time, or just now; 0 messages: nobody knows how many."""
+    def lose(
+        self, name: str, messages: int, cause: Cause, since_ms: int = 0, to_ms: int = 0
+    ) -> None:
+        """Name what a client has lost between two times, by default now. 0 messages: nobody knows how many."""
         now_ms = self.log.entries.clock.now_ms()
-        self.log.lose(Kind.CLIENT, name, messages, (since_ms or now_ms, now_ms), cause)
+        self.log.lose(Kind.CLIENT, name, messages, (since_ms or now_ms, to_ms or now_ms), cause)
         self.router.ingress.request_flush()
 
     def send(self, payload: bytes, to: str = "", deadline_s: float = 0.0) -> bool:

@@ -161,6 +161,8 @@ class State(Struct, array_like=True):
     """Retained values that came by comparing maps, and that its client may not have."""
     ahead_ms: Number = 0
     """See `Name`; only for a client that moves."""
+    lost_ms: tuple[Number, Number] = (0, 0)
+    """The wall times from and to which a copy has lost messages; zeros: unknown."""
 
 
 class Frozen(Struct, array_like=True):

@@ -293,17 +293,21 @@ async def test_clients_do_not_queue_for_a_keeper_that_is_lost_after_a_gap(site):
 
 
 @story
-async def test_copy_whose_log_has_lost_messages_says_how_many(site):
+async def test_copy_whose_log_has_lost_messages_says_how_many_and_from_when(site):
     await site.boot("abc")
     client, device = await site.subscribed("a"), target(site, "other")
     await client.leave()
-    await site.publish("a", numbers(0, 10))
-    (copy,) = site[site.keeper_of("a")]._moving.keeper.copies.values()
+    await site.publish("a", numbers(0, 10), each_s=0.1)
+    keeper = site[site.keeper_of("a")]
+    (copy,) = keeper._moving.keeper.copies.values()
     await copy.reader.skip_to(copy.reader.position + 4, Cause.LOG_FULL)
+    (first,) = keeper.clients.log.losses
     await site.kill("a")
     assert await client.connect(device)
     await asyncio.sleep(0.1)
     assert (client.got, site.lost(device)) == (numbers(4, 10), [(4, Cause.NOT_IN_COPY)])
+    (named,) = site[device].clients.log.losses
+    assert (named.from_ms, named.to_ms) == (first.from_ms, first.to_ms)
 
 
 @story
