@@ -254,6 +254,8 @@ class Mesh:
         """Add a message that stays on this device."""
         if message.retained:
             held = self._state.retained_local
+            if (before := held.get(message.topic)) is not None and before.clock >= message.clock:
+                held.drop(message.topic)  # the clock was set back
             held.merge(message.topic, entry_of(self._state.device, message))
             held.schedule_expiry(message.topic, now_ns)
         self._local_open.append(message)

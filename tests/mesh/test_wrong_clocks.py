@@ -267,3 +267,16 @@ def test_fleet_that_learns_the_time_corrects_its_stamps_and_repeats_nothing(flee
     assert [take_new(network, name) for name in "arb"] == [{b"r"}] * 3, (
         "a repeated publish is delivered"
     )
+
+
+@pytest.mark.parametrize("payload", [b"new", b""])
+def test_local_value_is_replaced_after_the_clock_was_set_back(payload):
+    """The report of `flockmq status` is such a value."""
+    network = Network("a", [])
+    mesh = network.devices["a"].running
+    for ahead_ms, value in ((30 * DAY_MS, b"old"), (0, payload)):
+        network.set_wall_clock("a", skew_ms=ahead_ms, synchronised=True)
+        network.run(1_000)
+        network.publish("a", "local/t", value, retained=True, local=True)
+        network.run(1_000)
+    assert mesh.retained_local.get("local/t").payload == payload
