@@ -17,7 +17,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
-from flockmq.broker.embedded.sessions.client_notice import MOVING_LIST, MOVING_PART
+from flockmq.broker.embedded.sessions.client_notice import MOVING_PART
 from flockmq.broker.embedded.shares.shared_subscriptions import PREFIX
 from flockmq.broker.errors import StoreFailed
 from flockmq.broker.links.links import LINKS_MAX
@@ -145,10 +145,10 @@ class Moving:
         return Movable(len(sessions), copied, keeper if copied else "", len(self.keeper.copies))
 
     def on_message(self, payload: bytes, sender: str) -> None:
-        """Take a message of another device on the topic for clients."""
+        """Take a message of another device that begins with MOVING_PART or MOVING_LIST."""
         if payload.startswith(MOVING_PART):
             self._channel.on_message(payload, sender)
-        elif payload.startswith(MOVING_LIST):
+        else:
             # Not now, in the middle of a turn's messages.
             self._host.spawn(self._read_notice(payload, sender))
 

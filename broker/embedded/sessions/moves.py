@@ -48,4 +48,4 @@ class Moves(Protocol):
         """Return how many sessions can move."""
 
     def on_message(self, payload: bytes, sender: str) -> None:
-        """Take a message of another device on the topic for clients."""
+        """Take a message of another device about sessions."""

@@ -25,6 +25,8 @@ from flockmq.broker.embedded.queues.routed_message import RoutedMessage, with_pr
 from flockmq.broker.embedded.sessions.backlogs import Backlogs
 from flockmq.broker.embedded.sessions.client_notice import (
     CLIENTS_TOPIC,
+    MOVING_LIST,
+    MOVING_PART,
     ClientNotice,
     encode_notice,
     read_notice,
@@ -258,8 +260,10 @@ class Router:
             self.ingress.request_flush()
 
     def _on_notice(self, payload: bytes, sender: str) -> None:
-        if self.moves is not None and sender not in {"", self.device}:
-            self.moves.on_message(payload, sender)
+        if payload.startswith((MOVING_PART, MOVING_LIST)):
+            if self.moves is not None and sender not in {"", self.device}:
+                self.moves.on_message(payload, sender)
+            return
         notice = read_notice(payload)
         self.wills.on_notice(notice, sender)
         if notice.shares is not None and sender:
