@@ -1,7 +1,8 @@
 """Decides when to publish that this device is up or down, and that a neighbour is lost.
 
 A last-will message on a device's own broker would die with the device, so its neighbours publish `lost` in its place.
-They do so when the device is silent for too long, and again if that was not published. A device that finds itself
+They do so when the device is silent for too long, and again if that was not published. If its neighbours have
+failed with it, as in a power cut, the first living device by name does so a minute later. A device that finds itself
 declared lost refutes it with a higher refutation.
 """
 
@@ -23,6 +24,8 @@ __all__ = ["Presence"]
 REFUTATION_MAX: Final = 2**REFUTATION_BITS - 1
 LOST_AGAIN_NS: Final = 10_000_000_000
 """When to declare a device lost again that still counts as up. The mesh may have been full. Guess."""
+UNDECLARED_NS: Final = 60_000_000_000
+"""For how long a silent device may count as up without a neighbour to declare it lost. Others boot meanwhile. Guess."""
 
 
 class Presence:
@@ -43,6 +46,8 @@ class Presence:
         self._refutation = 0
         self._declared_lost: dict[str, tuple[tuple[int, int], int]] = {}
         """By device: its incarnation and refutation then, and when."""
+        self._silent: dict[tuple[str, int, int], int] = {}
+        """By device, incarnation and refutation: since when one whose status is `up` does not answer."""
 
     def own_status(self, state: Literal["up", "down"], at_ms: int) -> Status:
         """Return this device's own status."""
@@ -83,7 +88,7 @@ class Presence:
         """Return the devices to declare lost now, with their status."""
         alive = set(world.alive(now_ns))
         found: list[tuple[str, Status]] = []
-        for name in sorted(former_neighbours):
+        for name in sorted({*former_neighbours, *self._undeclared(world, alive, now_ns)}):
             status = world.status.get(name)
             if name in alive or status is None or status.state != "up":
                 continue
@@ -107,3 +112,15 @@ class Presence:
                 )
             )
         return found
+
+    def _undeclared(self, world: Snapshot, alive: set[str], now_ns: int) -> list[str]:
+        """Return the silent devices that no neighbour has declared lost; none if that is up to another device."""
+        silent = (
+            (name, status.incarnation, status.refutation)
+            for name, status in world.status.items()
+            if status.state == "up" and name not in alive and name != self._device
+        )
+        self._silent = {key: self._silent.get(key, now_ns) for key in silent}
+        if any(other < self._device for other in alive):
+            return []
+        return [key[0] for key, at_ns in self._silent.items() if now_ns - at_ns >= UNDECLARED_NS]

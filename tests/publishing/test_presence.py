@@ -1,12 +1,14 @@
 """Status messages: which device is up, which is lost, and how that is refuted."""
 
+import asyncio
 from typing import NamedTuple
 
 from flockmq.agent.messages import Status, encode
-from flockmq.agent.publishing.presence import LOST_AGAIN_NS, Presence
+from flockmq.agent.publishing.presence import LOST_AGAIN_NS, UNDECLARED_NS, Presence
 from flockmq.broker.mesh.limits import INCARNATION_KNOWN_MAX
 from flockmq.broker.permissions import origin_may_publish
 from flockmq.broker.topics import status_rank
+from flockmq.testing import LocalFleet, run
 
 
 class World(NamedTuple):
@@ -63,6 +65,33 @@ def test_only_silent_devices_are_declared_lost():
     presence = Presence("a", lambda: 1, never)
     known = {"b": status("up"), "c": status("down"), "d": status("lost")}
     assert presence.lost({"b", "c", "d", "e"}, World(known, ("b",)), 0, 0) == []
+
+
+def test_device_that_no_neighbour_declares_lost_is_declared_by_the_first_one():
+    known = {name: status("up") for name in "abc"}
+    first, second = Presence("a", lambda: 1, never), Presence("b", lambda: 1, never)
+    for now_ns, names in ((0, []), (UNDECLARED_NS - 1, []), (UNDECLARED_NS, ["c"])):
+        assert [name for name, _ in first.lost((), World(known, ("b",)), now_ns, 0)] == names
+        assert second.lost((), World(known, ("a",)), now_ns, 0) == []
+    known["c"] = status("up", refutation=1)
+    assert first.lost((), World(known, ("b",)), 2 * UNDECLARED_NS, 0) == [], "it has just answered"
+
+
+def test_rule_learns_of_a_device_that_does_not_return_from_a_power_cut():
+    tell = {"topic": "lost/{device}", "on": "ON", "retain": True}
+    rule = {"name": "lost", "when": "status/+/state", "equals": "lost", "publish": [tell]}
+
+    async def story():
+        async with LocalFleet() as fleet:
+            await fleet.add_device({"device": "kitchen", "rule": [rule]})
+            await fleet.add_device({"device": "cellar"})
+            await fleet.kill("kitchen")
+            await fleet.kill("cellar")
+            await fleet.restart("kitchen")
+            await asyncio.sleep(UNDECLARED_NS / 1e9 + 10)
+            return fleet.device("kitchen").node.retained_value("lost/cellar")
+
+    assert run(story()) == b"ON"
 
 
 def test_refutation_is_above_the_claimed_one():
