@@ -8,7 +8,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from flockmq.agent.config.rules import PLACEHOLDERS
 from flockmq.agent.payloads.alert import VALUE_CHARACTERS_MAX
-from flockmq.agent.text.written_values import UNAVAILABLE, Notation, names_an_id, value_of
+from flockmq.agent.text.written_values import (
+    UNAVAILABLE,
+    Notation,
+    names_an_id,
+    says_nothing,
+    value_of,
+)
 from flockmq.agent.world.value_paths import parse_path
 from flockmq.broker.alert_mark import Mark
 
@@ -30,6 +36,8 @@ _IN_JSON: Final = re.compile(r'"(?:[^"\\]|\\.)*"|' + _PLACEHOLDER.pattern, re.DO
 """A text of a JSON message, or a placeholder outside of any."""
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 """A number as JSON has it."""
+_SWITCH_WORDS: Final = frozenset({"on", "off", "true", "false"})
+"""Texts that people write in `equals` when they mean true or false."""
 
 
 class Command(NamedTuple):
@@ -69,13 +77,16 @@ class Rule:
     def holds(self, value: Any) -> bool | None:
         """Return whether the condition holds for a value; None if the value decides nothing.
 
-        It does not between `until` and the limit, and if it is no number.
+        It does not between `until` and the limit, if it is no number, and if it only says that there is no value. Among
+        texts, `unknown` and the empty one may be states, as of a face and of a button.
         """
         config, equals = self._config, self._equals
         if value == UNAVAILABLE != equals:
             return None
         if self._compares_ids(value):
             return bool(value == config.equals)
+        if says_nothing(value) and not isinstance(equals, str):
+            return None
         value = _meaning(value)
         if equals is not None:
             return isinstance(value, bool) is isinstance(equals, bool) and bool(value == equals)
@@ -99,6 +110,8 @@ class Rule:
         wants_text = isinstance(equals, str) or self._compares_ids(value)
         if wants_text and value == UNAVAILABLE != equals:
             return UNAVAILABLE
+        if isinstance(equals, str) and isinstance(value, bool) and equals.lower() in _SWITCH_WORDS:
+            return f"{_in_words(value)}, which never equals {_in_words(equals)}"
         if self.silent_ns is not None or wants_text:
             return ""  # a sensor may send "error" instead of a number
         if _type_of(_meaning(value)) is _type_of(0.0 if equals is None else equals):

@@ -229,6 +229,27 @@ def test_door_is_not_shut_because_its_sensor_is_unavailable():
     assert fleet.payloads() == ["ON"]
 
 
+@pytest.mark.parametrize("word", ["unknown", "NaN", ""])
+@pytest.mark.parametrize("equals", [True, "ON", 3])
+def test_word_for_no_value_ends_no_alert_about_a_switch_or_number(equals, word):
+    rule = Rule(gas(above=None, until=None, equals=equals))
+    assert rule.holds(word) is None
+    assert rule.misfit(word)
+
+
+@pytest.mark.parametrize(
+    ("equals", "value", "advice"),
+    [
+        ("on", True, "true, which never equals 'on'"),
+        ("True", False, "false, which never equals 'True'"),
+        ("on", "off", ""),
+        ("HEAT", False, ""),
+    ],
+)
+def test_text_that_means_true_or_false_is_named_beside_a_switch(equals, value, advice):
+    assert Rule(gas(above=None, until=None, equals=equals)).misfit(value) == advice
+
+
 def test_total_of_the_fleet_and_state_of_a_device():
     inside = gas(name="full", when="count/entry", above=2, until=None)
     lost = gas(name="lost", when="status/+/state", above=None, until=None, equals="lost")
