@@ -2,7 +2,8 @@
 
 Every reading on this device's own topics counts, whoever publishes it, and so does what its sensors add to the fleet's
 counters. Results are published for each hour in which the device ran, also for those without any sighting: otherwise a
-missing result would say that nobody was there.
+missing result would say that nobody was there. But there is none if the sensors that could have counted were silent
+throughout. Their state decides that, never what was counted.
 """
 
 # ruff: noqa: D102 - `Part` describes them
@@ -16,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from flockmq.agent.hourly.ledger import FILE, Ledger
 from flockmq.agent.hourly.sightings import NotCounted, at_once, numbers_of, risen
+from flockmq.agent.interfaces.sensor import UNNAMED, WORKING_STATES
 from flockmq.agent.messages import PayloadInvalid, read_fields
 from flockmq.agent.noise import noise
 from flockmq.agent.part import Counted, Part
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 
     from flockmq.agent.part import Listeners, Runs
     from flockmq.agent.parts import Home
+    from flockmq.agent.world.value_paths import ValuePath
     from flockmq.broker.delivered import Delivered
 
 __all__ = ["HourlyCounts"]
@@ -52,10 +55,13 @@ class HourlyCounts(Part):
 
     def __init__(self, home: Home) -> None:
         self._here = here = home.here
+        self._world = home.world
         hourly = home.config.hourly
         self._hourly = {each.name: each for each in hourly}
         self._paths = {each.name: parse_path(each.count) for each in hourly}
         self._ledger = Ledger(Path(home.config.state) / FILE, self._with_noise)
+        self._blind: list[str] = []
+        """Names whose sensors are silent."""
         self._sent: set[int] = set()
         """Those of the stored results that were published since the start, by their hours."""
         self._problems = {
@@ -85,7 +91,7 @@ class HourlyCounts(Part):
         """Publish the result of each hour until cancelled."""
         ledger, save_at = self._ledger, 0.0
         while True:
-            self._follow_clock()
+            self._look()
             now = time.monotonic()
             is_urgent = ledger.has_results and not ledger.problem
             if ledger.has_changed and (is_urgent or now >= save_at):
@@ -111,9 +117,16 @@ class HourlyCounts(Part):
             values=dict(self._problems),
         )
 
+    def _look(self) -> None:
+        """Follow the sensors' states, and the clock."""
+        resources = self._world.snapshot().resources.get(self._here.device)
+        states = {} if resources is None else resources.message.sensors
+        self._blind = [name for name, path in self._paths.items() if _is_blind(path, states)]
+        self._follow_clock()
+
     def _follow_clock(self) -> None:
         now_ms = self._here.now_ms()
-        self._ledger.follow(now_ms // HOUR_MS if now_ms >= CLOCK_SET_MS else None)
+        self._ledger.follow(now_ms // HOUR_MS if now_ms >= CLOCK_SET_MS else None, self._blind)
 
     def _on_reading(self, message: Delivered, _: object) -> None:
         is_own = message.origin == self._here.device and not message.rebuild
@@ -179,3 +192,14 @@ class HourlyCounts(Part):
             self._sent.add(result.hour)
         self._sent &= {result.hour for result in self._ledger.stored}
         self._ledger.forget(self._sent)
+
+
+def _is_blind(path: ValuePath, states: Mapping[str, str]) -> bool:
+    """Return whether there are sensors that may give a value, and all of them are silent."""
+    is_of_any = path.kind == "count" or path.name == "+"
+    giving = {
+        state
+        for sensor, state in states.items()
+        if is_of_any or sensor == UNNAMED or f"{path.name}-".startswith(f"{sensor}-")
+    }
+    return bool(giving) and giving.isdisjoint(WORKING_STATES)

@@ -51,6 +51,8 @@ class _State(msgspec.Struct):
     """The one that is counted now; 0: none."""
     counts: dict[str, Annotated[int, Meta(ge=0)]] = {}
     """What was counted in it so far, without noise."""
+    blind: list[str] = []
+    """Names whose sensors were silent in all of it so far."""
     before: dict[str, dict[str, tuple[int, ...]]] = {}
     """By name, then by reading: the last numbers of the sensor, from which the next ones are counted."""
     over: list[tuple[Hour, Hour]] = []
@@ -100,11 +102,20 @@ class Ledger:
         """Whether there are results that are not on the disk yet."""
         return bool(self._state.results) and self._state.results[-1] not in self.stored[-1:]
 
-    def follow(self, hour: int | None) -> None:
-        """Count in the hour that the clock shows, unless that is over; None: nobody knows the time."""
-        self.is_counting = hour is not None and self._begin(hour)
+    def follow(self, hour: int | None, blind: Collection[str] = ()) -> None:
+        """Count in the hour that the clock shows, unless that is over.
 
-    def _begin(self, hour: int) -> bool:
+        Args:
+            hour: None: nobody knows the time.
+            blind: Names whose sensors are silent now. One that stays so for the whole hour gets no value.
+        """
+        self.is_counting = hour is not None and self._begin(hour, blind)
+        state = self._state
+        if self.is_counting and any(name not in blind for name in state.blind):
+            state.blind = [name for name in state.blind if name in blind]
+            self.has_changed = True
+
+    def _begin(self, hour: int, blind: Collection[str]) -> bool:
         """Begin or continue an hour. Return False if it is over."""
         state = self._state
         if not self._has_resumed:
@@ -120,7 +131,7 @@ class Ledger:
         if any(first <= hour <= last for first, last in state.over):
             return False
         # If the clock was ahead, what was counted in an hour that is still to come is forgotten.
-        state.hour, state.counts = hour, {}
+        state.hour, state.counts, state.blind = hour, {}, list(blind)
         self.has_changed = True
         return True
 
@@ -167,7 +178,9 @@ class Ledger:
     def _end(self) -> None:
         """Give the present hour its result."""
         state = self._state
-        state.results.append(Result(state.hour, self._with_noise(state.hour, state.counts)))
+        messages = self._with_noise(state.hour, state.counts)
+        seen = {name: each for name, each in messages.items() if name not in state.blind}
+        state.results.append(Result(state.hour, seen))
         del state.results[:-RESULTS_MAX]
         state.over = _with_hour(state.over, state.hour)
         state.hour, state.counts = 0, {}

@@ -24,12 +24,18 @@ class Here:
         self.hour = START
         self.sent = []
         self.is_full = False
+        self.sensors = {}
+        """The state of each."""
         self.start()
 
     def start(self):
         """Start the device, as after a crash."""
         config = SimpleNamespace(hourly=self.hourly, state=self.folder)
-        self.counts = HourlyCounts(SimpleNamespace(config=config, here=self))
+        self.counts = HourlyCounts(SimpleNamespace(config=config, here=self, world=self))
+
+    def snapshot(self):
+        resources = SimpleNamespace(message=SimpleNamespace(sensors=self.sensors))
+        return SimpleNamespace(resources={self.device: resources})
 
     def now_ms(self):
         return int(self.hour * HOUR_MS)
@@ -56,6 +62,6 @@ class Here:
 
     def look(self):
         """Do what the device does each second, and write everything."""
-        self.counts._follow_clock()
+        self.counts._look()
         asyncio.run(self.counts._ledger.save())
         self.counts._publish()

@@ -57,6 +57,27 @@ def test_hour_is_published_when_it_is_over_also_without_sightings(tmp_path, quie
     assert here.sent[1:] == [("visitors", START + 1, 2), ("visitors", START + 2, 0)]
 
 
+@pytest.mark.parametrize("sensor", ["door", "sensor"])
+def test_hour_in_which_the_sensor_was_silent_throughout_has_no_value(tmp_path, quiet, sensor):
+    here = Here(tmp_path)
+    for states in (["delivering", "away"], ["away", "away"], ["away", "opening"], ["away"]):
+        for state in states:
+            here.sensors = {sensor: state, "yard": "delivering"}
+            here.look()
+        here.start()
+        here.hour += 1
+    assert sorted(set(here.sent)) == [("visitors", START, 0), ("visitors", START + 2, 0)]
+
+
+def test_silence_of_another_sensor_takes_no_value_away(tmp_path, quiet):
+    here = Here(tmp_path, VISITORS, HourlyConfig(name="all", count="count/entry"))
+    here.sensors = {"doo": "away", "yard": "delivering"}
+    here.look()
+    here.hour += 1
+    here.look()
+    assert here.sent == [("visitors", START, 0), ("all", START, 0)]
+
+
 def test_value_is_sent_again_after_a_crash(tmp_path):
     here = Here(tmp_path)
     here.see(20)
