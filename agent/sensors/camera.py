@@ -238,8 +238,8 @@ class CameraSensor:
         self._newest = self._scene.see(detections, lens, frame.captured_ns, frame.aspect)
         if self.pictures is not None:
             self.pictures.see(frame, detections, self._scene.objects)
-        for name, way in self._newest[0].counts:
-            self._counted[name, way] += 1
+        for observation in self._newest:
+            self._counted.update(observation.counts)
         self._decided_or_ended.set()
 
 

@@ -17,7 +17,7 @@ from flockmq.agent.errors import SensorError
 from flockmq.agent.infer.detection import BOX, KIND, SCORE
 from flockmq.agent.sensors.label_notations import KIND_CHARACTERS_MAX, clean_name, labels_of
 from flockmq.agent.text.names import shortened
-from flockmq.agent.vision.overlaps import overlaps
+from flockmq.agent.vision.overlaps import KEPT_MAX, overlaps
 from flockmq.broker.errors import TextUnusable
 from flockmq.broker.runtime.text_file import read_text
 
@@ -38,8 +38,8 @@ __all__ = [
     "read_labels",
 ]
 
-DETECTIONS_MAX: Final = 64
-"""Detection models return 10 to 100 rows, and the overlaps are computed for each pair."""
+DETECTIONS_MAX: Final = KEPT_MAX
+"""As many as detection models return. The overlaps are computed for each pair."""
 SAME_MIN: Final = 0.8
 """Boxes with at least this overlap are the same object. Two objects beside or behind each other stay below. Guess."""
 LABELS_BYTES_MAX: Final = 64 * 1024

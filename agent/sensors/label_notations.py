@@ -28,6 +28,8 @@ COCO_LAST: Final = 90
 """The last class of COCO, which counts from 1. Models trained on it have a column for 0, and some lists of its names
 begin with the first class."""
 COCO_ENDS: Final = ("person", "toothbrush")
+COCO_UNUSED: Final = frozenset({12, 26, 29, 30, 45, 66, 68, 69, 71, 83})
+"""Classes of COCO without pictures. Lists of 80 names leave them out."""
 
 _FIRST: Final = re.compile(
     r"""["']?(?P<number>\d{1,9})(?:\.0+)?["']?(?P<between>\s*[:;,=|]\s*|\s*[.)\u2013-]\s*(?!\d)|\s+)(?P<name>.*\S)"""
@@ -74,9 +76,12 @@ class Labels(NamedTuple):
         if classes is None:
             return without_background if self.counts_background else self.names
         number = max(self.names, default=-1) + 1
-        is_coco = (self.names.get(0), self.names.get(COCO_LAST - 1)) == COCO_ENDS
-        if may_name_nothing and is_coco and number == classes == COCO_LAST:
-            return {number + 1: name for number, name in self.names.items()}
+        is_coco = (self.names.get(0), self.names.get(number - 1)) == COCO_ENDS
+        if is_coco and classes + may_name_nothing == COCO_LAST + 1:
+            numbers = range(1, COCO_LAST + 1)
+            for listed in (numbers, [each for each in numbers if each not in COCO_UNUSED]):
+                if number == len(listed):
+                    return {listed[at]: name for at, name in self.names.items()}
         if number == classes or (may_name_nothing and number == classes + 1):
             return self.names
         if self.counts_background and number == classes + 1:

@@ -59,6 +59,7 @@ class Scene:
         self._kinds: Regulars = Regulars(KINDS_MAX)
         """Kinds that readings count, those seen before included."""
         self._began_ns = time.monotonic_ns()
+        self._frames = 0
         self.objects: list[Track] = []
         """Those in sight that count."""
         self.name = ""
@@ -67,7 +68,7 @@ class Scene:
     def see(
         self, detections: Sequence[Detection], lens: Lens, captured_ns: int, aspect: float
     ) -> list[Observation]:
-        """Return the observations of a frame.
+        """Return the observations of a frame; none in the first ones while objects are in sight that do not count yet.
 
         Args:
             detections: What the model has detected, the best first.
@@ -91,6 +92,9 @@ class Scene:
         speeds: tuple[float, ...] = ()
         if lens.strips == APPROACHES:  # as the shipped forecaster needs them
             speeds = self._speeds.see(self._tracker.tracks, lens, aspect)
+        self._frames += 1
+        if detections and self._counts_kinds and self._frames < self._options.frames_min:
+            return []
         readings: dict[str, Any] = {}
         if self._counts_kinds:
             readings[SENSOR_NAME if self.name else OBJECTS_NAME] = self._count(tracks, captured_ns)

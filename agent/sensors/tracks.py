@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 import numpy as np
 
-from flockmq.agent.vision.overlaps import overlaps
+from flockmq.agent.vision.overlaps import KEPT_MAX, overlaps
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 __all__ = ["TRACKS_MAX", "Track", "Tracker"]
 
-TRACKS_MAX: Final = 128
+TRACKS_MAX: Final = 2 * KEPT_MAX
 """Enough for all detections of two frames that have nothing in common."""
 REACH: Final = 0.4
 """Added to each side of a box, as a share of its size. So boxes match that are up to their own width apart, but not

@@ -10,21 +10,24 @@ import numpy.typing as npt
 if TYPE_CHECKING:
     from flockmq.agent.infer.backend import FloatArray
 
-__all__ = ["SUPPRESSED_MIN", "overlaps", "suppress"]
+__all__ = ["KEPT_MAX", "SUPPRESSED_MIN", "overlaps", "suppress"]
 
 SUPPRESSED_MIN: Final = 0.45
 """Boxes of one class with at least this overlap are one object, as for YOLOv5 and YOLOX. Later YOLOs use 0.7, with
 which people keep some second boxes."""
-KEPT_MAX: Final = 100
-"""Objects in a picture. COCO counts no more."""
+KEPT_MAX: Final = 300
+"""Objects in a picture, as for Ultralytics' models, RT-DETR and RF-DETR."""
 
 
 def overlaps(some: npt.ArrayLike, others: npt.ArrayLike) -> npt.NDArray[np.float64]:
     """Return the intersection over union, 0 to 1, of each box of `some` (rows) with each of `others` (columns)."""
     a = np.asarray(some, np.float64).reshape(-1, 1, 4)
     b = np.asarray(others, np.float64).reshape(1, -1, 4)
-    corner, far_corner = np.maximum(a[..., :2], b[..., :2]), np.minimum(a[..., 2:], b[..., 2:])
-    shared = np.prod(np.clip(far_corner - corner, 0.0, None), axis=-1)
+    high, wide = (
+        np.minimum(a[..., side + 2], b[..., side + 2]) - np.maximum(a[..., side], b[..., side])
+        for side in (0, 1)
+    )
+    shared = np.maximum(high, 0.0) * np.maximum(wide, 0.0)
     areas = np.prod(a[..., 2:] - a[..., :2], axis=-1) + np.prod(b[..., 2:] - b[..., :2], axis=-1)
     either = areas - shared
     part: npt.NDArray[np.float64] = np.zeros_like(shared)

@@ -80,7 +80,7 @@ def test_box_is_clipped_at_the_edge():
 
 
 def test_number_of_detections_is_limited():
-    side = 16
+    side = 18
     boxes = [
         (row / side, column / side, (row + 1) / side, (column + 1) / side)
         for row in range(side)
@@ -243,6 +243,15 @@ def test_number_of_labels_must_fit_the_model():
     label_map = Labels({1: "person", 2: "car"}, counts_background=True)
     assert label_map.fit(3) == {1: "person", 2: "car"}
     assert label_map.fit(2) == label_map.fit(None) == {0: "person", 1: "car"}
+
+
+@pytest.mark.parametrize(("classes", "may_name_nothing"), [(90, True), (91, False)])
+def test_coco_names_without_gaps_get_the_numbers_of_rfdetr_and_detr(classes, may_name_nothing):
+    known = {0: "person", 11: "stop sign", 16: "dog", 62: "tv", 73: "book", 79: "toothbrush"}
+    coco = Labels({number: f"n{number}" for number in range(80)} | known)
+    names = coco.fit(classes, may_name_nothing=may_name_nothing)
+    assert [names[number] for number in (1, 13, 18, 72, 84, 90)] == list(known.values())
+    assert coco.fit(80) == coco.fit(80, may_name_nothing=True) == coco.names
 
 
 def test_names_that_pass_for_numbered_ones_are_explained():

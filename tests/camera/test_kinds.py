@@ -1,8 +1,14 @@
-"""Which kinds a camera's reading counts if its model knows hundreds."""
+"""What a camera's reading counts: in its first frames, in a crowd, and if its model knows hundreds of kinds."""
 
 from types import SimpleNamespace
 
+import numpy as np
+
+from flockmq.agent.sensors.camera_options import Options
+from flockmq.agent.sensors.detections import Detection, detections_of
+from flockmq.agent.sensors.lens import Lens
 from flockmq.agent.sensors.scene import KINDS_MAX, Scene
+from flockmq.agent.vision.formats import FORMATS, Format
 
 MINUTE = 60_000_000_000
 
@@ -19,3 +25,24 @@ def test_kinds_that_are_seen_again_and_wanted_ones_stay():
     assert len(reading) == KINDS_MAX
     assert (reading["person"], reading["dog"], reading[f"odd-{minute}"]) == (0, 1, 1)
     assert "odd-0" not in reading
+
+
+def readings(detections, frames):
+    """Return the readings of a camera that sees the same from its start."""
+    options = Options(source=0, model="m", format="yolo")
+    scene, lens = Scene(options), Lens(40.0, {}, options.approaches)
+    scene.name = "door"
+    scene.want(["person"])
+    return [each.reading for at in range(frames) for each in scene.see(detections, lens, at, 1.0)]
+
+
+def test_camera_that_starts_does_not_say_that_nobody_is_there():
+    assert readings([Detection("person", 0.9, (0.1, 0.1, 0.9, 0.4))], 3) == [{"person": 1}]
+    assert readings([], 1) == [{"person": 0}]
+
+
+def test_crowd_is_counted_whole():
+    boxes = [(16 + 32 * x, 16 + 32 * y, 20, 20, 0.9) for x in range(15) for y in range(10)]
+    output = np.array(boxes, np.float32).T[None]
+    rows = FORMATS[Format.YOLO].decode({"output0": output}, (320, 480), 0.5)
+    assert readings(detections_of(rows[None], {0: "person"}, (), 0.5), 3) == [{"person": 150}]

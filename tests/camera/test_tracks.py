@@ -86,7 +86,7 @@ def test_separate_boxes_are_two_things():
 @pytest.mark.parametrize("frames_min", [1, 3])
 def test_number_of_tracks_is_limited(frames_min):
     random, camera = Random(2), tracker(frames_min)
-    for now in range(40):
+    for now in range(5):
         boxes = []
         for _ in range(DETECTIONS_MAX):
             top, left = random.random() * 0.95, random.random() * 0.95
