@@ -11,7 +11,13 @@ import msgspec
 
 from flockmq.agent.errors import NoDevice, SettingUnusable
 from flockmq.agent.local_topics import SETTINGS_TOPIC
-from flockmq.agent.settings.setting import Setting, check_name, encode_value
+from flockmq.agent.settings.setting import (
+    SETTINGS_MAX,
+    WHEN_FULL,
+    Setting,
+    check_name,
+    encode_value,
+)
 from flockmq.agent.signed.backbone import meet_sites
 from flockmq.agent.signed.kinds import SETTING
 from flockmq.agent.signed.retained import fetch_retained, publish_retained
@@ -60,7 +66,7 @@ async def publish_setting(access: FleetAccess, change: Change) -> SetSetting:
     """Set something for all devices of a site, through any of them.
 
     Raises:
-        SettingUnusable: Name or value is invalid, or somebody else has changed it.
+        SettingUnusable: Name or value is invalid, somebody else has changed it, or there are too many.
         NoDevice: No device answers, or it refuses the setting.
         FlockmqError: The identity cannot be used.
     """
@@ -73,6 +79,13 @@ async def publish_setting(access: FleetAccess, change: Change) -> SetSetting:
         )
     _check_device(change, fleet.site, fleet.retained)
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
+    known = [
+        each for each in fleet.retained if classify(each).name in {"setting", "device-setting"}
+    ]
+    if len(known) >= SETTINGS_MAX and topic not in known:
+        raise SettingUnusable(
+            f"site {fleet.site} has {SETTINGS_MAX:,} settings already; {WHEN_FULL}"
+        )
     signer = await asyncio.to_thread(Signer, access.identity, fleet.retained)
     signer.check_after(topic, change.after)
     counter = signer.highest_counter(topic) + 1

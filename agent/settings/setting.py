@@ -20,8 +20,20 @@ from flockmq.agent.text.written_values import value_of
 from flockmq.broker.topic_names import Id, is_id
 from flockmq.broker.topics import COUNTER_MAX
 
-__all__ = ["VALUE_BYTES_MAX", "Setting", "check_name", "encode_value", "read_setting"]
+__all__ = [
+    "SETTINGS_MAX",
+    "VALUE_BYTES_MAX",
+    "WHEN_FULL",
+    "Setting",
+    "check_name",
+    "encode_value",
+    "read_setting",
+]
 
+SETTINGS_MAX: Final = 1_000
+"""Settings of a site: 20 for each of 50 devices. Each change writes the history of all of them to the disk.
+One that was taken back keeps its place, since its counter keeps earlier values out. Guess."""
+WHEN_FULL: Final = "use the name of one of them; a setting may be a JSON object with many values"
 VALUE_BYTES_MAX: Final = 16 * 1024
 """Every device keeps all settings in memory, and each change crosses all links. Guess."""
 SHOWN_CHARACTERS: Final = 100

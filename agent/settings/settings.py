@@ -20,13 +20,16 @@ import msgspec
 
 from flockmq.agent.errors import SettingUnusable
 from flockmq.agent.local_topics import SETTING_TOPIC
-from flockmq.agent.settings.setting import Setting, read_setting
+from flockmq.agent.payloads.problem import NOTE
+from flockmq.agent.problems.found import Found
+from flockmq.agent.settings.setting import SETTINGS_MAX, WHEN_FULL, Setting, read_setting
 from flockmq.agent.signed.device_documents import DeviceDocuments
 from flockmq.agent.signed.documents import DocumentRefused, Outdone, SignedDocuments, read_document
 from flockmq.agent.signed.history import PastVersion  # noqa: TC001 - msgspec reads the annotations
 from flockmq.agent.signed.kinds import SETTING, in_words, key_of
 from flockmq.agent.signed.late_writes import LateWrites
 from flockmq.broker.errors import Refused
+from flockmq.broker.regulars import crowd_of
 from flockmq.broker.runtime.tasks import start_task
 from flockmq.broker.signing.model_envelope import SignatureInvalid
 from flockmq.broker.topic_names import setting_topic
@@ -37,7 +40,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
     from pathlib import Path
 
-    from flockmq.agent.problems.found import Found
     from flockmq.agent.publishing.local_device import LocalDevice
     from flockmq.agent.signed.documents import Document
     from flockmq.agent.world.world import World
@@ -47,8 +49,6 @@ __all__ = ["SETTINGS_MAX", "KnownSetting", "Settings"]
 
 logger = logging.getLogger(__name__)
 
-SETTINGS_MAX: Final = 1_000
-"""Settings of a site: 20 for each of 50 devices. Each change writes the history of all of them to the disk. Guess."""
 WAITING_MAX: Final = 256
 """Messages that wait for the disk. Beyond that the oldest are skipped, and their topics are read again later."""
 
@@ -127,8 +127,14 @@ class Settings:
         return msgspec.json.encode(dict(sorted(known.items())))
 
     def problems(self) -> list[Found]:
-        """Return the settings that have ended, since their operator is revoked."""
-        return self._documents.problems()
+        """Return the settings that have ended, since their operator is revoked, and who has taken all places."""
+        found = self._documents.problems()
+        if len(self._held) >= SETTINGS_MAX:
+            what = "all places for settings are taken"
+            found.append(
+                Found("table", what, crowd_of(self._held), WHEN_FULL, NOTE, about="settings")
+            )
+        return found
 
     def close(self) -> None:
         """Stop."""

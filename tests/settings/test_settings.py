@@ -13,6 +13,7 @@ from flockmq.agent.errors import SettingUnusable
 from flockmq.agent.models.publishing.node_access import NodeAccess
 from flockmq.agent.settings.publishing import Change, publish_setting
 from flockmq.broker.errors import SecretUnusable
+from flockmq.testing import run
 from tests.waiting import until
 
 SPEED = "flock/v1/town/setting/speed"
@@ -182,3 +183,23 @@ def test_hundreds_of_settings_that_arrive_together_all_count(tmp_path):
             await until(lambda: len(a.world.snapshot().settings) == 300, "all of them")
 
     asyncio.run(story())
+
+
+def test_setting_beyond_the_limit_is_refused_and_the_full_table_named(tmp_path, monkeypatch):
+    for module in ("settings", "publishing"):
+        monkeypatch.setattr(f"flockmq.agent.settings.{module}.SETTINGS_MAX", 2)
+
+    async def story():
+        async with running(tmp_path, "a") as a:
+            for name in ("speed-1", "speed-2"):
+                assert not a._parts.get("settings").problems()
+                await change(a, name, "1")
+            with pytest.raises(SettingUnusable, match="site town has 2 settings already"):
+                await change(a, "speed-3", "1")
+            await change(a, "speed-2", "2")
+            await until(lambda: a.setting("speed-2") == 2, "the change of a known one")
+            (problem,) = a._parts.get("settings").problems()
+            assert problem.what == "all places for settings are taken"
+            assert problem.why == "most begin with speed-"
+
+    run(story())
