@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import socket
+import struct
 
 import pytest
 
@@ -197,9 +199,10 @@ def test_board_that_has_another_client_id_after_a_restart_is_not_shown_as_lost(i
     run(story())  # on virtual time, since the board must be quicker than the will
 
 
-@pytest.mark.parametrize("is_silent", [False, True])
-def test_board_whose_old_connection_is_half_open_is_not_shown_as_lost(is_silent) -> None:
-    """Somebody who ends later is another one, and its will counts."""
+@pytest.mark.parametrize("end", ["closed", "silent", "reset"])
+def test_board_whose_old_connection_is_half_open_is_not_shown_as_lost(end) -> None:
+    """A board that has restarted resets it when anything is sent. Who closes it is another one, whose will counts."""
+    is_silent = end == "silent"
 
     async def story() -> None:
         async with (
@@ -209,12 +212,15 @@ def test_board_whose_old_connection_is_half_open_is_not_shown_as_lost(is_silent)
             await asyncio.sleep(0.002)  # clocks count milliseconds
             async with client(node, "board-2", will=WILL) as board:
                 await says_online(node, board)
+                if end == "reset":
+                    linger = socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+                    old.writer.get_extra_info("socket").setsockopt(*linger)
                 if is_silent:
                     await old.closed()
                 else:
                     old.writer.transport.abort()
                 own_bytes = len(WILL[0]) + len(WILL[1])
                 await until(lambda: node.broker._router.wills.size_bytes == own_bytes, "the will")
-                assert (PUBLISHED in node.published) is not is_silent
+                assert (PUBLISHED in node.published) is (end == "closed")
 
     run(story())

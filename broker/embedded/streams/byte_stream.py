@@ -183,7 +183,7 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         self._has_written = False  # since the last data came
         self._is_paused = False  # whether nothing is read, since packets wait for this device
         self._last_received_s = 0.0  # on the loop's clock
-        self._silent_s = 0.0  # for how long the peer had been silent when it was dropped for that
+        self._silent_s = 0.0  # for how long the peer had been silent before a time-out or a reset
         self._silence_max_s = 0.0
         self._timer: Deadline | asyncio.TimerHandle | None = None  # the current deadline
 
@@ -432,8 +432,11 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         assert lost is not None, "it is lost only once"
         self._transport, self._descriptor = LostTransport(lost, self._end), -1
         try:
-            if exc is not None and not self.is_tls:  # that of TLS was read before
-                self.data_received(read_rest(lost))
+            if exc is not None:
+                if not self.is_tls and (rest := read_rest(lost)):  # that of TLS was read before
+                    self.data_received(rest)
+                # A board that has restarted resets its old connection only when something is sent there.
+                self._silent_s = self._loop.time() - self._last_received_s
         finally:
             if self._is_closed or not self._is_paused:
                 self._end()
