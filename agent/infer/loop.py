@@ -176,7 +176,7 @@ class InferenceLoop(Generic[R]):
     def refuse_nowait(self, failure: str) -> None:
         """Count a reading that cannot be submitted, and why."""
         self._failed += 1
-        self._last_failure = failure
+        self._failing, self._last_failure = True, failure
 
     def stop_nowait(self) -> None:
         """Make `run` return after the current inference; a waiting reading is dropped."""
@@ -192,6 +192,12 @@ class InferenceLoop(Generic[R]):
                 return
             if self._newest:
                 await self._decide()
+
+    @property
+    def problem(self) -> str:
+        """Why the newest reading has no decision; empty if it has one, or if a window is still filling."""
+        is_wrong = self._failing and not self._last_failure.startswith(_INCOMPLETE)
+        return self._last_failure if is_wrong else ""
 
     def statistics(self) -> LoopStatistics:
         """Return the counts so far."""

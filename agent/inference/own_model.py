@@ -358,6 +358,7 @@ class OwnModel:
                 last_failure=missing or loop.last_failure or self._features_problem or ignored,
                 workers_lost=client.workers_lost,
                 ended=self._ended,
+                problem=missing or self._loop.problem,
             ),
         }
 

@@ -211,6 +211,11 @@ def _models(report: DeviceReport) -> Iterator[Found]:
             "create one with `flockmq model pack`, then use `flockmq model publish`", NOTE,
             about=report.follows, after_s=ALONE_S,
         )  # fmt: skip
+    elif report.worker.problem:
+        yield Found(
+            "model", f"model {report.follows} gives no results", report.worker.problem,
+            "correct [model] in device.toml, or what it reads", NOTE, about="results", after_s=60.0,
+        )  # fmt: skip
     if report.worker.ended:
         yield Found(
             "model", "inference has ended because of a bug", report.worker.ended,

@@ -143,6 +143,8 @@ class WorkerStatus(msgspec.Struct, frozen=True):
     last_failure: str = ""
     workers_lost: int = 0
     ended: str = ""
+    problem: str = ""
+    """Why the model gives no results now; empty if nothing is known against them."""
 
 
 class SensorState(msgspec.Struct, frozen=True):

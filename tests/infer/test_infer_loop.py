@@ -84,6 +84,15 @@ def test_newest_reading_is_used():
     assert (statistics.submitted, statistics.superseded, statistics.decided) == (3, 2, 1)
 
 
+def test_problem_lasts_until_the_next_decision():
+    bench = Bench(ScriptedClient())
+    bench.loop.refuse_nowait("KeyError: 'rms'")
+    assert bench.loop.problem == "KeyError: 'rms'"
+    bench.loop.submit_nowait((0, 1))
+    run(bench)
+    assert not bench.loop.problem
+
+
 def test_reading_that_arrives_while_waiting_for_the_worker_is_used():
     client = ScriptedClient()
     bench = Bench(client)

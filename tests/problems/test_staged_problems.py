@@ -1,4 +1,4 @@
-"""Twenty-seven things that go wrong, each named with cause and remedy by the page, `flockmq status` and its --watch."""
+"""Twenty-eight things that go wrong, each named with cause and remedy by the page, `flockmq status` and its --watch."""
 
 import io
 import json
@@ -168,6 +168,10 @@ STAGED = [
     Staged(
         "a: inference has ended because of a bug", "KeyError", "restart the device",
         {"worker": {"ended": "KeyError"}},
+    ),
+    Staged(
+        "a: model pump gives no results", "there is no value", "correct [model]",
+        {"follows": "pump", "models": {"pump": {"state": "active"}}, "worker": {"problem": "there is no value"}},
     ),
     Staged(
         "a: the history cannot be written", "disk I/O error", "free some space",
