@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from flockmq.broker.identity import passwords
-from tests.every_module import import_every_module
 from tests.program import run_cli
 from tests.templates import Templates
 
@@ -24,6 +24,8 @@ settings.register_profile(
 )
 settings.register_profile("quick", settings.get_profile("flockmq"), max_examples=20)
 settings.load_profile("flockmq")
+# Or it parses all imported modules for constants, and its examples change with the code and the order of the tests.
+providers._get_local_constants = lambda: providers._local_constants
 
 QUICK_SEEDS, USUAL_SEEDS = 1, 8
 """As many of a test's seeds do `make test` and `make test-all` take."""
@@ -71,13 +73,6 @@ def pytest_collection_modifyitems(items):
                 item.add_marker("slow")
             if place >= USUAL_SEEDS:
                 item.add_marker("long")
-
-
-@pytest.fixture(autouse=True)
-def same_examples(request):
-    """Import every module before a property test, since Hypothesis draws from their constants."""
-    if request.node.get_closest_marker("hypothesis"):
-        import_every_module()
 
 
 @pytest.fixture(autouse=True)
