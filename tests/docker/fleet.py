@@ -19,7 +19,8 @@ ROOT = Path(__file__).parent.parent.parent
 DEADLINE_S = 120.0
 """Limit for a condition that takes a second on an idle machine."""
 COMMAND_S = 120.0
-POLL_S = 0.1
+POLL_S = 0.5
+"""Each look starts a program in a container, which takes the engine a tenth of a second."""
 
 
 def why_docker_is_unusable():
@@ -59,7 +60,7 @@ class Fleet:
     def receive(self, device, *topic_filters, count):
         """Subscribe at a device, and return the payloads of the first `count` messages by topic."""
         lines = self.run(
-            f"docker compose exec {device} mosquitto_sub -F '%t %p' -W 3 -C {count} "
+            f"docker exec flockmq-{device}-1 mosquitto_sub -F '%t %p' -W 3 -C {count} "
             + " ".join(f"-t '{one}'" for one in topic_filters),
             check=False,  # it fails if fewer messages arrive
         )

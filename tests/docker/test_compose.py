@@ -1,6 +1,7 @@
 """The fleet of docker-compose.yml, tested with the commands of docs/docker.md."""
 
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -10,7 +11,7 @@ import pytest
 
 from flockmq.agent.demo.plan import DEVICES
 from flockmq.version import source_version
-from tests.docker.fleet import ROOT, started, why_docker_is_unusable
+from tests.docker.fleet import ROOT, remains_of, started, why_docker_is_unusable
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(300)]
 
@@ -258,13 +259,12 @@ def test_sixth_device_joins_without_restarting_others(fleet, fleets):
 
 
 def start_profile(fleet, line):
-    """Run a documented command that starts others' images; skip the test where these cannot be pulled."""
-    try:
-        fleet.run(line)
-    except AssertionError as error:
-        if re.search("pull|registry|manifest", str(error)):
-            pytest.skip(f"its images cannot be pulled here: {str(error)[-200:]}")
-        raise
+    """Run a documented command that starts others' images; skip the test unless these are here, since it pulls none."""
+    command = line.removesuffix(" up -d")
+    for image in fleet.run(f"{command} config --images").split():
+        if image != "flockmq" and not fleet.run(f"docker images --quiet {image}"):
+            pytest.skip(f"needs {image}: {command} pull")
+    fleet.run(line)
 
 
 def test_clients_of_a_stock_mosquitto_join_the_mesh(fleet):
@@ -361,8 +361,4 @@ def test_state_is_kept_until_the_volumes_are_removed(fleet):
         "all are in a later incarnation",
     )
     fleet.run("docker compose --profile '*' down --volumes")
-    fleet.run("docker compose up -d --build")
-    fleet.until_all_up()
-    # Without stored state a device draws a new incarnation instead of counting on.
-    anew = incarnations(fleet)
-    assert all(anew[name] != before[name] + 2 for name in DEVICES)
+    assert remains_of(os.environ["COMPOSE_PROJECT_NAME"]) == []

@@ -13,7 +13,7 @@ import pytest
 
 from tests.docker.fleet import ROOT, why_docker_is_unusable
 
-pytestmark = [pytest.mark.docker, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.docker, pytest.mark.long, pytest.mark.timeout(1800)]
 
 IMAGE = os.environ.get("FLOCKMQ_PI_IMAGE", "python:3.11-slim-bookworm")
 INSTALL = "/src/deploy/pi/install"
