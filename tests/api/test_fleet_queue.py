@@ -122,6 +122,7 @@ def test_queue_of_a_killed_program_goes_on_elsewhere_soon(seed, loses_power, wit
     run(story())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_waited_alone", [False, True])
 @pytest.mark.parametrize("first_dies", [False, True])
 def test_robot_that_comes_late_helps_with_the_backlog_and_keeps_it(first_dies, has_waited_alone):

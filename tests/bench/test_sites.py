@@ -30,7 +30,7 @@ def test_site_sends_everything_once_however_many_want_it():
 
 
 @needs_mosquitto
-@pytest.mark.slow
+@pytest.mark.long
 def test_each_figure_is_measured():
     found = asyncio.run(sites.run(quick=True)).json()
     assert set(found["ratios"]) == set(TARGETS["sites"])

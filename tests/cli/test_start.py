@@ -32,6 +32,7 @@ def test_unknown_command_is_compared_with_all(call):
     assert "Did you mean 'status'?" in call("statsu").err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("imported", "unused"),
     [

@@ -83,8 +83,15 @@ class Pump:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("when", ["before its start", "while it runs"])
-@pytest.mark.parametrize("how", REASONS)
+@pytest.mark.parametrize(
+    ("how", "when"),
+    [
+        ("full", "while it runs"),
+        ("read-only", "before its start"),
+        pytest.param("full", "before its start", marks=pytest.mark.long),
+        pytest.param("read-only", "while it runs", marks=pytest.mark.long),
+    ],
+)
 def test_device_goes_on_and_recovers(tmp_path, how, when):
     fleets.packed(tmp_path / "models")
     (tmp_path / "device.toml").write_text(TOML)

@@ -278,7 +278,7 @@ def test_two_distant_racks_form_one_graph(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_degrees_stay_within_their_limits(seed):
     fleet = Fleet(seed, "nearest", 40)
     for moment in range(150):

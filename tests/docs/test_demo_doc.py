@@ -63,7 +63,7 @@ def test_looking_inside_the_demo(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_ports(5, beside=TLS_PORTS_ON)
     ports = {FIRST_PORT + number: base + number for number in (*range(5), TLS_PORTS_ON)}
-    demo = [*words(PROVING[0], {30: 600}), "--calm", "--port", str(base)]
+    demo = [*words(PROVING[0], {30: 600}), "--calm", "--speed", "1", "--port", str(base)]
     with started(demo) as process:
         assert any("5 devices are connected" in line for line in process.stdout)
         line = first_line(words(LOOKING[0], ports))

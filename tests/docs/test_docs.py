@@ -1,6 +1,7 @@
 """Files, folders and headings that the Markdown pages refer to exist."""
 
 import re
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -23,13 +24,17 @@ def anchors(page):
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
+@cache
+def module_files():
+    return {path.name for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")}
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_files_that_a_page_names_exist(page):
     text = page.read_text()
     paths = {name for name in PATH_IN_CODE.findall(text) if name.partition("/")[0] in FOLDERS}
-    modules = {path.name for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")}
     missing = {name for name in paths if not (ROOT / name).exists()}
-    missing |= set(MODULE.findall(text)) - modules
+    missing |= set(MODULE.findall(text)) - module_files()
     assert not missing - NOT_FILES
 
 

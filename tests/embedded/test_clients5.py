@@ -215,14 +215,14 @@ def test_paho_will_has_properties_and_a_delay(places):
         assert values(got.properties) == PASSED_ON
 
 
-QUICK = [("mqtt4", "5", "mqtt"), ("mqtt", "5", "ws"), ("mqtt", "4", "ws")]
-SLOW = [case for case in product(["mqtt4", "mqtt"], "45", ["mqtt", "ws"]) if case not in QUICK]
+USUAL = [("mqtt4", "5", "mqtt"), ("mqtt", "5", "ws"), ("mqtt", "4", "ws")]
+OTHERS = [case for case in product(["mqtt4", "mqtt"], "45", ["mqtt", "ws"]) if case not in USUAL]
 
 
 @pytest.mark.slow
 @needs_mqttjs
 @pytest.mark.parametrize(
-    "cases", [QUICK, pytest.param(SLOW, marks=pytest.mark.slow)], ids=["quick", "slow"]
+    "cases", [USUAL, pytest.param(OTHERS, marks=pytest.mark.long)], ids=["usual", "others"]
 )
 def test_mqttjs(places, cases):
     """The package `mqtt4` is MQTT.js 4, and `mqtt` is MQTT.js 5."""

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import errno
+import socket
 from contextlib import AsyncExitStack
 from unittest.mock import Mock
 
@@ -153,7 +154,11 @@ async def test_messages_queued_while_a_client_was_away_do_not_make_it_slow() -> 
 
 @pytest.mark.slow
 async def test_publisher_that_never_reads_is_disconnected() -> None:
-    async with running(limits=Limits(unsent_bytes_max=50_000)) as node, client(node) as pub:
+    async with running(limits=Limits(unsent_bytes_max=50_000)) as node, AsyncExitStack() as stack:
+        for listener in node.broker._listeners.values():
+            for listening in listener.sockets:  # or the kernel takes two million answers
+                listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
+        pub = await stack.enter_async_context(client(node))
         pub.writer.transport.pause_reading()
         ping = packets.PINGREQ_PACKET * 10_000
         with contextlib.suppress(ConnectionError):  # it may be cut off while it sends

@@ -100,6 +100,7 @@ def test_neighbours_and_the_newer_version_forecast_better() -> None:
     assert with_neighbours < 0.5 * replay(None, with_neighbours=True)
 
 
+@pytest.mark.slow
 def test_small_forecaster_is_nearly_as_good() -> None:
     small, large = SMALL.read(Kind.TFLITE), SECOND.read(Kind.TFLITE)
     assert len(small) < len(large) / 2

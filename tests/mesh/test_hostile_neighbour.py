@@ -112,7 +112,7 @@ def test_random_hostile_frames_never_make_the_mesh_raise_or_spin(seed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("budget", [0, 1, 1 << 20])
+@pytest.mark.parametrize("budget", [0, pytest.param(1, marks=pytest.mark.long), 1 << 20])
 @pytest.mark.parametrize("only", [None, Header, *KINDS], ids=lambda of: of and of.__name__)
 @pytest.mark.interpreted
 def test_memory_stays_bounded_under_hostile_records(small_limits, budget, only):

@@ -264,6 +264,7 @@ SHARES = st.sampled_from([0.01, 0.1, 0.25, 0.5, 1.0])
 ROUND_STEPS = (ROUND_NS + round(WINDOW_S * S)) // STEP_NS
 
 
+@pytest.mark.slow
 @given(drawn=towns(), share=SHARES, seed=st.integers(0, 99))
 def test_good_version_reaches_every_working_device(drawn, share, seed):
     """Except if so many failed in the health window that the version may be the reason."""

@@ -36,6 +36,7 @@ def fine_tuned(base, begin, length, steps):
     return weights.astype(np.int8).tobytes()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("length", "steps", "share"),
     [(320_000, 0.3, 0.03), (320_000, 1.0, 0.1), (100_000, 2.0, 0.05), (37_500, 40, 0.04)],

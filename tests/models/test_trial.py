@@ -118,6 +118,7 @@ def refused(trials, threads, compute_ms, times_as_slow):
     return asyncio.run(story())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("compute_ms", [1, 5, 10, 40])
 @pytest.mark.parametrize("threads", [0, 12, 24])
 def test_version_of_equal_speed_is_accepted_on_a_busy_machine(virtual, threads, compute_ms):

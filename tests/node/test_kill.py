@@ -26,7 +26,7 @@ def numbers(listener, *, rebuild):
 
 
 @pytest.mark.slow  # the demo also kills a device, and checks the same
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_killing_publisher_and_relay_loses_nothing_acknowledged(tmp_path, seed):
     random = Random(seed)
 

@@ -34,7 +34,7 @@ async def gone(node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("qos", [1, 2])
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_kills_lose_no_message_and_repeat_none_of_qos_2(tmp_path, qos, seed):
     random = Random(seed)
 

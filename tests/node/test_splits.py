@@ -8,6 +8,7 @@ FAILED_BEFORE = (2, 13, 17, 27, 114, 164)
 """Each once showed another fault: a program shown as lost or online that was not, or a will that came twice."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", FAILED_BEFORE)
 def test_programs_are_shown_as_they_are_and_each_will_comes_once(tmp_path, number):
     assert run_story(number, tmp_path) == []

@@ -75,7 +75,7 @@ class Doors:
 
     def __init__(self, directory, *, secured):
         self.directory, self.secured = directory, secured
-        self.options = {}
+        self.options, self.contexts = {}, {}
         if secured:
             self.fleet = Fleet(directory, now_ms=time.time_ns() // 1_000_000)
             stored = hash_password(PASSWORD.encode())
@@ -106,7 +106,9 @@ class Doors:
             await self.node.stop()
 
     def context(self, way):
-        return client_context(self.fleet, way.certificate, way.role) if way.certificate else None
+        if way.certificate and way not in self.contexts:
+            self.contexts[way] = client_context(self.fleet, way.certificate, way.role)
+        return self.contexts.get(way)
 
     # MQTT.
 

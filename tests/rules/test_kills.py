@@ -26,8 +26,8 @@ main()
 """,
 ]
 """Devices that act a little sooner after a start."""
-NAMES, ROUNDS, KILLS = 250, 2, 10
-"""Each of so many values passes the limit so many times, and falls again: 1,000 alerts."""
+NAMES_A_KILL, ROUNDS = 25, 2
+"""Each of so many values passes the limit so many times, and falls again: 100 alerts for each kill."""
 SIDE = 50
 """Values that change at the same time."""
 RULE = """
@@ -90,8 +90,8 @@ async def listen(client, fans, last_by):
                 last_by.append(alert["by"])
 
 
-async def story(folder, processes):
-    fans = {f"n-{number}": Fan(f"n-{number}") for number in range(NAMES)}
+async def story(folder, kills):
+    fans = {f"n-{number}": Fan(f"n-{number}") for number in range(NAMES_A_KILL * kills)}
 
     async def answer(request):
         alert = await request.json()
@@ -100,11 +100,12 @@ async def story(folder, processes):
 
     random = Random(1)
     async with server(answer) as webhook:
-        return await kill_again_and_again(folder, processes, fans, webhook)
+        return await kill_again_and_again(folder, kills, fans, webhook)
 
 
-async def kill_again_and_again(folder, processes, fans, webhook):
+async def kill_again_and_again(folder, kills, fans, webhook):
     """Kill whichever device acts, and start it again."""
+    processes = {}
     with contextlib.ExitStack() as stack:
         _, port, _ = stack.enter_context(device(toml(folder, "c", {})))
         configs = {name: toml(folder, name, {"c": port}, webhook) for name in "ab"}
@@ -118,8 +119,8 @@ async def kill_again_and_again(folder, processes, fans, webhook):
             by = []
             listening = asyncio.create_task(listen(client, fans, by))
             feeding = asyncio.create_task(feed(client, fans))
-            for kill in range(KILLS):
-                seen = 2 * NAMES * ROUNDS * (kill + 1) // (KILLS + 1)
+            for kill in range(kills):
+                seen = 2 * len(fans) * ROUNDS * (kill + 1) // (kills + 1)
                 await until(lambda seen=seen: len(by) >= seen, f"{seen} alerts", 5 * DEADLINE_S)
                 acting = by[-1]
                 processes[acting].kill()
@@ -134,8 +135,9 @@ async def kill_again_and_again(folder, processes, fans, webhook):
 
 
 @pytest.mark.slow
-def test_each_message_is_sent_exactly_once_while_the_acting_device_is_killed(tmp_path):
-    fans = asyncio.run(story(tmp_path, {}))
+@pytest.mark.parametrize("kills", [3, pytest.param(10, marks=pytest.mark.long)])
+def test_each_message_is_sent_exactly_once_while_the_acting_device_is_killed(tmp_path, kills):
+    fans = asyncio.run(story(tmp_path, kills))
     wrong = {
         (fan.name, topic): fan.commands[topic]
         for fan in fans.values()

@@ -23,15 +23,12 @@ SELDOM = {
 """What does not happen in every twenty seeds, with options under which it does. The search begins at their seed, the
 first with which it happened when this was written."""
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(1800),  # this takes much processor time, and .ci/run leaves it little
-]
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(
     "first",
-    [0, SEEDS, *(pytest.param(n * SEEDS, marks=pytest.mark.long) for n in range(2, 10))],
+    [0, *(pytest.param(n * SEEDS, marks=pytest.mark.long) for n in range(1, 10))],
 )
 def test_two_hundred_seeds_have_no_violations(first):
     done = sweep(SHORT, range(first, first + SEEDS))

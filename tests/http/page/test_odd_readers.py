@@ -26,18 +26,17 @@ pytestmark = [
 ]
 
 
-def run(story, directory, **options):
-    """Run a story with a device and a page that is not open yet."""
+@pytest.fixture(scope="module")
+def run():
+    """Runs a story with a device and a page that is not open yet. All share one browser, whose start takes seconds."""
 
     async def tick(here):
         while True:
             here.look()
             await asyncio.sleep(1)
 
-    async def whole():
-        arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
-        async with served(directory, **options) as here, playwright.async_playwright() as driver:
-            browser = await driver.chromium.launch(executable_path=CHROMIUM, args=arguments)
+    async def whole(story, directory, options):
+        async with served(directory, **options) as here:
             page = await browser.new_page(base_url=f"http://127.0.0.1:{here.server.port}")
             page.set_default_timeout(1_000 * DEADLINE_S)
             ticking = asyncio.create_task(tick(here))
@@ -47,12 +46,18 @@ def run(story, directory, **options):
                 ticking.cancel()
                 with contextlib.suppress(asyncio.CancelledError):
                     await ticking
-                await browser.close()
+                await page.context.close()
 
-    asyncio.run(whole())
+    arguments = ["--no-sandbox"] if os.geteuid() == 0 else []
+    with asyncio.Runner() as runner:
+        driver = runner.run(playwright.async_playwright().start())
+        browser = runner.run(driver.chromium.launch(executable_path=CHROMIUM, args=arguments))
+        yield lambda story, directory, **options: runner.run(whole(story, directory, options))
+        runner.run(browser.close())
+        runner.run(driver.stop())
 
 
-def test_computer_that_slept_connects_again(tmp_path):
+def test_computer_that_slept_connects_again(run, tmp_path):
     async def story(here, page):
         entered, frames = [], []
         page.on("request", lambda request: "enter" in request.url and entered.append(request))
@@ -71,7 +76,7 @@ def test_computer_that_slept_connects_again(tmp_path):
     run(story, tmp_path)
 
 
-def test_address_may_contain_name_and_password(tmp_path, quick_hashes):
+def test_address_may_contain_name_and_password(run, tmp_path, quick_hashes):
     path = written(tmp_path / "users", f"anna viewer {hash_password(b'secret')}")
 
     async def story(here, page):
@@ -81,7 +86,7 @@ def test_address_may_contain_name_and_password(tmp_path, quick_hashes):
     run(story, tmp_path, users=UsersAt(Users(path), Anonymous.REFUSED))
 
 
-def test_page_says_what_it_leaves_out(tmp_path):
+def test_page_says_what_it_leaves_out(run, tmp_path):
     async def story(here, page):
         for number in range(1_500):
             here.node.publish_nowait(f"many/{number:04}", b"x", retained=True)
@@ -114,7 +119,7 @@ def test_page_says_what_it_leaves_out(tmp_path):
     run(story, tmp_path)
 
 
-def test_page_of_a_single_device_shows_its_readings_at_once(tmp_path):
+def test_page_of_a_single_device_shows_its_readings_at_once(run, tmp_path):
     async def story(here, page):
         topic = topic_names.sensor_topic(site=SITE, device="a", name="hall")
         here.node.publish_nowait(topic, b'{"ppm": 400}')
@@ -135,7 +140,7 @@ def test_page_of_a_single_device_shows_its_readings_at_once(tmp_path):
     run(story, tmp_path)
 
 
-def test_operator_finds_a_reading_and_keeps_the_place(tmp_path):
+def test_operator_finds_a_reading_and_keeps_the_place(run, tmp_path):
     async def story(here, page):
         def measure(ppm):
             topic = topic_names.sensor_topic(site=SITE, device="a", name="hall")
@@ -165,7 +170,7 @@ def test_operator_finds_a_reading_and_keeps_the_place(tmp_path):
     run(story, tmp_path)
 
 
-def test_lost_devices_and_silent_sensors_on_a_phone(tmp_path):
+def test_lost_devices_and_silent_sensors_on_a_phone(run, tmp_path):
     names = ["a-device-with-a-very-long-name-1", "b", "c"]
 
     async def beat(here):
@@ -204,7 +209,7 @@ def test_lost_devices_and_silent_sensors_on_a_phone(tmp_path):
 
 @pytest.mark.parametrize(("width", "height", "colours"), [(1440, 900, "light"), (390, 844, "dark")])
 def test_page_stands_still_and_can_be_read_also_without_a_connection(
-    tmp_path, width, height, colours
+    run, tmp_path, width, height, colours
 ):
     async def story(here, page):
         await page.set_viewport_size({"width": width, "height": height})
@@ -228,7 +233,7 @@ def test_page_stands_still_and_can_be_read_also_without_a_connection(
     run(story, tmp_path)
 
 
-def test_page_shows_nothing_outdated_and_leaves_nothing_out(tmp_path):
+def test_page_shows_nothing_outdated_and_leaves_nothing_out(run, tmp_path):
     """Its parts are given what is hard to stage on a device."""
     script = """async () => {
       const from = (name) => import(new URL(name, document.querySelector("script[type=module]").src));
