@@ -37,6 +37,7 @@ __all__ = [
     "Part",
     "Reported",
     "Runs",
+    "Silent",
 ]
 
 Listeners: TypeAlias = "Mapping[Any, Callable[..., None]]"
@@ -115,6 +116,12 @@ class Observed(Event, frozen=True):
     """A sensor of this device has given an observation."""
 
     observation: Observation
+
+
+class Silent(Event, frozen=True):
+    """Which readings of this device's sensors no longer come; told regularly."""
+
+    readings: Sequence[str]
 
 
 class Counted(Event, frozen=True):

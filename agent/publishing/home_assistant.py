@@ -1,8 +1,8 @@
 """Describes this device to Home Assistant, which then shows it without any set-up there.
 
-Entities read topics of the contract. Only the obstacles in sight and the rules whose alerts are on need topics of their
-own, since a template sees one message at a time. These and the description are retained, so Home Assistant knows the
-present state after a restart. They stay when the device stops, so that it is shown as unavailable.
+Entities read topics of the contract. Only the obstacles in sight, the rules whose alerts are on and the silent readings
+need topics of their own, since a template sees one message at a time. These and the description are retained, so Home
+Assistant knows the present state after a restart. They stay when the device stops, so that it is shown as unavailable.
 
 No name or text can change a template: most are fixed, and `home_assistant_values.py` escapes the names of fields.
 Source: https://www.home-assistant.io/integrations/mqtt/#mqtt-discovery
@@ -22,7 +22,7 @@ import orjson
 
 from flockmq.agent.config.addresses import is_loopback
 from flockmq.agent.interfaces.sensor import UNNAMED, WORKING_STATES, silent_sensors
-from flockmq.agent.part import Part
+from flockmq.agent.part import Part, Silent
 from flockmq.agent.publishing.home_assistant_entities import DeviceEntities
 from flockmq.agent.publishing.home_assistant_topics import device_id, topics_below
 from flockmq.broker import topic_names
@@ -30,8 +30,10 @@ from flockmq.broker.errors import Refused
 from flockmq.version import version
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from flockmq.agent.config.config import HttpConfig
-    from flockmq.agent.part import Runs
+    from flockmq.agent.part import Listeners, Runs
     from flockmq.agent.parts import Home
 
 __all__ = ["HomeAssistant"]
@@ -47,6 +49,8 @@ DETAILED_MAX: Final = 64
 FORMER_MAX: Final = 64
 """Removed sensors, rules and so on whose entities are deleted; Home Assistant may have been away at the time. Guess."""
 
+_READING: Final = "reading_"
+"""Begins the keys of the values in readings."""
 _SENSOR: Final = "sensor_"
 """Begins the keys of sensors' entities."""
 _RULE: Final = "rule_"
@@ -71,6 +75,9 @@ class HomeAssistant(Part):
     def __init__(self, home: Home) -> None:
         self._here = home.here
         self._world = home.world
+        self._has_sensors = bool(home.sensors)
+        self._silent: Sequence[str] = ()
+        """The names of the readings that are silent."""
         config = home.config
         assert config.home_assistant is not None, "there is [home_assistant]"
         self._prefix = config.home_assistant.prefix
@@ -87,6 +94,12 @@ class HomeAssistant(Part):
         self._crowds: dict[str, str] = {}
         """Who has taken all places in a table; empty if some are free."""
 
+    def listens(self) -> Listeners:
+        return {Silent: self._on_silent}
+
+    def _on_silent(self, silent: Silent) -> None:
+        self._silent = silent.readings
+
     def runs(self) -> Runs:
         return {"Home Assistant": self._run}
 
@@ -97,7 +110,8 @@ class HomeAssistant(Part):
         """Publish changes until cancelled."""
         here = self._here
         site, device = here.site, here.device
-        config_topic, obstacles_topic, rules_topic = topics_below(self._prefix, site, device)
+        topics = topics_below(self._prefix, site, device)
+        config_topic, obstacles_topic, rules_topic, silent_topic = topics
         described = _description(site, device, self._model, obstacles_topic, self._page)
         before = self._described_before(config_topic)
         entities = DeviceEntities(site, device, self._rules, self._hourly, before)
@@ -119,11 +133,15 @@ class HomeAssistant(Part):
             has_changed = entities.find_values(self._world.snapshot(), time.monotonic_ns())
             self._crowds = {"values in Home Assistant": entities.crowd}
             if has_changed or not description:
-                described["components"] = fixed | self._while_up(entities.of_values())
+                described["components"] = fixed | self._while_heard(
+                    entities.of_values(), silent_topic
+                )
                 description = orjson.dumps(described)
             values = {config_topic: description, obstacles_topic: orjson.dumps(self._obstacles())}
             if self._rules:
                 values[rules_topic] = orjson.dumps(self._alerts())
+            if self._has_sensors:
+                values[silent_topic] = orjson.dumps(self._silent)
             for topic, payload in values.items():
                 if published.get(topic) != payload and self._publish(topic, payload):
                     published[topic] = payload
@@ -136,6 +154,24 @@ class HomeAssistant(Part):
         return {
             key: each | available if "unique_id" in each else each for key, each in entities.items()
         }
+
+    def _while_heard(
+        self, values: dict[str, dict[str, Any]], silent_topic: str
+    ) -> dict[str, dict[str, Any]]:
+        """Return the same for values. Those of a reading are unavailable while that is silent, too."""
+        found = self._while_up(values)
+        for key, each in values.items():
+            if self._has_sensors and key.startswith(_READING) and "unique_id" in each:
+                name = each["state_topic"].rpartition("/")[
+                    2
+                ]  # its characters are safe in templates
+                is_heard = f"{{{{ 'offline' if '{name}' in value_json else 'online' }}}}"
+                needed = [
+                    {"topic": found[key]["availability_topic"], "value_template": _AVAILABILITY},
+                    {"topic": silent_topic, "value_template": is_heard},
+                ]
+                found[key] = each | {"availability": needed, "availability_mode": "all"}
+        return found
 
     def _sensor_entities(self) -> dict[str, dict[str, Any]]:
         """Return an entity for each named sensor, which is on if that delivers nothing."""

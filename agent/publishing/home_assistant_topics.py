@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import asyncio
+from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.part import Part
@@ -28,7 +29,7 @@ class FormerTopics(Part):
         self._in_use: tuple[str, ...] = ()
         if (config := home.config.home_assistant) is not None:
             topics = topics_below(config.prefix, here.site, here.device)
-            self._in_use = topics if home.config.rule else topics[:2]
+            self._in_use = tuple(compress(topics, (True, True, home.config.rule, home.sensors)))
 
     def runs(self) -> Runs:
         return {"former topics of Home Assistant": self._delete}
@@ -54,10 +55,10 @@ def home_assistant_topics(node: Node, site: str, device: str) -> list[str]:
     return sorted(topic for topic, payload, _ in values if payload and topic.endswith(ends))
 
 
-def topics_below(prefix: str, site: str, device: str) -> tuple[str, str, str]:
-    """Return the topics of the description, the obstacles and the rules."""
+def topics_below(prefix: str, site: str, device: str) -> tuple[str, str, str, str]:
+    """Return the topics of the description, the obstacles, the rules, and the readings that are silent."""
     start = f"{prefix}/device/{device_id(site, device)}"
-    return f"{start}/config", f"{start}/obstacles", f"{start}/rules"
+    return f"{start}/config", f"{start}/obstacles", f"{start}/rules", f"{start}/silent"
 
 
 def device_id(site: str, device: str) -> str:

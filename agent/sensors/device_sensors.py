@@ -8,17 +8,18 @@ camera would remove what another one sees. One that fails is restarted (`sensors
 
 from __future__ import annotations
 
+import asyncio
 import time
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flockmq.agent.interfaces.sensor import UNNAMED
+from flockmq.agent.interfaces.sensor import UNNAMED, WORKING_STATES
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_CHARACTERS_MAX
 from flockmq.agent.messages import Obstacle, PayloadInvalid, decode
-from flockmq.agent.part import Part
+from flockmq.agent.part import Part, Silent
 from flockmq.agent.sensors.asks_others import AsksOthers
 from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
 from flockmq.agent.sensors.observations import PublishingSensor
@@ -34,12 +35,16 @@ if TYPE_CHECKING:
 
 __all__ = ["DeviceSensors"]
 
+LOOK_S: Final = 5.0
+"""How often other parts are told which readings are silent: as often as other devices learn of sensors."""
+
 
 class DeviceSensors(Part):
     """The sensors of one device."""
 
     def __init__(self, home: Home) -> None:
         self._device = home.config.device
+        self._parts = home.parts
         self._sensors = {
             name: PublishingSensor(
                 home, name, partial(self._in_sight_of_others, name), self._giver_of
@@ -69,6 +74,8 @@ class DeviceSensors(Part):
 
     def runs(self) -> Runs:
         runs = {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
+        if self._parts.is_heard(Silent):
+            runs["silent readings"] = self._tell_silent
         return runs | {"regular readings": self._regular.run}
 
     async def stop(self) -> None:
@@ -77,6 +84,19 @@ class DeviceSensors(Part):
     def read(self, topic: str) -> bool:
         """Return whether a sensor reads what clients publish on a topic."""
         return self._messages is not None and self._messages.read(topic)
+
+    async def _tell_silent(self) -> None:
+        """Tell which readings have stopped, and all of a sensor that fails. One that has ended may be done."""
+        while True:
+            found: set[str] = set()
+            for each in self._sensors.values():
+                watch, is_fine = (
+                    each.runner.silence,
+                    each.runner.state in {*WORKING_STATES, "ended"},
+                )
+                found.update(watch.silent(time.monotonic()) if is_fine else watch.known())
+            self._parts.tell(Silent(sorted(found)))
+            await asyncio.sleep(LOOK_S)
 
     def _in_sight_of_others(self, name: str) -> int:
         """Return how many obstacles all sensors but one have in sight."""

@@ -316,6 +316,10 @@ class SilenceWatch:
             known = self._readings[reading] = _Regular(now_s)
             known.intervals.extend([interval_s] * INTERVALS)
 
+    def known(self) -> list[str]:
+        """Return all readings that have come, or are expected."""
+        return list(self._readings)
+
     def regular(self, now_s: float) -> dict[str, float]:
         """Return the readings to expect after a restart, with the usual interval of each."""
         return {

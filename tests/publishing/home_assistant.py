@@ -15,7 +15,7 @@ from tests.waiting import DEADLINE_S
 REQUIRED = {"platform", "unique_id", "state_topic"}
 OPTIONAL = {
     "name", "device_class", "entity_category", "value_template", "json_attributes_topic", "availability_topic",
-    "availability_template",
+    "availability_template", "availability", "availability_mode",
 }  # fmt: skip
 PLATFORMS = {
     "binary_sensor": set(),
@@ -51,6 +51,9 @@ def checked(payload):
         assert component.keys() <= REQUIRED | OPTIONAL | PLATFORMS[platform]
         assert component.get("device_class") in {None, *CLASSES[platform]}
         assert component.get("entity_category") in {None, "diagnostic"}
+        if "availability" in component:
+            assert "availability_topic" not in component
+            assert component["availability_mode"] == "all"
         if "options" in component:
             assert component["device_class"] == "enum"
             assert "state_class" not in component
@@ -116,9 +119,14 @@ class HomeAssistant:
         entity = self.entities().get(unique_id)
         if entity is None:
             return None
+        needed = [
+            (each["topic"], each["value_template"]) for each in entity.get("availability", ())
+        ]
         if "availability_topic" in entity:
-            payload = self.topics.get(entity["availability_topic"])
-            if not payload or rendered(entity["availability_template"], payload) != "online":
+            needed.append((entity["availability_topic"], entity["availability_template"]))
+        for topic, template in needed:
+            payload = self.topics.get(topic)
+            if not payload or rendered(template, payload) != "online":
                 return "unavailable"
         payload = self.topics.get(entity["state_topic"])
         state = rendered(entity["value_template"], payload) if payload else "unknown"

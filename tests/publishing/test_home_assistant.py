@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from functools import partial
 from types import SimpleNamespace
 
@@ -24,6 +25,7 @@ from flockmq.agent.config.config import (
 from flockmq.agent.config.rules import RuleConfig
 from flockmq.agent.device import Device
 from flockmq.agent.errors import ConfigError, SensorError
+from flockmq.agent.interfaces.sensor import Observation
 from flockmq.agent.publishing import home_assistant
 from flockmq.agent.publishing.home_assistant_topics import FormerTopics
 from flockmq.agent.publishing.home_assistant_values import (
@@ -33,6 +35,7 @@ from flockmq.agent.publishing.home_assistant_values import (
     _text,
     entity_of,
 )
+from flockmq.testing import run
 from tests.program import device, device_toml
 from tests.publishing.home_assistant import HomeAssistant, rendered
 from tests.waiting import DEADLINE_S, until
@@ -87,7 +90,9 @@ def test_link_to_the_live_page_is_shown_where_it_works(host, port, link, monkeyp
 
 
 def part(here, config):
-    return home_assistant.HomeAssistant(SimpleNamespace(here=here, world=None, config=config))
+    return home_assistant.HomeAssistant(
+        SimpleNamespace(here=here, world=None, config=config, sensors={})
+    )
 
 
 def test_entities_follow_the_device(tmp_path):
@@ -164,6 +169,49 @@ def test_no_obstacle_is_only_claimed_while_the_sensors_work(tmp_path):
             await until(lambda: shown.state("flockmq_town_lot-1_obstacles") == "1", "an obstacle")
 
     asyncio.run(story())
+
+
+class Boards:
+    """Two boards that report every ten seconds, as long as they are `powered`, over a port that may be unplugged."""
+
+    ttl_ms = 1_000
+
+    def __init__(self):
+        self.powered = {"freezer", "hall"}
+
+    async def observations(self):
+        while self.powered:
+            for name in sorted(self.powered):
+                yield Observation(time.monotonic_ns(), {"celsius": -18}, name=name)
+            await asyncio.sleep(10)
+        raise OSError("it is unplugged")
+
+
+@pytest.mark.slow
+def test_value_of_a_silent_board_or_sensor_is_unavailable(tmp_path, monkeypatch):
+    monkeypatch.setattr("flockmq.agent.publishing.home_assistant.INTERVAL_S", 5.0)
+    boards, shown = Boards(), HomeAssistant()
+
+    async def story():
+        async with Device(config(tmp_path), sensor=boards) as lot:
+
+            async def states(after_s, *powered):
+                boards.powered = set(powered)
+                await asyncio.sleep(after_s)
+                shown.topics = {topic: value for topic, value, _ in lot.node.retained_entries("#")}
+                entity = "flockmq_town_lot-1_reading_{}_celsius"
+                found = (shown.state(entity.format(name)) for name in ("freezer", "hall"))
+                return [state not in {None, "unavailable"} for state in found]
+
+            assert await states(130, "freezer", "hall") == [True, True]
+            assert await states(80, "hall") == [False, True]
+            assert await states(25) == [False, False]
+            assert await states(50, "freezer", "hall") == [True, True]
+        async with Device(config(tmp_path)) as lot:
+            silent = "homeassistant/device/flockmq_town_lot-1/silent"
+            await until(lambda: not lot.node.retained_value(silent), "the deletion")
+
+    run(story())
 
 
 class Blind:
