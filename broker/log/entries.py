@@ -83,6 +83,10 @@ class Entries:
         self._changes.values[name] = value
         self.is_changed = True
 
+    def on_passed(self, slot: int, position: int) -> None:
+        """Note that the reader of a slot needs no entry before a position, once this turn is stored."""
+        self._changes.passed[slot] = position
+
     def take(self) -> LogChanges:
         """Return what has to be stored."""
         self._encode_new()

@@ -218,7 +218,8 @@ class Reader:
         """Store its state with this turn."""
         if self.is_stored:
             self.stored_waiting = self.waiting
-            state = StoredReader(self.slot, self.position, self.waiting, self.since_ms, self.keep_s)
+            keep_s = self.keep_s or 0  # one byte instead of nine
+            state = StoredReader(self.slot, self.position, self.waiting, self.since_ms, keep_s)
             self._entries.set_value(self._key, msgspec.msgpack.encode(state))
 
     def rename(self, kind: Kind, name: str) -> None:
@@ -245,4 +246,5 @@ class Reader:
         self.waiting -= messages
         self.waiting_bytes -= size_bytes
         self.since_ms = max(self.since_ms, at_ms)
+        self._entries.on_passed(self.slot, position)
         self.store()

@@ -1,7 +1,8 @@
 """The files of the delivery log in a state folder: `mesh.log.POSITION`.
 
 Checkpoints append what their journal has, and delete the journal only when that is synced. So whatever a power cut has
-torn is still in a journal, and is written again at the next start. A file is rewritten under another name, and renamed.
+torn is still in a journal, and is written again at the next start. Entries that their readers have passed in the same
+journal are left out. A file is rewritten under another name, and renamed.
 
 Assumes: the methods that block are called in threads. On failure: writing raises OSError and changes nothing that was
 there. Reading logs what is damaged or missing, and skips it. It raises OSError for what may pass, such as too many open
@@ -16,10 +17,11 @@ import logging
 import os
 import threading
 from bisect import bisect_right
+from functools import cache
 from itertools import chain
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
-from flockmq.broker.log.entry import Read, decode_entries, encode_entries, pick
+from flockmq.broker.log.entry import Read, decode_entries, encode_entries, pick, slots_of
 from flockmq.broker.log.segment import (
     Index,
     encode_block,
@@ -32,7 +34,7 @@ from flockmq.broker.log.segment import (
 from flockmq.broker.store.journal import sync_directory
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
     from pathlib import Path
 
     from flockmq.broker.log.entry import Entry, Query
@@ -80,7 +82,7 @@ class Segments:
         self.all: list[Segment] = []
         """In order. It is replaced and never changed, so any thread may read it."""
         self.end = 0
-        """The position after the last entry that was written."""
+        """The position after the last entry that was written, or left out."""
         self._segment_bytes = min(SEGMENT_BYTES_MAX, bytes_max // SEGMENTS_MIN)
         self._writing = threading.Lock()
         self._renaming = threading.Lock()
@@ -123,7 +125,7 @@ class Segments:
         """
         with self._writing:
             self.load(batches)
-        self.append(batches)
+        self.append(batches, {})
 
     def close(self) -> None:
         """Change no file any more, since the folder is about to be unlocked. Waits for a change that has begun."""
@@ -189,16 +191,22 @@ class Segments:
 
     # Writing.
 
-    def append(self, batches: list[bytes]) -> None:
+    def append(self, batches: list[bytes], passed: Mapping[int, int]) -> None:
         """Write the entries of these batches that are not written yet, so that they survive a power cut. Blocks.
+
+        Args:
+            batches: Encoded arrays of entries.
+            passed: By slot: a position before which its reader needs nothing, even after a power cut.
 
         Raises:
             OSError: Some are not written.
         """
         with self._writing:
-            blocks = in_blocks(_entries_from(self.end, batches))
+            blocks = in_blocks(_needed(self.end, batches, passed))
             for block in blocks:
                 self._append(block, blocks)
+            if batches:
+                self.end = max(self.end, decode_entries(batches[-1])[-1].position + 1)
 
     def _append(self, first: list[Entry], others: Iterator[list[Entry]]) -> None:
         """Write blocks to the last segment or a new one, until it is full."""
@@ -269,12 +277,21 @@ class Segments:
         return [Segment(path, contents, size_bytes, is_complete=True)] if contents.ends else []
 
 
-def _entries_from(position: int, batches: list[bytes]) -> Iterator[Entry]:
-    """Yield each entry from a position on once: after a failed sync, journals have some batches twice."""
+def _needed(position: int, batches: list[bytes], passed: Mapping[int, int]) -> Iterator[Entry]:
+    """Yield the entries from a position on that a reader has not passed.
+
+    Each comes once, although journals have some batches twice after a failed sync.
+    """
+
+    @cache
+    def slowest(slots: bytes) -> int:
+        return min((passed.get(slot, 0) for slot in slots_of(slots)), default=0)
+
     for entry in chain.from_iterable(map(decode_entries, batches)):
         if entry.position >= position:
             position = entry.position + 1
-            yield entry
+            if entry.position >= slowest(entry.slots):
+                yield entry
 
 
 def _load(path: Path, before: int | None) -> Segment:

@@ -16,17 +16,20 @@ __all__ = ["LogChanges", "StoredLog"]
 
 
 class LogChanges(msgspec.Struct, array_like=True):
-    """What has changed in the log, as a record of the journal has it."""
+    """What has changed in the log."""
 
     batches: list[bytes] = []
     """New entries in order: MessagePack arrays of them."""
     values: dict[str, bytes | None] = {}
     """By name; None deletes a value."""
+    passed: dict[int, int] = {}
+    """By slot: the position that its reader has moved to. Only in memory, for the next checkpoint."""
 
     def merge(self, newer: LogChanges) -> None:
         """Add later changes."""
         self.batches += newer.batches
-        self.values.update(newer.values)
+        self.values |= newer.values
+        self.passed |= newer.passed
 
 
 class StoredLog(NamedTuple):

@@ -6,7 +6,8 @@ records behind a gap are found again, but they are marked, since changes before 
 
 Zeros are written ahead, and the next records overwrite them. Otherwise the file system would have to note with each
 sync that the file has grown, which takes three more blocks on ext4. So there may be zeros at the end, and after a power
-cut also where something was not synced. Any other gap is damage.
+cut also where something was not synced. Any other gap is damage. No more zeros follow if the last ones were used up
+without a sync, since the file grows between any two syncs then.
 
 Layout: 8 bytes `flockmq1`, u32 last checksum of the previous file (0: none); then records, each u32 length, u32
 checksum (CRC-32 of the record, starting from the checksum before it), record. Big-endian.
@@ -71,7 +72,7 @@ class Journal:
         self.checksum = 0
         """The checksum of the last record."""
         self._file_bytes = 0
-        """Length of the file, with the zeros behind the last record."""
+        """Where the zeros end that were written last."""
         self._synced_bytes = 0
         self._syncs = 0
         """How often it was synced since zeros were written."""
@@ -134,7 +135,7 @@ class Journal:
             self._file_bytes = self.size_bytes
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self.size_bytes += written
-        if self.size_bytes > self._file_bytes:
+        if self._syncs and self.size_bytes > self._file_bytes:
             self._write_ahead()
 
     def _write_ahead(self) -> None:
@@ -208,7 +209,11 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
         records.append(record.content)
         at, last = record.start + _RECORD.size + len(record.content), record.checksum
     end = at + _RECORD.size + _length_at(data, at)
-    if end > at + _RECORD.size and _UNWRITTEN not in data[at : end + len(_UNWRITTEN) - 1]:
+    behind = len(_UNWRITTEN) - 1  # what is behind the end of the file was not written either
+    if (
+        end > at + _RECORD.size
+        and _UNWRITTEN not in (data[at:] + bytes(behind))[: end - at + behind]
+    ):
         damage.append("its last record is damaged")
     else:
         torn = torn or bool(data[at:].strip(b"\0"))

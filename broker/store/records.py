@@ -3,17 +3,22 @@
 Release 0.1.0 knows no MQTT 5. It would take the journal for damaged, and start without any state, if a retained value
 had properties, or a session an expiry. So both are in fields of their own, which earlier releases ignore. The database
 has tables for them, and the store moves such records there sooner, so they are missing there only for the last seconds
-before a device was killed. The delivery log has such a field, too.
+before a device was killed. The delivery log has such fields, too.
+
+Its entries repeat the own bundles of their turn. So they are compressed with these as the dictionary, and a message is
+in the record once.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+import lz4.block
 import msgspec
+from msgspec.structs import astuple
 
 from flockmq.broker.embedded.sessions.session_journal import SessionChanges
-from flockmq.broker.log.stored import LogChanges  # noqa: TC001 - msgspec reads the annotation
+from flockmq.broker.log.stored import LogChanges
 from flockmq.broker.mesh.events import Changes
 
 if TYPE_CHECKING:
@@ -24,6 +29,9 @@ __all__ = ["decode_record", "encode_record"]
 _OLD_FIELDS: Final = 5
 """Those of a retained value that release 0.1.0 knows: all but the properties."""
 
+_Log: TypeAlias = tuple[list[bytes], dict[str, bytes | None]]
+"""Batches and values."""
+
 
 class _Changes(Changes, omit_defaults=True):
     """The changes in the mesh, and what earlier releases ignore."""
@@ -32,11 +40,14 @@ class _Changes(Changes, omit_defaults=True):
     """By topic: those of retained values."""
     expiries: dict[str, tuple[int, int]] = msgspec.field(default_factory=dict)
     """By session: the values of its last `expires` change."""
-    log: LogChanges | None = None
+    log: _Log | None = None
+    lz4: bytes = b""
+    """In place of `log`, if there are own bundles."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[_Changes, SessionChanges | None]).decode
+_decode_log: Final = msgspec.msgpack.Decoder(_Log).decode
 
 
 def encode_record(changes: Changes, sessions: SessionChanges | None) -> tuple[bytes, bool]:
@@ -44,26 +55,39 @@ def encode_record(changes: Changes, sessions: SessionChanges | None) -> tuple[by
     known = expiries = log = None
     if sessions is not None:
         whole, binding, steps, log = sessions
-        if (expiries := _expiries(steps)) is not None:
+        if steps and (expiries := _expiries(steps)) is not None:
             steps = [change for change in steps if change[0] != "expires"]
         known = whole, binding, steps
+    if log is not None or expiries:
+        changes = _Changes(*astuple(changes))
+        if expiries:
+            changes.expiries = expiries
+        if log is not None and log.batches and changes.own:
+            plain = _encode((log.batches, log.values))
+            changes.lz4 = lz4.block.compress(plain, dict=_dictionary(changes))
+        elif log is not None:
+            changes.log = log.batches, log.values
     retained = changes.retained
-    if not retained and not expiries and log is None:
-        return _encode((changes, known)), False
+    if not retained:
+        return _encode((changes, known)), bool(expiries)
     values: dict[str, Any] = {}
     properties: dict[str, bytes] = {}
     for topic, entry in retained.items():
         values[topic] = entry and entry[:_OLD_FIELDS]
         if entry and entry[-1]:
             properties[topic] = entry[-1]
-    if properties or expiries or log is not None:
-        fields = {name: getattr(changes, name) for name in Changes.__struct_fields__}
-        changes = _Changes(**fields, properties=properties, expiries=expiries or {}, log=log)
+    if properties:
+        changes = _Changes(*astuple(changes))
+        changes.properties = properties
     changes.retained = values  # for a moment, which is faster than a copy
     try:
         return _encode((changes, known)), bool(properties or expiries)
     finally:
         changes.retained = retained
+
+
+def _dictionary(changes: Changes) -> bytes:
+    return b"".join([own.head + own.body for own in changes.own])
 
 
 def _expiries(changes: list[Change]) -> dict[Any, Any] | None:
@@ -92,5 +116,11 @@ def decode_record(record: bytes) -> tuple[Changes, SessionChanges | None]:
         sessions.changes.extend(
             ("expires", (session, *values)) for session, values in changes.expiries.items()
         )
-        sessions = sessions._replace(log=changes.log)
+        if changes.lz4:
+            try:
+                plain = lz4.block.decompress(changes.lz4, dict=_dictionary(changes))
+            except lz4.block.LZ4BlockError as error:
+                raise ValueError(error) from None
+            changes.log = _decode_log(plain)
+        sessions = sessions._replace(log=changes.log and LogChanges(*changes.log))
     return changes, sessions

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
     from flockmq.broker.embedded.sessions.session_journal import SessionChanges, StoredSession
+    from flockmq.broker.log.stored import LogChanges
     from flockmq.broker.mesh.events import Restored
 
 __all__ = ["Store"]
@@ -470,7 +471,7 @@ class Store:
         oldest = self._journals[0]
         assert self._database is not None, "there are journals only beside a database"
         if sessions.log.batches:
-            self._write_segments(oldest, sessions.log.batches)
+            self._write_segments(oldest, sessions.log)
         try:
             self._database.write(changes, sessions, oldest.number)
         except (sqlite3.Error, OverflowError) as error:
@@ -484,11 +485,11 @@ class Store:
                 oldest.close()
             oldest.path.unlink()
 
-    def _write_segments(self, journal: Journal, batches: list[bytes]) -> None:
+    def _write_segments(self, journal: Journal, log: LogChanges) -> None:
         """Append a journal's entries to the delivery log.
 
         The journal is synced first. Otherwise a power cut could leave entries whose turns are lost, and these messages
-        would be logged again.
+        would be logged again. Or it could put a reader back before entries that were left out.
 
         Raises:
             StoreFailed: Some are not written.
@@ -499,7 +500,7 @@ class Store:
             except OSError as error:
                 self._not_synced(error)  # this checkpoint replaces the journal
         try:
-            self.log.segments.append(batches)
+            self.log.segments.append(log.batches, {} if self._sync_failed else log.passed)
         except OSError as error:
             reason = reason_of(error, self._path.parent)
             raise StoreFailed(

@@ -13,10 +13,14 @@ import pytest
 from flockmq.broker.embedded.sessions.session_journal import SessionChanges
 from flockmq.broker.errors import StoreFailed
 from flockmq.broker.log import clock, entries, segments
+from flockmq.broker.log.entry import decode_entries
 from flockmq.broker.log.losses import Cause
+from flockmq.broker.mesh.events import Changes, OwnBundle
+from flockmq.broker.store import journal
 from flockmq.broker.store.database import Database
+from flockmq.broker.store.replay import replay
 from flockmq.broker.store.store import Store
-from tests.log.logs import Stored, drain
+from tests.log.logs import Stored, drain, numbered
 from tests.power import SECTOR_BYTES, FullDisk
 from tests.waiting import DEADLINE_S
 
@@ -347,3 +351,103 @@ async def test_reader_that_nobody_asks_for_any_more_goes_with_its_last_entry(tmp
         clocks.wait(2)
         await stored.upkeep.look()
         assert (stored.log.readers, files(tmp_path)) == ({}, [])
+
+
+async def test_checkpoint_writes_only_what_a_reader_has_not_passed(tmp_path):
+    with Stored(tmp_path) as stored:
+        quick, slow = stored.reader("quick"), stored.reader("slow")
+        stored.add(range(10), quick)
+        assert await drain(quick) == list(range(10))
+        stored.checkpoint()
+        assert files(tmp_path) == []
+        stored.add(range(10, 20), quick, slow)
+        stored.add(range(20, 30), quick)
+        await drain(quick)
+        slow.advance((await slow.read(0, 5)).entries)
+        stored.checkpoint()
+        (segment,) = stored.segments.all
+        assert [each.clock for each in stored.segments.entries_of(segment)] == list(range(15, 20))
+        stored.add([30], quick, slow)
+        assert stored.commit()
+        assert not stored.log.entries._batches[1:], "what was left out takes no memory"
+    with Stored(tmp_path) as stored:
+        assert await drain(stored.reader("quick")) == [30]
+        assert await drain(stored.reader("slow")) == [*range(15, 20), 30]
+        assert losses(stored) == []
+
+
+@pytest.mark.parametrize("move", ["not stored", "refused", "not synced", "synced"])
+async def test_power_cut_at_any_step_of_a_checkpoint_skips_nothing(tmp_path, monkeypatch, move):
+    """What a reader has passed is left out only if no power cut can put it back."""
+    state, cuts, synced = tmp_path / "state", [], {}
+
+    def cut_before(step):
+        def cut_power(*arguments):
+            cuts.append(shutil.copytree(state, tmp_path / f"cut-{len(cuts)}"))
+            for name, size_bytes in synced.items():
+                if (path := cuts[-1] / name).exists():
+                    path.write_bytes(path.read_bytes()[:size_bytes])
+            return step(*arguments)
+
+        return cut_power
+
+    def sync(file):
+        if move == "not synced":
+            raise OSError(errno.EIO, "it fails")
+        synced.clear()
+
+    with Stored(state, **SMALL) as stored:
+        reader = stored.reader()
+        stored.add(range(1500), reader)
+        assert stored.commit()
+        stored.store.sync()
+        synced.update({each.path.name: each.size_bytes for each in stored.store._journals})
+        reader.advance((await reader.read(0, 100)).entries)
+        if move == "refused":
+            with monkeypatch.context() as full:
+                full.setattr(journal, "_write", fails(errno.ENOSPC))
+                assert not stored.commit()
+        elif move != "not stored":
+            assert stored.commit()
+        monkeypatch.setattr(journal, "_sync", cut_before(sync))
+        monkeypatch.setattr(segments, "_sync", cut_before(segments._sync))
+        monkeypatch.setattr(Database, "write", cut_before(Database.write))
+        monkeypatch.setattr(journal.Journal, "close", cut_before(journal.Journal.close))
+        stored.store.checkpoint()
+        monkeypatch.undo()
+    firsts = []
+    for cut in (*cuts, state):
+        with Stored(cut, **SMALL) as stored:
+            found = await drain(stored.reader())
+            assert found in (list(range(1500)), list(range(100, 1500)))
+            assert losses(stored) == []
+            firsts.append(found[0])
+    assert len(cuts) >= 4 and firsts == sorted(firsts)
+    assert (firsts[0], firsts[-1]) == (0, 100 if "synced" in move else 0)
+
+
+async def test_own_message_is_in_its_record_once_and_survives_a_cut_at_any_byte(tmp_path):
+    state, ends = tmp_path / "state", []
+    with Stored(state) as stored:
+        reader = stored.reader()
+        for number in range(3):
+            stored.add([number], reader)
+            changes = Changes(own=[OwnBundle(5, (1, number + 1), b"head", numbered(number))])
+            stored.store.commit(changes, SessionChanges(False, True, [], stored.log.take()))
+            ends.append(stored.store._journals[-1].size_bytes)
+    (path,) = state.glob("mesh.journal.*")
+    data = path.read_bytes()
+    assert [data.count(numbered(number)[8:]) for number in range(3)] == [1, 1, 1]
+    for size_bytes in range(ends[0], ends[-1] + 1):
+        for rest in (b"", bytes(ends[-1] - size_bytes)):
+            path.write_bytes(data[:size_bytes] + rest)
+            found = replay([path])
+            logged = [
+                e.payload for each in found.sessions.log.batches for e in decode_entries(each)
+            ]
+            assert logged == [own.body for own in found.changes.own]
+            assert len(logged) >= sum(end <= size_bytes for end in ends)
+            assert not found.damaged
+    path.write_bytes(data)
+    with Stored(state) as stored:
+        assert await drain(stored.reader()) == [0, 1, 2]
