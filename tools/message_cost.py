@@ -1,7 +1,11 @@
-"""Measures what a message costs two linked nodes while nobody is behind: bytes written, traffic and processor time.
+"""Measures what a message costs two linked nodes while nobody is behind.
 
-One node publishes 100 bytes at QoS 1, up to 500 times a second, each in a turn of its own. At the other, a persistent
-session reads them, or a bridge sends them to a Mosquitto; or both are its gateways. The last checkpoint counts.
+One node publishes 100 bytes at QoS 1. At the other, a persistent session reads them, or a bridge sends them to a
+Mosquitto with a subscriber; or both are its gateways.
+
+- Up to 500 a second, each in a turn of its own: bytes written to files, bytes of the pages that this has changed,
+  bytes between the nodes, and processor time, all with the last checkpoint; and the median time until one arrives.
+- A flood, with at most WINDOW on their way: messages a second, and processor time.
 
 It uses only what release 0.3.0 has. To compare, run `python -P tools/message_cost.py` with each checkout in PYTHONPATH.
 """
@@ -13,8 +17,10 @@ import socket
 import sys
 import tempfile
 import time
+from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
+from statistics import median
 from typing import TYPE_CHECKING, Final
 
 from flockmq.broker.bridge.bridge import BridgeAt, Filter
@@ -26,93 +32,142 @@ from flockmq.broker.store.commits import Durability
 from flockmq.broker.store.store import Store
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import AsyncIterator
 
 COUNT: Final = 3_000
 PAUSE_S: Final = 0.002
+FLOOD_COUNT: Final = 20_000
+WINDOW: Final = 500
+"""Mosquitto drops what exceeds 1,000 for its subscriber."""
 WAIT_S: Final = 60.0
 GATEWAYS: Final = {"a session": "", "a bridge": "b", "two gateways": "ab"}
 
 
-async def _until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():  # noqa: ASYNC110 - nodes have no event for this
-            await asyncio.sleep(0.1)
+class _Subscriber(asyncio.Protocol):
+    """Acknowledges messages, and notes when they arrive."""
+
+    def __init__(self) -> None:
+        self.arrived_s: list[float] = []
+        self._parser, self._has_more = packets.PacketParser(), asyncio.Event()
+
+    async def connect(self, port: int, name: str) -> None:
+        loop = asyncio.get_running_loop()
+        self.transport, _ = await loop.create_connection(lambda: self, "127.0.0.1", port)
+        self.transport.write(packets.encode_connect(name, 0, clean_session=False))
+        self.transport.write(packets.encode_subscribe(1, [("t/#", 1)]))
+
+    def data_received(self, data: bytes) -> None:
+        self._parser.feed(data)
+        answers = [
+            packets.encode_ack(packets.PUBACK, packets.parse_publish(flags, body)[2])
+            for kind, flags, body in self._parser.packets()
+            if kind == packets.PUBLISH
+        ]
+        self.arrived_s += [time.perf_counter()] * len(answers)
+        self.transport.write(b"".join(answers))
+        self._has_more.set()
+
+    async def has(self, count: int) -> None:
+        async with asyncio.timeout(WAIT_S):
+            while len(self.arrived_s) < count:
+                self._has_more.clear()
+                await self._has_more.wait()
 
 
-def _written_bytes() -> int:
-    """Return what this process has written to files; asyncio's sockets are not counted there."""
-    return int(Path("/proc/self/io").read_text().split("wchar:")[1].split()[0])
+def _written_bytes() -> tuple[int, int]:
+    """Return what this process has written to files, and the pages for that. Asyncio's sockets are not counted."""
+    counts = dict(line.split(": ") for line in Path("/proc/self/io").read_text().splitlines())
+    return int(counts["wchar"]), int(counts["write_bytes"])
 
 
 def _traffic_bytes(node: Node) -> int:
     return sum(peer.bytes_in + peer.bytes_out for peer in node.statistics().mesh.peers)
 
 
-async def _subscribe(port: int, received: list[int]) -> None:
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    writer.write(packets.encode_connect("reader", 0, clean_session=False))
-    writer.write(packets.encode_subscribe(1, [("t/#", 1)]))
-    parser = packets.PacketParser()
-    while data := await reader.read(1 << 16):
-        parser.feed(data)
-        for kind, flags, body in parser.packets():
-            if kind == packets.PUBLISH:
-                received.append(packets.parse_publish(flags, body)[2])
-                writer.write(packets.encode_ack(packets.PUBACK, received[-1]))
-    writer.close()
+def _message(noise: Random, number: int) -> tuple[str, str]:
+    return f"t/{number % 100}", noise.randbytes(10).hex().ljust(100)
 
 
-async def _measure(folder: Path, gateways: str, port: int) -> str:
+def _hub_settings(folder: str, port: int) -> Path:
+    path = Path(folder, "mosquitto.conf")
+    path.write_text(
+        f"listener {port} 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\nlog_dest none\n"
+    )
+    return path
+
+
+@asynccontextmanager
+async def _site(gateways: str) -> AsyncIterator[tuple[Node, _Subscriber]]:
+    """Start two nodes and a Mosquitto. Yields the node that publishes, and the subscriber."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
     bridge = BridgeAt("hub", "home", BrokerAddress("127.0.0.1", port), (), (Filter("t/#", 1),))
-    a, b = nodes = [
-        Node(
-            name,
-            Store(folder / name),
-            port=0,
-            bridges=[bridge] * (name in gateways),
-            durability=Durability.PROCESS,
-        )
-        for name in "ab"
-    ]
-    for node in nodes:
-        await node.start()
-    b.dial(Neighbour("a", "127.0.0.1", a.port))
-    received: list[int] = []
-    reading = None if gateways else asyncio.create_task(_subscribe(b.port, received))
-    await asyncio.sleep(8)  # a gateway is active then, and the other one silent
-    noise, began = Random(0), (_written_bytes(), _traffic_bytes(a), time.process_time())
-    for number in range(COUNT):
-        await a.publish(f"t/{number % 100}", noise.randbytes(10).hex().ljust(100), qos=1)
-        await asyncio.sleep(PAUSE_S)
+    with tempfile.TemporaryDirectory() as folder:
+        hub = await asyncio.create_subprocess_exec("mosquitto", "-c", _hub_settings(folder, port))
+        try:
+            a, b = nodes = [
+                Node(
+                    name,
+                    Store(Path(folder, name)),
+                    port=0,
+                    bridges=[bridge] * (name in gateways),
+                    durability=Durability.PROCESS,
+                )
+                for name in "ab"
+            ]
+            for node in nodes:
+                await node.start()
+            b.dial(Neighbour("a", "127.0.0.1", a.port))
+            await asyncio.sleep(1)
+            subscriber = _Subscriber()
+            await subscriber.connect(port if gateways else b.port, "reader")
+            await asyncio.sleep(7 if gateways else 1)  # one is active then, and the other silent
+            yield a, subscriber
+            for node in nodes:
+                await node.stop()
+            subscriber.transport.close()
+        finally:
+            hub.terminate()
+            await hub.wait()
 
-    def arrived() -> int:
-        bridges = [each for node in nodes for each in node.statistics().bridges]
-        return len(received) + sum(each.counters.get("out", 0) for each in bridges)
 
-    await _until(lambda: arrived() >= COUNT)
-    traffic = _traffic_bytes(a) - began[1]
-    for node in nodes:
-        await node.stop()
-    if reading is not None:
-        await reading
-    written, spent_us = _written_bytes() - began[0], (time.process_time() - began[2]) * 1e6
-    return f"{written / COUNT:.0f} bytes written, {traffic / COUNT:.1f} sent, {spent_us / COUNT:.0f} us"
+async def _one_by_one(gateways: str) -> str:
+    async with _site(gateways) as (node, subscriber):
+        noise, sent_s = Random(0), []
+        before, traffic, began_s = _written_bytes(), _traffic_bytes(node), time.process_time()
+        for number in range(COUNT):
+            message = _message(noise, number)
+            sent_s.append(time.perf_counter())
+            await node.publish(*message, qos=1)
+            await asyncio.sleep(PAUSE_S)
+        await subscriber.has(COUNT)
+        traffic = _traffic_bytes(node) - traffic
+    spent_s = time.process_time() - began_s
+    written, pages = (now - then for now, then in zip(_written_bytes(), before, strict=True))
+    latency_s = median(end - start for start, end in zip(sent_s, subscriber.arrived_s, strict=True))
+    return (
+        f"{written / COUNT:.0f} bytes written, {pages / COUNT:.0f} in pages, {traffic / COUNT:.1f} sent, "
+        f"{spent_s / COUNT * 1e6:.0f} us of processor time, latency {latency_s * 1e6:.0f} us"
+    )
+
+
+async def _flood(gateways: str) -> str:
+    async with _site(gateways) as (node, subscriber):
+        noise, began_s, spent_s = Random(0), time.perf_counter(), time.process_time()
+        for number in range(FLOOD_COUNT):
+            if number % 100 == 0:
+                await subscriber.has(number + 100 - WINDOW)
+            node.publish_nowait(*_message(noise, number), qos=1)
+        await subscriber.has(FLOOD_COUNT)
+        taken_s, spent_s = time.perf_counter() - began_s, time.process_time() - spent_s
+    return f"{FLOOD_COUNT / taken_s:.0f} a second, {spent_s / FLOOD_COUNT * 1e6:.0f} us of processor time"
 
 
 async def main() -> None:
     """Print the costs of one message."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
-    quiet = asyncio.subprocess.DEVNULL
-    hub = await asyncio.create_subprocess_exec("mosquitto", "-p", str(port), stderr=quiet)
-    try:
-        for name, gateways in GATEWAYS.items():
-            with tempfile.TemporaryDirectory() as folder:
-                sys.stdout.write(f"{name}: {await _measure(Path(folder), gateways, port)}\n")
-    finally:
-        hub.terminate()
-        await hub.wait()
+    for name, gateways in GATEWAYS.items():
+        sys.stdout.write(f"{name}: {await _one_by_one(gateways)}\n")
+        sys.stdout.write(f"{name}, flood: {await _flood(gateways)}\n")
 
 
 if __name__ == "__main__":
