@@ -2,7 +2,8 @@
 
 Every gateway of a bridge logs them, whether it is active or not. A message is done once the broker has answered, or
 another gateway has reported it (`progress.py`). The position in the log moves on past those that are done, so after a
-restart only those in flight are repeated. Readings that this gateway has missed come from their sources (`gaps.py`).
+kill only the last few are repeated. A backlog that keeps up gets new messages as they are logged, and reads nothing.
+Readings that this gateway has missed come from their sources (`gaps.py`).
 
 A retained value that could not be sent with its message must follow all older messages on its topic. So its topic waits
 here until the log is read up to where it ended then.
@@ -67,30 +68,33 @@ class Backlog:
         self._log = log
         self._progress = progress
         self._read_to = reader.position
-        self._head: deque[Ticket] = deque()
+        self.head: deque[Ticket] = deque()
         """Read, and not taken yet."""
         self._head_bytes = 0
-        self._taken: deque[Ticket] = deque()
-        """From the oldest one that is not done."""
+        self.taken: deque[Ticket] = deque()
+        """Those that the position has not passed."""
         self._has_room = asyncio.Event()
         reader.takes_unlogged = self._take_unlogged
 
     async def run(self, on_read: Callable[[], None]) -> None:
         """Read ahead until cancelled, and call back after each time."""
+        self.reader.takes_logged = self._take_logged
         while True:
-            if self._gaps and (fetch := self._gaps.next_before(self._read_to)):
-                self._add(await self._gaps.read(fetch), fetch)
-            else:
-                await self._read_log()
-            on_read()
-            await asyncio.sleep(0)
             while self._is_full():
                 self._has_room.clear()
                 await self._has_room.wait()
+            if self._gaps and (fetch := self._gaps.next_before(self._read_to)):
+                self._add(await self._gaps.read(fetch), fetch)
+            elif self._read_to < self.reader.end:
+                await self._read_log()
+            else:
+                await self.reader.wait(self._read_to)
+                continue
+            on_read()
+            await asyncio.sleep(0)
 
     async def _read_log(self) -> None:
         """Read the next entries, but none behind a gap."""
-        await self.reader.wait(self._read_to)
         entries, end = await self.reader.read(self._read_to, READ_MESSAGES, READ_BYTES)
         if self._gaps and (fetch := self._gaps.next_before(end)):
             end = max(self._read_to, fetch.missed.position)
@@ -116,20 +120,20 @@ class Backlog:
 
     def peek(self) -> Ticket | None:
         """Return the next message that nobody has sent; None if there is none now."""
-        while self._head and len(self._taken) < TAKEN_MAX:
-            entry = self._head[0].entry
+        while self.head and len(self.taken) < TAKEN_MAX:
+            entry = self.head[0].entry
             is_lost = 0 < entry.position < self.reader.position
             if not is_lost and not self._progress.leave_to_another(entry, is_kept=self.is_kept):
-                return self._head[0]
+                return self.head[0]
             self.take().finish(is_sent=False)
         return None
 
     def take(self) -> Ticket:
         """Take the message that `peek` has returned. Its ticket must be finished, or put back."""
-        ticket = self._head.popleft()
+        ticket = self.head.popleft()
         self._head_bytes -= len(ticket.entry.payload)
-        self._taken.append(ticket)
-        if not self._is_full():
+        self.taken.append(ticket)
+        if not self._has_room.is_set() and not self._is_full():
             self._has_room.set()
         return ticket
 
@@ -145,9 +149,9 @@ class Backlog:
     def put_back(self) -> None:
         """Let the messages be taken again, from the oldest one that is not done."""
         self.settle()
-        while self._taken:
-            ticket = self._taken.pop()
-            self._head.appendleft(
+        while self.taken:
+            ticket = self.taken.pop()
+            self.head.appendleft(
                 Ticket(ticket.entry, ticket.logged_ms, ticket.read_ms, ticket.fetch)
             )
             self._head_bytes += len(ticket.entry.payload)
@@ -156,8 +160,8 @@ class Backlog:
         """Move the position past the messages that are done."""
         done: list[Entry] = []
         sent_bytes = 0
-        while self._taken and self._taken[0].is_done:
-            ticket = self._taken.popleft()
+        while self.taken and self.taken[0].is_done:
+            ticket = self.taken.popleft()
             entry = ticket.entry
             if entry.position:
                 done.append(entry)
@@ -172,7 +176,7 @@ class Backlog:
             reader.advance(done)
         if sent_bytes:  # messages are also dropped while the broker is away
             self._log.pace.on_read(reader, sent_bytes)
-        if reader.waiting and not self._head and not self._taken and self._read_to >= reader.end:
+        if reader.waiting and not self.head and not self.taken and self._read_to >= reader.end:
             reader.lose_rest(self._read_to)
 
     def hold_retained(self, topic: str) -> None:
@@ -195,22 +199,34 @@ class Backlog:
     @property
     def _taken_to(self) -> int:
         """The position before which all messages are taken."""
-        return self._head[0].entry.position if self._head else self._read_to
+        return self.head[0].entry.position if self.head else self._read_to
 
     def _add(self, entries: list[Entry], fetch: Fetch | None = None) -> None:
         now_ms, wall_ms = time.monotonic_ns() // MS, self._log.entries.clock.now_ms()
         for entry in entries:
             # One from before a reboot may seem to be from the future.
-            self._head.append(Ticket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms, fetch))
+            self.head.append(Ticket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms, fetch))
             self._head_bytes += len(entry.payload)
+
+    def _take_logged(self, entry: Entry) -> bool:
+        """Take a new entry, unless others come first. A retained one is read later, when its value is held."""
+        if self._read_to < self.reader.end or entry.retained or self._is_full():
+            return False
+        if self._gaps and self._gaps.next_before(entry.position):
+            return False
+        now_ms = time.monotonic_ns() // MS
+        self.head.append(Ticket(entry, now_ms, now_ms, None))
+        self._head_bytes += len(entry.payload)
+        self._read_to = entry.position + 1
+        return True
 
     def _take_unlogged(self, entry: Entry) -> bool:
         """Let a message wait that has no position, unless it would overtake others, or too many wait."""
-        is_full = len(self._head) >= UNLOGGED_MAX or self._head_bytes >= UNLOGGED_BYTES_MAX
+        is_full = len(self.head) >= UNLOGGED_MAX or self._head_bytes >= UNLOGGED_BYTES_MAX
         if is_full or self._read_to < self.reader.end:
             return False
         self._add([entry])
         return True
 
     def _is_full(self) -> bool:
-        return len(self._head) * 2 >= READ_MESSAGES or self._head_bytes * 2 >= READ_BYTES
+        return len(self.head) * 2 >= READ_MESSAGES or self._head_bytes * 2 >= READ_BYTES

@@ -216,6 +216,7 @@ class Bridge:
 
     def leave(self) -> None:
         """Let another device take over, and disconnect. Call it before the node's last flush."""
+        self._outward.settle()
         self._publish_claim(self._claims.resign(self._progress.tell(everything=False)))
         self._pending.value = self._outward.unsent_topics()
         self._sent.value = self._progress.ranges()
@@ -242,6 +243,7 @@ class Bridge:
     def statistics(self) -> BridgeStatistics:
         """Return the bridge's state and counters."""
         state = "active" if self._claims.active and self._inward.is_subscribed else "standby"
+        self._outward.settle()
         queue = self._outward.queue
         counters = self._counters + self._inward.counters
         counters.update(
@@ -306,7 +308,7 @@ class Bridge:
     def _on_connected(self, client: Client) -> None:
         if client.closed.done():
             return
-        self._client = client
+        self._client, client.on_received = client, self._on_received
         client.pause(paused=self._inward.is_full)
         self._last_failure = ""
         version = self._dialler.version
@@ -336,8 +338,6 @@ class Bridge:
                 self._outward.on_acknowledged(*read_puback(body))
             else:
                 self._outward.on_acknowledged(packets.parse_packet_id(body))
-            if self._progress.is_due:
-                self._claim()
         elif kind == packets.SUBACK:
             codes = read_suback(body, mqtt5=self._mqtt5)
             failures = [code for code in codes if code >= FAILURE]
@@ -353,6 +353,12 @@ class Bridge:
     def _mqtt5(self) -> bool:
         """Whether the present connection uses MQTT 5."""
         return self._dialler.version is MqttVersion.MQTT5
+
+    def _on_received(self) -> None:
+        """Send the next messages, for which PUBACKs have made room."""
+        self._outward.send()
+        if self._progress.is_due:
+            self._claim()
 
     def writable(self) -> None:
         """Continue to send, since the connection has room again."""
@@ -476,7 +482,9 @@ class Bridge:
                 if claim is not None:
                     self._progress.on_claim(message.origin, claim.sent, self._log.entries.end)
                 self._update_role()
-        self._outward.flush()
+                self._outward.flush()
+        if not self._outward.stands_by:
+            self._outward.send()
 
     def _on_sent(self, topic: str, payload: bytes) -> None:
         self._inward.on_sent(topic, payload)

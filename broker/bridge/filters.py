@@ -7,6 +7,7 @@ Mosquitto does.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
 __all__ = ["BridgeFilters", "Filter", "never_crosses", "without_covered"]
 
 TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
-"""Topics in the cache, which is emptied when full. While the broker is away, all retained ones are looked up each
-second, and a topic that is not in the cache takes 20 us."""
+"""Topics in the cache. While the broker is away, all retained ones are looked up each second, and a topic that is not
+in the cache takes 20 us."""
 
 
 class Filter(NamedTuple):
@@ -69,7 +70,7 @@ class BridgeFilters:
         self._is_internal = is_internal
         self._enters = [topic_matcher(matched_filter(each.topic_filter)) for each in inward]
         self._leaves = [(topic_matcher(each.topic_filter), each) for each in outward]
-        self._cache: dict[str, _Crossing] = {}
+        self._look_up = lru_cache(TOPICS_MAX)(self._match)
 
     def outward_qos(self, topic: str) -> int | None:
         """Return the highest QoS at which a topic is sent to the broker, or None if it is not sent."""
@@ -102,14 +103,6 @@ class BridgeFilters:
     def enters(self, topic: str) -> bool:
         """Return whether messages of the broker on a topic enter the mesh."""
         return self._look_up(topic).enters
-
-    def _look_up(self, topic: str) -> _Crossing:
-        result = self._cache.get(topic)
-        if result is None:
-            if len(self._cache) >= TOPICS_MAX:
-                self._cache.clear()
-            result = self._cache[topic] = self._match(topic)
-        return result
 
     def _match(self, topic: str) -> _Crossing:
         if never_crosses(topic) or self._is_internal(topic):

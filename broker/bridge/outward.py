@@ -181,6 +181,11 @@ class Outward:
         return self._client is not None
 
     @property
+    def stands_by(self) -> bool:
+        """Whether another device is active."""
+        return self._other_active is not None
+
+    @property
     def waiting(self) -> int:
         """How many messages the broker has not acknowledged."""
         logged = sum(backlog.waiting for backlog in self._backlogs)
@@ -244,7 +249,11 @@ class Outward:
             self._delete_expired()
 
     def on_delivered(self, message: Delivered) -> None:
-        """Send or queue a message of the mesh, if it matches the filters. Call `flush` after the last one."""
+        """Send or queue a message of the mesh, if it matches the filters. Call `send` after the last one."""
+        if not message.retained and (
+            self._other_active or self._filters.is_logged(message.topic, message.qos)
+        ):
+            return
         if self._filters.outward_qos(message.topic) is None:
             return
         if message.retained and not self._encoder.mqtt5:
@@ -259,12 +268,10 @@ class Outward:
             return
         client = self._client
         if self._other_active:
-            if message.retained:
-                self._recent_s[message.topic] = time.monotonic()
+            self._recent_s[message.topic] = time.monotonic()
             return
-        if self._filters.is_logged(message.topic, message.qos):
-            if message.retained:
-                self.send_retained(message.topic)  # unless the log brings it
+        if message.retained and self._filters.is_logged(message.topic, message.qos):
+            self.send_retained(message.topic)  # unless the log brings it
             return
         outgoing = self._outgoing(
             message.topic,
@@ -308,32 +315,46 @@ class Outward:
                     topics[oldest] = topics[topic]
 
     def on_acknowledged(self, packet_id: int, code: int = SUCCESS) -> None:
-        """Handle a PUBACK, with the reason code of MQTT 5."""
+        """Handle a PUBACK, with the reason code of MQTT 5. Call `send` after the last one."""
         if code >= FAILURE:
             for_topic = code in (NOT_AUTHORIZED, TOPIC_NAME_INVALID)
             rejected = self.queue.on_rejected(packet_id, for_topic=for_topic)
             if rejected is not None:
                 self._log_reason(rejected, code)
-            self.flush()
             return
         message = self.queue.on_acknowledged(packet_id)
         if message is not None and message.retained:
             for topics in (self._acknowledged, self.given):
                 if topics is not None:
                     topics.add(message.topic)
-        self.flush()
 
     def flush(self) -> None:
-        """Send what waits, as long as the broker reads."""
+        """Send what waits, and move the positions in the log past all that is done."""
+        self.send()
+        self.settle()
+
+    def settle(self) -> None:
+        """Move the positions in the log past all that is done."""
+        for backlog in self._backlogs:
+            backlog.settle()
+
+    def send(self) -> None:
+        """Send what waits, as long as the broker reads.
+
+        Positions move only when a kill would repeat more than IN_FLIGHT_MAX messages, so most records have none.
+        """
         client = self._client
         if client is not None and client.unsent_bytes > UNSENT_HIGH_BYTES:
             client = None
-        if client is not None:
+        if client is not None and self._pending:
             self._add_pending()
         self._add_logged(may_send=client is not None)
         if client is None:
             return
-        self._add_pending()
+        if self._pending:
+            self._add_pending()
+        if not self.queue.has_unsent:
+            return
         sent, data, too_long = self.queue.next_packets(_now_ms())
         for message in too_long:
             self._log_reason(message, PACKET_TOO_LARGE)
@@ -355,10 +376,15 @@ class Outward:
 
     def _add_logged(self, *, may_send: bool) -> None:
         """Queue messages of the backlogs in turns, as many as can be sent now, and skip those that are not needed."""
-        while any([self._add_next(each, may_send=may_send) for each in self._backlogs]):  # noqa: C419 - each has its turn
-            pass
+        goes_on = True
+        while goes_on:
+            goes_on = False
+            for backlog in self._backlogs:
+                if backlog.head and self._add_next(backlog, may_send=may_send):
+                    goes_on = True
         for backlog in self._backlogs:
-            backlog.settle()
+            if len(backlog.taken) > IN_FLIGHT_MAX:
+                backlog.settle()
             if backlog.retained and self._other_active:
                 backlog.due_retained()  # the other device has got so far
             elif backlog.retained and may_send:
@@ -394,10 +420,11 @@ class Outward:
                 backlog.hold_retained(topic)  # so that subscribers end with the present value
         if backlog.is_kept:
             properties = with_time(properties, wall_ms_of(entry.clock))
-        message = self._outgoing(
-            topic, entry.payload, properties, ticket.read_ms, retained=is_present
+        self.queue.add(
+            self._outgoing(
+                topic, entry.payload, properties, ticket.read_ms, retained=is_present, ticket=ticket
+            )
         )
-        self.queue.add(message._replace(ticket=ticket))
         return True
 
     def _is_skipped(self, ticket: Ticket, backlog: Backlog) -> bool:
@@ -422,7 +449,7 @@ class Outward:
             and (is_compared or self._owner.retained_clock(topic) != entry.clock)
         ):
             return True
-        if not backlog.note_if_too_old(ticket, filters.keep_s(topic) if backlog.is_kept else 0.0):
+        if not (backlog.is_kept and backlog.note_if_too_old(ticket, filters.keep_s(topic))):
             if not entry.has_expired:
                 return False
             self.queue.expired += 1
@@ -435,10 +462,11 @@ class Outward:
         with suppress(ConnectionError):
             while sent := self.queue.sent_ids():
                 await client.wait_for_replies()
+                if client is not self._client:
+                    return
                 for packet_id in sent:
-                    if client is not self._client:
-                        return
                     self.on_acknowledged(packet_id)
+                self.flush()
 
     def forget_rejected(self) -> None:
         """Send messages again that are like those that the broker has rejected: its settings may have changed."""
@@ -508,16 +536,23 @@ class Outward:
         return any(topic in backlog.retained for backlog in self._backlogs)
 
     def _outgoing(
-        self, topic: str, payload: bytes, properties: bytes, from_ms: int = 0, *, retained: bool
+        self,
+        topic: str,
+        payload: bytes,
+        properties: bytes,
+        from_ms: int = 0,
+        *,
+        retained: bool,
+        ticket: Ticket | None = None,
     ) -> Outgoing:
         """Describe a message for the broker. Its expiry counts from `from_ms` on the monotonic clock; 0 for now."""
-        lifetime_ms, expires_ms = expiry_ms(properties), 0
-        if lifetime_ms:
+        expires_ms = 0
+        if properties and (lifetime_ms := expiry_ms(properties)):
             expires_ms = (from_ms or _now_ms()) + lifetime_ms
         is_retained_there = not (
             retained or self._other_active
         ) and self._filters.is_retained_there(topic)
-        return Outgoing(topic, payload, retained, properties, expires_ms, is_retained_there)
+        return Outgoing(topic, payload, retained, properties, expires_ms, is_retained_there, ticket)
 
     def _note_expiry(self, message: Delivered) -> None:
         """Remember when a retained value expires, even if another device sends it or it was sent before a restart."""

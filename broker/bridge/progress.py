@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
+from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
 from flockmq.broker.bridge.sent_clocks import STREAMS_MAX, Ranges, SentClocks
 from flockmq.broker.log.runs import ALONE
 from flockmq.broker.mesh.wire.pieces import is_large
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 __all__ = ["Progress", "stream_of"]
 
 UNTOLD_MAX: Final = 200
-"""Messages after which the others are told at once. If this gateway dies, they repeat these, and those in flight."""
+"""Messages after which the others have been told. If this gateway dies, they repeat these, and those in flight."""
 OTHERS_MAX: Final = 8
 """Gateways whose ranges are remembered, those that were heard last; more than one is unusual."""
 
@@ -103,8 +104,8 @@ class Progress:
 
     @property
     def is_due(self) -> bool:
-        """Whether the others should be told before the next regular claim."""
-        return self._untold >= UNTOLD_MAX and self.has_others
+        """Whether the others should be told before the next regular claim. PUBACKs come in groups."""
+        return self._untold > UNTOLD_MAX - IN_FLIGHT_MAX and self.has_others
 
     def tell(self, *, everything: bool) -> Ranges:
         """Return what the next claim says."""

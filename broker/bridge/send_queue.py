@@ -164,6 +164,11 @@ class SendQueue:
         return len(self._waiting) + len(self._in_flight)
 
     @property
+    def has_unsent(self) -> bool:
+        """Whether a message was not sent on this connection yet."""
+        return bool(self._waiting) or len(self._sent_ids) < len(self._in_flight)
+
+    @property
     def sends_singly(self) -> bool:
         """Whether messages are sent one at a time, to find the one that the broker rejects."""
         return bool(self._hang_ups) and max(self._hang_ups.values()) >= SUSPECT_HANG_UPS

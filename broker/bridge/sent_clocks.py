@@ -50,6 +50,10 @@ class SentClocks:
     def add(self, stream: str, first: int, last: int) -> None:
         """Note that the messages of a stream from one clock to another were sent."""
         ranges = self._ranges.pop(stream, None) or []
+        if ranges and ranges[-1][0] == first:  # the usual case: the last one grows
+            ranges[-1] = first, max(last, ranges[-1][1])
+            self._ranges[stream] = ranges
+            return
         self._count -= len(ranges)
         start, end = bisect_left(ranges, first, key=_LAST), bisect_right(ranges, last, key=_FIRST)
         if start < end:

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Final, NamedTuple
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,7 +36,8 @@ LOOK_S: Final = 0.01
 """Between two looks while they wait."""
 
 
-class _Reading(NamedTuple):
+@dataclass(slots=True)
+class _Reading:
     """A reader that reads."""
 
     read_s: float
@@ -74,12 +76,13 @@ class Pace:
     def on_published(self, readers: list[Reader], topic: str, size_bytes: int) -> None:
         """Note that a message of this device at QoS 1 or 2 was logged for these readers."""
         for reader in readers if self._reading else ():
-            if (before := self._reading.get(reader)) is None:
+            if (reading := self._reading.get(reader)) is None:
                 continue
+            bytes_max = self._bytes_max()
             # The limit lets a flood be forgotten soon after its end.
-            own_bytes = min(before.own_bytes, 2 * self._bytes_max() // GROWTH_PARTS) + size_bytes
-            self._reading[reader] = _Reading(before.read_s, before.least_bytes, own_bytes)
-            if topic not in self.topics and self._is_overrun(reader):
+            reading.own_bytes = min(reading.own_bytes, 2 * bytes_max // GROWTH_PARTS) + size_bytes
+            pins_much = reader.waiting_bytes > bytes_max // PINNED_PARTS
+            if pins_much and topic not in self.topics and self._is_overrun(reader):
                 self.topics.add(topic)
                 if self._timer is None:
                     self._look(reader, time.monotonic() + WAIT_S_MAX)

@@ -84,6 +84,8 @@ class Reader:
         """Messages that it has lost since the start."""
         self.wants: Callable[[str, int, int], bool] = lambda *_: True
         """Returns whether to log a message that matches its filters, by topic, QoS and the mark of a bridge."""
+        self.takes_logged: Callable[[Entry], bool] = lambda _: False
+        """Is offered each new entry, and returns whether it needs no `read` for it. `wait` goes on then."""
         self.takes_unlogged: Callable[[Entry], bool] = lambda _: False
         """Is offered a message that cannot be logged, and returns whether it keeps that itself."""
         self.notes = b""
@@ -211,8 +213,9 @@ class Reader:
             self.position, self.since_ms = entry.position, entry.at_ms
         self.waiting += 1
         self.waiting_bytes += size_bytes
+        if not self.takes_logged(entry):
+            self.wake()
         self.end = entry.position + 1
-        self.wake()
 
     def store(self) -> None:
         """Store its state with this turn."""

@@ -106,8 +106,8 @@ class Commits:
         """The last turn that the running sync covers."""
         self._sync_ended: asyncio.Future[None] | None = None
         """Completes with the last sync, for `close`."""
-        self._next_waiter: asyncio.Future[None] | None = None
-        """Completes when the current turn is acknowledged."""
+        self._next_waiters: list[asyncio.Future[None]] = []
+        """Complete when the current turn is acknowledged."""
         self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         """Earlier turns, with what completes when they are acknowledged."""
         self._sync_upto = 0
@@ -160,15 +160,16 @@ class Commits:
             self.commits += 1
             if self._store.crowded:
                 self._checkpoint_due.set()
-        waits_for_all = self.is_unsafe and self._next_waiter is not None
+        waits_for_all = self.is_unsafe and bool(self._next_waiters)
         has_own = changes is not None and bool(changes.own)
         binding = has_own or (sessions is not None and sessions.binding) or waits_for_all
         # Clients still wait for acknowledgements of the turns before one that could not be stored.
         if (binding or was_unstored) and self._durability is Durability.POWER:
             self._sync_upto = self.turn
-        if self._next_waiter is not None:
-            self._waiters.append((self.turn, self._next_waiter))
-            self._next_waiter = None
+        if self._next_waiters:
+            for waiter in self._next_waiters:
+                self._waiters.append((self.turn, waiter))
+            self._next_waiters = []
         self._acknowledge_or_sync()
         sync_failed, self._sync_failed = self._sync_failed, False
         return not sync_failed
@@ -202,11 +203,10 @@ class Commits:
         """
         if self._closing:
             raise StoreFailed("the node was stopped, so what is published now is not stored")
-        if self._next_waiter is None:
-            self._next_waiter = asyncio.get_running_loop().create_future()
-        waiter = self._next_waiter
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._next_waiters.append(waiter)
         self._flush()
-        await asyncio.shield(waiter)
+        await waiter
 
     async def saved(self) -> None:
         """Return when all changes so far survive a power cut, whatever the durability.
@@ -320,11 +320,9 @@ class Commits:
     def _fail_waiters(self, error: StoreFailed) -> None:
         """Report an error to all callers of `committed`, also for turns that were committed during a failed sync."""
         self.durable = self._sync_upto = self.turn
-        futures = [future for _, future in self._waiters]
+        futures = [future for _, future in self._waiters] + self._next_waiters
         self._waiters.clear()
-        if self._next_waiter is not None:
-            futures.append(self._next_waiter)
-            self._next_waiter = None
+        self._next_waiters = []
         for future in futures:
             if not future.done():
                 future.set_exception(error)

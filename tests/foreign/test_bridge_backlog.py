@@ -234,6 +234,25 @@ def test_other_gateway_goes_on_where_the_killed_one_was(tmp_path):
     asyncio.run(scenario())
 
 
+def test_gateway_that_is_stopped_just_after_a_puback_repeats_nothing(tmp_path, monkeypatch):
+    async def scenario():
+        async with site_without_hub(tmp_path) as site:
+            site.cables["a"].mend()
+            gateway = await site.start("a", PLAIN)
+            await until(lambda: bridge(gateway).state == "active", "the gateway")
+            await publish(gateway, "out/x", numbers(0, 1))
+            await until(lambda: bridge(gateway).counters.get("out") == 1, "the first PUBACK")
+            sender = gateway._bridges[0]._outward
+            monkeypatch.setattr(sender, "flush", sender.send)  # its timer moves no position
+            await publish(gateway, "out/x", numbers(1, 5))
+            await until(lambda: sender.queue.acknowledged == 5, "every PUBACK")
+            await site.stop(gateway)
+            site.cables["a"].cut()
+            assert bridge(await site.start("a", PLAIN)).waiting == 0
+
+    asyncio.run(scenario())
+
+
 def test_gateway_that_was_off_repeats_nothing_that_another_has_sent(tmp_path):
     async def scenario():
         async with site_without_hub(tmp_path) as site:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
+from random import Random
 
 import pytest
 
@@ -14,6 +15,7 @@ from flockmq.broker.bridge.filters import BridgeFilters, Filter
 from flockmq.broker.bridge.gaps import Gaps
 from flockmq.broker.bridge.outward import Outward
 from flockmq.broker.bridge.progress import Progress, stream_of
+from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
 from flockmq.broker.delivered import Delivered
 from flockmq.broker.log.delivery_log import DeliveryLog
 from flockmq.broker.log.entry import Entry
@@ -71,6 +73,7 @@ class Gateway:
                 packet_id, payload = self.unanswered.pop(0)
                 if payload not in ignored:
                     self.outward.on_acknowledged(packet_id)
+                    self.outward.send()
 
     def write(self, data):
         while data:  # each packet is shorter than 128 bytes
@@ -196,6 +199,48 @@ def test_retained_value_at_qos_0_does_not_overtake_one_at_qos_1():
             gateway.publish("plain/door", b"shut", retained=True, qos=0)
             await gateway.work()
             assert gateway.sent == [b"open", b"shut"]
+
+    asyncio.run(scenario())
+
+
+def test_gateway_that_keeps_up_reads_nothing_and_would_repeat_few_after_a_kill():
+    async def scenario():
+        async with running() as gateway:
+            gateway.outward.open(gateway)
+            await gateway.work()
+            reader, positions = gateway.plain.reader, set()
+            for payload in numbers(100):
+                gateway.publish("plain/x", payload)
+                gateway.outward.send()
+                assert gateway.sent[-1] == payload and reader.waiting <= IN_FLIGHT_MAX
+                gateway.outward.on_acknowledged(gateway.unanswered.pop()[0])
+                positions.add(reader.position)
+            assert len(positions) <= 100 // IN_FLIGHT_MAX
+            await gateway.work()
+            assert gateway.sent == numbers(100) and not reader.waiting
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_new_messages_overtake_none_that_have_to_be_read(monkeypatch, seed):
+    monkeypatch.setattr(backlog, "READ_MESSAGES", 8)
+
+    async def scenario():
+        async with running() as gateway:
+            chance = Random(seed)
+            gateway.outward.open(gateway)
+            for number, payload in enumerate(numbers(300)):
+                gateway.publish(f"plain/{number}", payload, retained=chance.random() < 0.05)
+                if chance.random() < 0.4:
+                    await asyncio.sleep(0)
+                if chance.random() < 0.3:
+                    while gateway.unanswered:
+                        gateway.outward.on_acknowledged(gateway.unanswered.pop(0)[0])
+                    gateway.outward.send()
+            while gateway.outward.waiting:
+                await gateway.work()
+            assert gateway.sent == numbers(300) and gateway.log.losses == []
 
     asyncio.run(scenario())
 

@@ -41,6 +41,7 @@ class Broker:
         for topic, payload, packet_id in came:
             self.taken.append((topic, payload))
             outward.on_acknowledged(packet_id)
+        outward.send()
         return bool(came)
 
 

@@ -33,6 +33,7 @@ from flockmq.broker.mqtt.reason_texts import FAILURE, reason_text
 from flockmq.broker.runtime.quickack import acknowledge_now, descriptor_of
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from random import Random
     from ssl import SSLContext
 
@@ -141,6 +142,8 @@ class Client(PacketConnection):
         self.mqtt5 = MQTT5_START in connect_packet[2:12]
         """Whether the connection uses MQTT 5."""
         self._parser.allow(PACKET_BYTES_MAX + (PROPERTIES_BYTES_MAX if self.mqtt5 else 0))
+        self.on_received: Callable[[], None] = lambda: None
+        """Called after the packets that have arrived together, so that one write can answer them."""
         self._connect_packet = connect_packet
         self._handler = handler
         self._loop = asyncio.get_running_loop()
@@ -232,6 +235,7 @@ class Client(PacketConnection):
             self.fail(ConnectionRefusedError("that port is for TLS; write tls = true"))
             return
         super().data_received(data)
+        self.on_received()
         acknowledge_now(self._descriptor)
 
     def packet(self, kind: int, flags: int, body: bytes) -> None:
