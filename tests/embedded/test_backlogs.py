@@ -118,6 +118,7 @@ async def test_client_that_returns_after_its_session_expired_finds_no_backlog(mo
         await node.until(lambda: not node.broker.sessions)
         assert not node.broker.log.readers
         assert lost(node) == [("c", 1, Cause.EXPIRED)]
+        assert not node.broker.router.counters.last_dropped_offline, "it is no problem"
         async with client5(node, clean=False, values=STAYS) as five:
             await five.subscribe(("t", 1))
             node.broker.route("t", b"new", 1)

@@ -224,6 +224,7 @@ async def test_session_expires_although_its_device_is_dead(site):
     await site.publish(device, numbers(0, 2))
     await asyncio.sleep(6)
     assert site.lost(keeper) == [(2, Cause.EXPIRED)]
+    assert not site[keeper].clients.router.counters.last_dropped_offline, "it is no problem"
     assert await client.connect(device) is False
     assert (site.lost(device), site.holders()) == ([], [device])
 

@@ -288,16 +288,20 @@ class Router:
         return reader
 
     def _count_lost(self, kind: Kind, name: str, messages: int) -> None:
-        if kind is Kind.CLIENT:
+        """Count a loss as a problem, unless it is what waited for a session that has expired, and is gone."""
+        if kind is Kind.CLIENT and (name in self.sessions or not messages):
             self.counters.dropped_offline += messages
             self.counters.last_dropped_offline = name
 
     def _lose(self, session: Session, messages: int, cause: Cause) -> None:
         """Name the loss of the oldest messages of a session."""
         if messages:
-            now_ms = self.log.entries.clock.now_ms()
-            times_ms = session.waiting_since_ms if session.waiting else now_ms, now_ms
+            times_ms = self._waiting_times_ms(session)
             self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, cause)
+
+    def _waiting_times_ms(self, session: Session) -> tuple[int, int]:
+        now_ms = self.log.entries.clock.now_ms()
+        return session.waiting_since_ms if session.waiting else now_ms, now_ms
 
     def _wrote(self, session: Session | ProgramMember) -> None:
         """Write to a session that got a message of a shared subscription."""
@@ -528,8 +532,10 @@ class Router:
 
     def _on_expired(self, session: Session) -> None:
         logger.info("the session of %s has expired", session.client_id)
-        self._lose(session, session.unacknowledged, Cause.EXPIRED)
+        messages, times_ms = session.unacknowledged, self._waiting_times_ms(session)
         self.remove_session(session)
+        if messages:
+            self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, Cause.EXPIRED)
         self.ingress.request_flush()
 
     def _unsubscribe(self, session: Session, filters: list[str]) -> None:

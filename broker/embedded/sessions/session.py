@@ -99,9 +99,7 @@ class Session:
         self.reader: Reader | None = None  # of those that do
         self.loans = 0  # devices that read its backlog in the log, which must stay there meanwhile
         self.pasts: list[Past] = []  # of subscriptions that still get past messages
-        self.remark = (
-            ""  # for the next SUBACK: why a filter is refused, or gets less than it asks for
-        )
+        self.remark = ""  # for the next SUBACK: why a filter is refused or shortened
         self.subscriptions: dict[str, int] = {}
         self.filter_levels = 0  # in all subscriptions
         self.replies = ReplyQueue(client_id, journal)
