@@ -78,6 +78,7 @@ def name_losses(host: Host, name: str, fetched: Fetched) -> None:
     state, since_ms = fetched.state, fetched.reader.since_ms
     if state.lost or not state.is_whole:
         from_ms, to_ms = state.lost_ms
-        host.lose(name, state.lost, Cause.NOT_IN_COPY, from_ms or since_ms, to_ms * state.is_whole)
+        to_ms = to_ms if state.is_whole else 0  # or later ones may be missing, too
+        host.lose(name, state.lost, Cause.NOT_IN_COPY, from_ms or since_ms, to_ms)
     if fetched.withheld:
         host.lose(name, fetched.withheld, Cause.STAYED, since_ms)

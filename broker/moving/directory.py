@@ -28,6 +28,7 @@ from flockmq.broker.moving.wire import Has, Notice, Row
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from flockmq.broker.moving.held import Name
     from flockmq.broker.moving.host import Host
 
 __all__ = ["Directory"]
@@ -51,6 +52,8 @@ class Directory:
         """By key, then by device and line."""
         self._listed: dict[str, set[tuple[int, int]]] = {}
         """By device, the longest silent first: keys and lines."""
+        self._heard: set[str] = set()
+        """The devices that have sent a notice since the start; as many as the mesh has names."""
         self._count = 0
         self._changed: dict[int, Row] = {}
         self._is_whole_due = self._asks = self._is_scheduled = False
@@ -81,6 +84,11 @@ class Directory:
         """Return whether a device has a session or its copy."""
         row = self._rows.get(key, {}).get((device, line))
         return row is not None and row.has is not Has.END
+
+    def others(self, name: Name) -> frozenset[str]:
+        """Return the other devices that list a session, or that did and have not been heard since the start."""
+        listing = {device for device, _ in self.rows(name.key, name.line)}
+        return (name.others - self._heard | listing) - {self._host.device}
 
     # This device's list.
 
@@ -157,6 +165,7 @@ class Directory:
             notice = _decode(payload)
         except (ValueError, RecursionError):  # msgspec's errors are ValueErrors
             return
+        self._heard.add(sender)
         if notice.whole:
             self._forget(sender)
             self._known_s = min(self._known_s, time.monotonic() + 2 * LINKED_S)

@@ -36,6 +36,8 @@ class Name(Struct, array_like=True):
     epoch: Number
     ahead_ms: Number = 0
     """Wall time since which a device with the session or its copy may lack a change of its filters; or 0."""
+    others: frozenset[str] = frozenset()
+    """The devices that had the session or its copy. After a restart in a split network, the directory lacks them."""
 
 
 class Held:
@@ -60,6 +62,8 @@ class Held:
         """Packet ids that a killed device may have left in use."""
         self.ended: set[int] = set()
         """The hashes of the filters that have ended since `ahead_ms`."""
+        self.is_copy_late = False
+        """Whether an answer to its client has waited for the copy in vain, which has not caught up since."""
         self.wants_exact = False
         self.is_changed = True
         """Whether the keeper must hear of it, even if no message is done."""
@@ -124,11 +128,15 @@ class Held:
         """Store its name."""
         self._host.store("session", self.session.client_id, self.name)
 
-    def on_known_everywhere(self) -> None:
-        """Note that all devices with the session or its copy have its filters."""
-        self.name.ahead_ms = 0
-        self.ended.clear()
-        self.store()
+    def on_copied(self, keeper: str, others: frozenset[str]) -> None:
+        """Note that the keeper has its filters. They are ahead no longer if it is the only one of the others."""
+        name, others = self.name, others | {keeper}
+        ahead_ms = name.ahead_ms if len(others) > 1 else 0
+        if not ahead_ms:
+            self.ended.clear()
+        if (ahead_ms, others) != (name.ahead_ms, name.others):
+            name.ahead_ms, name.others = ahead_ms, others
+            self.store()
 
     def on_filter(self, topic_filter: str) -> None:
         """Note that a filter has begun, changed or ended."""

@@ -78,6 +78,7 @@ class Holder:
 
     def hold(self, session: Session, name: Name) -> Held:
         """Let a session move from now on."""
+        name.others = self._directory.others(name)
         held = Held(self._host, session, name)
         self._add(held)
         held.store()

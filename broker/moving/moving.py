@@ -228,7 +228,7 @@ class Moving:
                 fetched = await Fetch(self._host, self._channel, source, request).run()
                 if fetched is not None:
                     fetched.state.is_whole &= source == holder or not _shares(fetched.filters)
-                    await self._settle_in(request, fetched, newest.epoch)
+                    await self._settle_in(request, fetched, newest.epoch, holder)
                 return
         now = [
             each[0] for each in self.directory.lines(request.key) if each[0][1].line == newest.line
@@ -260,7 +260,7 @@ class Moving:
         is_same = fetched.filters == session.subscriptions and held.visit == visit
         if has_more and is_same and self.holder.sessions.get(request.name) is held:
             self.holder.give_up(held)
-            await self._settle_in(request, fetched, held.name.epoch, is_only=True)
+            await self._settle_in(request, fetched, held.name.epoch, keeper, is_only=True)
         else:
             self._host.log.close(fetched.reader)
 
@@ -281,10 +281,10 @@ class Moving:
         fetched = Fetched(
             copy.filters, copy.state, reader, list(takewhile(is_in_flight, found.entries))
         )
-        await self._settle_in(request, fetched, epoch, is_only=True)
+        await self._settle_in(request, fetched, epoch, copy.record.holder, is_only=True)
 
     async def _settle_in(
-        self, request: Open, fetched: Fetched, epoch: int, *, is_only: bool = False
+        self, request: Open, fetched: Fetched, epoch: int, source: str, *, is_only: bool = False
     ) -> None:
         """Make a session of what has arrived, and claim it once it is stored, or at once if it `is_only` here."""
         host, name = self._host, request.name
@@ -305,9 +305,8 @@ class Moving:
         if (copy := self.keeper.copies.get(request.line)) is not None:
             self.keeper.remove(copy)
         epoch = host.epoch_above(max(epoch, fetched.state.epoch))
-        held = self.holder.hold(
-            session, Name(request.key, request.line, epoch, fetched.state.ahead_ms)
-        )
+        known = Name(request.key, request.line, epoch, fetched.state.ahead_ms, frozenset({source}))
+        held = self.holder.hold(session, known)
         held.doubtful_ids = doubtful
         name_losses(host, name, fetched)
         logger.info("the session of %s has moved here, with %d messages", name, session.waiting)

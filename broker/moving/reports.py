@@ -68,9 +68,12 @@ class Reports:
         self._woken.set()
 
     def delays(self, held: Held, answer: Callable[[], None]) -> bool:
-        """Return whether an answer to a client waits until the copy has its filters, for SUBACK_S at most."""
+        """Return whether an answer to a client waits until the copy has its filters, for SUBACK_S at most.
+
+        After that time none waits until the copy has caught up, or a client with 500 filters would wait for each.
+        """
         if held not in self._answers:
-            if not self._awaits_copy(held):
+            if held.is_copy_late or not self._awaits_copy(held):
                 return False
             timer = asyncio.get_running_loop().call_later(SUBACK_S, self._answer, held)
             self._answers[held] = timer, []
@@ -86,6 +89,7 @@ class Reports:
     def _answer(self, held: Held) -> None:
         timer, answers = self._answers.pop(held)
         timer.cancel()
+        held.is_copy_late = self._awaits_copy(held)
         for answer in answers:
             answer()
 
@@ -193,13 +197,8 @@ class Reports:
             held.pauses_until_s = now_s + KEEPER_AWAY_S * (verdict is Verdict.NO_ROOM)
             held.reported = done if verdict < Verdict.MISSING and not held.is_changed else {}
             if verdict < Verdict.MISSING and not held.is_changed:
-                held.wants_exact = False
+                held.wants_exact = held.is_copy_late = False
                 held.is_visited = held.session.output is not None
-                if held.name.ahead_ms and self._is_only_at(keeper, held):
-                    held.on_known_everywhere()
-
-    def _is_only_at(self, keeper: str, held: Held) -> bool:
-        """Return whether a session is still here, and no other device than the keeper has anything of it."""
-        rows = self._directory.rows(held.name.key, held.name.line)
-        devices = {device for device, _ in rows} - {keeper}
-        return devices == {self._host.device} and (self._host.device, held.row) in rows
+                rows = self._directory.rows(held.name.key, held.name.line)
+                if (self._host.device, held.row) in rows:  # it has not left meanwhile
+                    held.on_copied(keeper, self._directory.others(held.name))

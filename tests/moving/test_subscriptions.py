@@ -52,6 +52,45 @@ async def test_suback_waits_only_so_long_for_a_silent_keeper_and_not_for_a_lost_
     assert await acknowledged(client, "v") < 0.01
 
 
+@story
+async def test_filters_one_by_one_wait_only_once_for_a_keeper_that_is_behind(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    end_delay = site.delay("a", "b")
+    await site.publish("a", [b"0"])
+    waits_s = [await acknowledged(client, name) for name in "uvw"]
+    assert sum(waits_s) < SUBACK_S + 0.1
+    end_delay()
+    await asyncio.sleep(2)
+    await acknowledged(client, "x")
+    assert site["a"].statistics().broker.log.movable.copied == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("gives_way", ["holder", "keeper"])
+@story
+async def test_device_that_restarts_during_a_split_still_offers_its_filters(site, gives_way):
+    await site.boot("abcd")
+    client, keeper = await site.subscribed("a"), site.keeper_of("a")
+    first, last = ("a", keeper) if gives_way == "holder" else (keeper, "a")
+    await client.leave()
+    site.cut(["a", site.other_than("a", keeper)])
+
+    async def restart():
+        await site.kill(first)
+        await site.boot(first, 12)  # it has a keeper on its own side by then
+
+    await restart()
+    assert await client.connect(first)
+    await acknowledged(client, "u")
+    await client.leave()
+    await restart()
+    assert await client.connect(last)
+    await site.heal()
+    await site.publish(last, [b"0"], "u")
+    assert (client.got, site.holders()) == ([b"0"], [last])
+
+
 @pytest.mark.parametrize("order", ["ab", "ba"])
 @story
 async def test_subscriptions_of_both_sides_of_a_split_go_on(site, order):
