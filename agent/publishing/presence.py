@@ -2,7 +2,7 @@
 
 A last-will message on a device's own broker would die with the device, so its neighbours publish `lost` in its place.
 They do so when the device is silent for too long, and again if that was not published. If its neighbours have
-failed with it, as in a power cut, the first living device by name does so a minute later. A device that finds itself
+failed with it, as in a power cut, the living devices take turns by name a minute later. A device that finds itself
 declared lost refutes it with a higher refutation.
 """
 
@@ -26,6 +26,8 @@ LOST_AGAIN_NS: Final = 10_000_000_000
 """When to declare a device lost again that still counts as up. The mesh may have been full. Guess."""
 UNDECLARED_NS: Final = 60_000_000_000
 """For how long a silent device may count as up without a neighbour to declare it lost. Others boot meanwhile. Guess."""
+TURN_NS: Final = 10_000_000_000
+"""How much longer a device waits for each one before it, which may run an earlier release and do nothing. Guess."""
 
 
 class Presence:
@@ -46,8 +48,8 @@ class Presence:
         self._refutation = 0
         self._declared_lost: dict[str, tuple[tuple[int, int], int]] = {}
         """By device: its incarnation and refutation then, and when."""
-        self._silent: dict[tuple[str, int, int], int] = {}
-        """By device, incarnation and refutation: since when one whose status is `up` does not answer."""
+        self._silent: dict[tuple[str, int], tuple[int, int]] = {}
+        """By device and incarnation: its refutation when its heartbeats were first missed, and when that was."""
 
     def own_status(self, state: Literal["up", "down"], at_ms: int) -> Status:
         """Return this device's own status."""
@@ -114,13 +116,18 @@ class Presence:
         return found
 
     def _undeclared(self, world: Snapshot, alive: set[str], now_ns: int) -> list[str]:
-        """Return the silent devices that no neighbour has declared lost; none if that is up to another device."""
-        silent = (
-            (name, status.incarnation, status.refutation)
-            for name, status in world.status.items()
-            if status.state == "up" and name not in alive and name != self._device
-        )
-        self._silent = {key: self._silent.get(key, now_ns) for key in silent}
-        if any(other < self._device for other in alive):
-            return []
-        return [key[0] for key, at_ns in self._silent.items() if now_ns - at_ns >= UNDECLARED_NS]
+        """Return the devices that have been silent until this one's turn.
+
+        One that has refuted meanwhile lives behind a link that drops its heartbeats, and is left to its neighbours.
+        """
+        before, self._silent = self._silent, {}
+        for name, status in world.status.items():
+            if name not in alive and name != self._device:
+                key = name, status.incarnation
+                self._silent[key] = before.get(key, (status.refutation, now_ns))
+        wait_ns = UNDECLARED_NS + TURN_NS * sum(other < self._device for other in alive)
+        return [
+            name
+            for (name, _), (refutation, at_ns) in self._silent.items()
+            if now_ns - at_ns >= wait_ns and refutation == world.status[name].refutation
+        ]

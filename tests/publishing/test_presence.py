@@ -77,6 +77,23 @@ def test_device_that_no_neighbour_declares_lost_is_declared_by_the_first_one():
     assert first.lost((), World(known, ("b",)), 2 * UNDECLARED_NS, 0) == [], "it has just answered"
 
 
+def test_next_device_declares_it_if_the_first_one_runs_an_earlier_release():
+    world = World({name: status("up") for name in "abc"}, ("a",))
+    second = Presence("b", lambda: 1, never)
+    assert second.lost((), world, 0, 0) == []
+    assert [name for name, _ in second.lost((), world, 2 * UNDECLARED_NS, 0)] == ["c"]
+
+
+def test_device_whose_answers_arrive_but_not_its_heartbeats_is_declared_only_once():
+    """A congested link drops heartbeats first."""
+    known, first, times = {"c": status("up")}, Presence("a", lambda: 1, never), 0
+    for minute, alive in enumerate([()] * 6 + [("c",), (), ()]):
+        if first.lost((), World(known, alive), minute * UNDECLARED_NS, 0):
+            times += 1
+            known["c"] = status("up", refutation=times)
+        assert times == (minute >= 1) + (minute >= 8)
+
+
 def test_rule_learns_of_a_device_that_does_not_return_from_a_power_cut():
     tell = {"topic": "lost/{device}", "on": "ON", "retain": True}
     rule = {"name": "lost", "when": "status/+/state", "equals": "lost", "publish": [tell]}
