@@ -163,7 +163,7 @@ class InferenceLoop(Generic[R]):
         self._superseded = 0
         self._decided = 0
         self._late = self._stale = self._failed = 0
-        self._failing = False  # a repeated failure is logged once
+        self._failures = 0  # in a row; a repeated one is logged once
         self._last_failure = ""
 
     def submit_nowait(self, reading: R) -> None:
@@ -176,7 +176,8 @@ class InferenceLoop(Generic[R]):
     def refuse_nowait(self, failure: str) -> None:
         """Count a reading that cannot be submitted, and why."""
         self._failed += 1
-        self._failing, self._last_failure = True, failure
+        self._failures += 1
+        self._last_failure = failure
 
     def stop_nowait(self) -> None:
         """Make `run` return after the current inference; a waiting reading is dropped."""
@@ -195,9 +196,8 @@ class InferenceLoop(Generic[R]):
 
     @property
     def problem(self) -> str:
-        """Why the newest reading has no decision; empty if it has one, or if a window is still filling."""
-        is_wrong = self._failing and not self._last_failure.startswith(_INCOMPLETE)
-        return self._last_failure if is_wrong else ""
+        """Why the last readings have no decision. One failure is no problem, nor is a window that still fills."""
+        return self._last_failure if self._failures > 1 else ""
 
     def statistics(self) -> LoopStatistics:
         """Return the counts so far."""
@@ -221,7 +221,7 @@ class InferenceLoop(Generic[R]):
             self._note(problem)
             return
         self._decided += 1
-        self._failing = False
+        self._failures = 0
         if self._last_failure.startswith(_INCOMPLETE):
             self._last_failure = ""  # nothing was wrong
         self._on_decision(
@@ -246,9 +246,10 @@ class InferenceLoop(Generic[R]):
         failure = f"{type(problem).__name__}: {problem.reason}"
         if isinstance(problem, InputIncomplete):
             logger.debug("no result yet: %s", failure)
-        elif not self._failing or failure != self._last_failure:
+        elif not self._failures or failure != self._last_failure:
             logger.warning("no result: %s", failure)
-        self._failing, self._last_failure = True, failure
+        self._failures = 0 if isinstance(problem, InputIncomplete) else self._failures + 1
+        self._last_failure = failure
 
     def _fill_newest(self, into: Any) -> tuple[R, Filled]:
         """Fill the input from the newest reading and the current world.

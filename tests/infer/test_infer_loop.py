@@ -84,8 +84,10 @@ def test_newest_reading_is_used():
     assert (statistics.submitted, statistics.superseded, statistics.decided) == (3, 2, 1)
 
 
-def test_problem_lasts_until_the_next_decision():
+def test_problem_lasts_from_the_second_failure_until_the_next_decision():
     bench = Bench(ScriptedClient())
+    bench.loop.refuse_nowait("KeyError: 'rms'")
+    assert not bench.loop.problem, "a model that is seldom asked would have it for hours"
     bench.loop.refuse_nowait("KeyError: 'rms'")
     assert bench.loop.problem == "KeyError: 'rms'"
     bench.loop.submit_nowait((0, 1))
