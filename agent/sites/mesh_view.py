@@ -41,6 +41,7 @@ class MeshView:
         self._here = here
         self._world = world
         self._wanted_prefix = wanted_topic(site=here.site, device="x")[:-1]
+        self._problems = ProblemList()
 
     def current(self, topic_filter: str) -> Iterator[Message]:
         """See `SiteView.current`."""
@@ -69,7 +70,8 @@ class MeshView:
 
     def summary(self) -> Summary:
         """See `SiteView.summary`."""
-        return summarise(self._world.snapshot(), time.monotonic_ns(), self._here.now_ms())
+        world = self._world.snapshot()
+        return summarise(world, time.monotonic_ns(), self._here.now_ms(), self._problems)
 
     def is_revoked(self, device: str) -> bool:
         """See `SiteView.is_revoked`."""
@@ -80,13 +82,14 @@ class MeshView:
         return device in self._world.snapshot().states(time.monotonic_ns())
 
 
-def summarise(world: Snapshot, now_ns: int, at_ms: int) -> Summary:
+def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> Summary:
     """Return the summary of the site that `world` shows.
 
     Args:
         world: What this device knows.
         now_ns: The monotonic time.
         at_ms: The fleet's time.
+        known: Remembers problems from one summary to the next, since some only count if they last.
     """
     states = world.states(now_ns)
     missing = sorted(name for name, state in states.items() if state == "lost")
@@ -94,7 +97,7 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int) -> Summary:
     for (device, name), status in sorted(world.model_status.items()):
         if status.running is not None and states.get(device) == "up":
             models.setdefault(name, Counter())[status.running] += 1
-    found = ProblemList().look(fleet_problems(world, now_ns), now_ns / 1e9)
+    found = known.look(fleet_problems(world, now_ns), now_ns / 1e9)
     problems = [
         f"{each.device}: {each.what}"[:TEXT_MAX]
         for each in found

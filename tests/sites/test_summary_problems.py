@@ -1,9 +1,13 @@
 """A site's summary names what needs a person there, also at the gateway that writes it."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from flockmq.agent.messages import Resources
-from flockmq.agent.sites.mesh_view import summarise
+from flockmq.agent.problems.problem_list import ProblemList
+from flockmq.agent.sites import mesh_view
+from flockmq.agent.sites.mesh_view import MeshView, summarise
 from flockmq.agent.world.world import World
 from flockmq.broker import topic_names
 from tests.world.world_inputs import SITE, WALL_MS, S, clock, delivered, heartbeat
@@ -17,4 +21,18 @@ def test_dead_sensor_of_any_device_is_named(device):
     )  # fmt: skip
     topic = topic_names.resources_topic(site=SITE, device=device)
     world.apply_batch([delivered(device, clock(), topic, used), heartbeat("b")], S)
-    assert summarise(world.snapshot(), S, WALL_MS).problems == (f"{device}: door is silent",)
+    summary = summarise(world.snapshot(), S, WALL_MS, ProblemList())
+    assert summary.problems == (f"{device}: door is silent",)
+
+
+def test_processor_that_stays_hot_is_named(monkeypatch):
+    world, here = World(SITE, "a"), SimpleNamespace(site=SITE, now_ms=lambda: WALL_MS)
+    used = Resources(
+        cpu_percent=1.0, rss_mb=80.0, loop_lag_ms=0.0, temperature_c=85.0, at_ms=WALL_MS
+    )
+    topic = topic_names.resources_topic(site=SITE, device="a")
+    world.apply_batch([delivered("a", clock(), topic, used)], S)
+    view, times_ns = MeshView(here, world, frozenset), iter([S, 61 * S])
+    monkeypatch.setattr(mesh_view, "time", SimpleNamespace(monotonic_ns=lambda: next(times_ns)))
+    assert view.summary().problems == ()
+    assert view.summary().problems == ("a: the processor is too hot, and slows down",)

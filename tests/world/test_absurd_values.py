@@ -50,7 +50,8 @@ def test_absurd_number_of_one_device_ends_no_report(case):
 
     ((_, report, _),) = current_values(snapshot, WORLD_TOPIC, 2)
     assert "j-2" in json.loads(report)["devices"]
-    assert decode_summary(msgspec.json.encode(summarise(snapshot, 2, WALL_MS))) is not None
+    summary = summarise(snapshot, 2, WALL_MS, ProblemList())
+    assert decode_summary(msgspec.json.encode(summary)) is not None
     for now_s in (1.0, 9.0):
         found = problems.look(fleet_problems(snapshot, 2), now_s)
         assert msgspec.json.decode(msgspec.json.encode(found), type=tuple[Problem, ...]) == found
