@@ -162,9 +162,8 @@ class HomeAssistant(Part):
         found = self._while_up(values)
         for key, each in values.items():
             if self._has_sensors and key.startswith(_READING) and "unique_id" in each:
-                name = each["state_topic"].rpartition("/")[
-                    2
-                ]  # its characters are safe in templates
+                # Its characters are safe in templates.
+                name = each["state_topic"].rpartition("/")[2]
                 is_heard = f"{{{{ 'offline' if '{name}' in value_json else 'online' }}}}"
                 needed = [
                     {"topic": found[key]["availability_topic"], "value_template": _AVAILABILITY},

@@ -165,6 +165,10 @@ class CameraSensor:
         """See `KnowsName.take_name`."""
         self._scene.name = name
 
+    def keep_field(self, reading: str, field: str) -> None:
+        """See `ForgetsFields.keep_field`."""
+        self._scene.keep_field(reading, field)
+
     def use(self, models: SharedModels) -> None:
         """Let other devices run the model, if the options say so."""
         if isinstance(self._detector, SharedDetector):

@@ -20,8 +20,10 @@ from flockmq.agent.interfaces.sensor import UNNAMED, WORKING_STATES
 from flockmq.agent.limits import READINGS_PER_DEVICE_MAX, SENSOR_STATE_CHARACTERS_MAX
 from flockmq.agent.messages import Obstacle, PayloadInvalid, decode
 from flockmq.agent.part import Part, Silent
+from flockmq.agent.payloads.alert import Alert
 from flockmq.agent.sensors.asks_others import AsksOthers
 from flockmq.agent.sensors.client_messages import ClientMessages, HearsClients
+from flockmq.agent.sensors.forgets_fields import ForgetsFields
 from flockmq.agent.sensors.observations import PublishingSensor
 from flockmq.agent.sensors.regular_readings import RegularReadings
 from flockmq.broker import topics
@@ -51,6 +53,7 @@ class DeviceSensors(Part):
             )
             for name in home.sensors
         }
+        self._forgetting = [s for s in home.sensors.values() if isinstance(s, ForgetsFields)]
         self._givers: dict[str, str] = {}
         """By reading: the sensor that gives it, of those whose names begin alike."""
         watches = {name: each.runner.silence for name, each in self._sensors.items()}
@@ -70,7 +73,8 @@ class DeviceSensors(Part):
                     sensor.use(inference.shared_inference.models)
 
     def listens(self) -> Listeners:
-        return {"obstacle": self._resume}
+        alerts = {"alert": self._keep_field} if self._forgetting else {}
+        return {"obstacle": self._resume, **alerts}
 
     def runs(self) -> Runs:
         runs = {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
@@ -90,10 +94,8 @@ class DeviceSensors(Part):
         while True:
             found: set[str] = set()
             for each in self._sensors.values():
-                watch, is_fine = (
-                    each.runner.silence,
-                    each.runner.state in {*WORKING_STATES, "ended"},
-                )
+                watch = each.runner.silence
+                is_fine = each.runner.state in {*WORKING_STATES, "ended"}
                 found.update(watch.silent(time.monotonic()) if is_fine else watch.known())
             self._parts.tell(Silent(sorted(found)))
             await asyncio.sleep(LOOK_S)
@@ -117,6 +119,18 @@ class DeviceSensors(Part):
         names = [name for name in self._sensors if not name or obstacle.startswith(f"{name}-")]
         if names:  # of door and door-2, the latter has seen door-2-seen-1
             self._sensors[max(names, key=len)].obstacles.remember(obstacle, event)
+
+    def _keep_field(self, message: Delivered, _: object) -> None:
+        """Have the sensors give the number that an alert is about, so that it can end."""
+        try:
+            alert = decode("alert", message.payload)
+        except PayloadInvalid:
+            return  # a deletion, or counted by the world
+        assert isinstance(alert, Alert)
+        is_number = isinstance(alert.value, int | float)
+        if is_number and (alert.device, alert.state) == (self._device, "on"):
+            for sensor in self._forgetting:
+                sensor.keep_field(alert.name, alert.field)
 
     def _giver_of(self, reading: str, sensor: str) -> str:
         """Return whose reading this is if a sensor gives it: `door-2` may be that of door-2, or the 2 of door."""

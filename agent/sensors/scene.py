@@ -136,6 +136,12 @@ class Scene:
         """Count these kinds even if none is in sight."""
         self._wanted = tuple(sorted(kinds)[:KINDS_MAX])
 
+    def keep_field(self, reading: str, field: str) -> None:
+        """Count the kind in a field such as `dog` or `zones.gate.dog`, as if it had been seen since the start."""
+        kind = field.split(".", 2)[-1] if field.startswith("zones.") else field
+        if reading == (self.name or OBJECTS_NAME) and kind and not kind.startswith("lines."):
+            self._kinds.use(kind, time.monotonic_ns())
+
     def _junction(
         self,
         lens: Lens,

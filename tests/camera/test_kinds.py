@@ -1,14 +1,20 @@
-"""What a camera's reading counts: in its first frames, in a crowd, and if its model knows hundreds of kinds."""
+"""What a camera's reading counts: after a start, in a crowd, and if its model knows hundreds of kinds."""
 
+import asyncio
+import time
 from types import SimpleNamespace
 
 import numpy as np
+import pytest
 
+from flockmq.agent.sensors.camera import CameraSensor
 from flockmq.agent.sensors.camera_options import Options
 from flockmq.agent.sensors.detections import Detection, detections_of
 from flockmq.agent.sensors.lens import Lens
 from flockmq.agent.sensors.scene import KINDS_MAX, Scene
 from flockmq.agent.vision.formats import FORMATS, Format
+from flockmq.testing import LocalFleet, run
+from tests.camera.scripted import DETECTOR
 
 MINUTE = 60_000_000_000
 
@@ -46,3 +52,42 @@ def test_crowd_is_counted_whole():
     output = np.array(boxes, np.float32).T[None]
     rows = FORMATS[Format.YOLO].decode({"output0": output}, (320, 480), 0.5)
     assert readings(detections_of(rows[None], {0: "person"}, (), 0.5), 3) == [{"person": 150}]
+
+
+class Gate(CameraSensor):
+    """A camera without `kinds`, whose model finds the same each second."""
+
+    def __init__(self, *found):
+        zones = {"gate": ((0, 0), (1, 0), (1, 1), (0, 1))}
+        super().__init__(Options(source=0, model=str(DETECTOR), zones=zones), None)
+        self.found = found
+
+    async def observations(self):
+        lens = Lens(40.0, {}, self._options.approaches)
+        while True:
+            for each in self._scene.see(self.found, lens, time.monotonic_ns(), 1.0):
+                yield each
+            await asyncio.sleep(1)
+
+
+@pytest.mark.parametrize("field", ["dog", "zones.gate.dog"])
+def test_alert_ends_if_its_kind_has_left_while_the_device_was_off(field):
+    rule = {"name": "dog", "when": f"sensor/yard/objects/{field}", "above": 0}
+    camera = Gate(Detection("dog", 0.9, (0.1, 0.1, 0.9, 0.4)))
+
+    async def story():
+        async with LocalFleet() as fleet:
+
+            async def states():
+                await asyncio.sleep(20)
+                alerts = fleet.device("yard").world.snapshot().alerts
+                return [each.message.state for each in alerts.values()]
+
+            await fleet.add_device({"device": "yard", "rule": [rule]}, sensor=camera)
+            assert await states() == ["on"]
+            await fleet.kill("yard")
+            camera.__init__()
+            await fleet.restart("yard")
+            assert await states() == ["off"]
+
+    run(story())
