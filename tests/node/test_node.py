@@ -13,6 +13,7 @@ from flockmq.broker.errors import NotBelieved, Refused
 from flockmq.broker.links.link import Neighbour
 from flockmq.broker.signing.strength import Strength
 from flockmq.broker.store.store import Store
+from tests.foreign.brokers import free_port
 from tests.identity.fleet import Fleet
 from tests.node.clients import lines, mosquitto_pub, mosquitto_sub, needs_mosquitto
 from tests.node.fleet import Listener, chain, established, start
@@ -165,9 +166,9 @@ def test_neighbours_address_may_change_while_linked(tmp_path):
 def test_neighbour_that_starts_later_is_linked(tmp_path):
     async def scenario():
         a = await start("a", tmp_path)
-        with closed_port() as port:
-            a.dial(Neighbour("b", "127.0.0.1", port))
-            await until(lambda: "b" in a.statistics().dial_failures, "a failure to be reported")
+        port = free_port()
+        a.dial(Neighbour("b", "127.0.0.1", port))
+        await until(lambda: "b" in a.statistics().dial_failures, "a failure to be reported")
         b = await start("b", tmp_path, port=port)
         await until(lambda: established(a) == {"b"}, "a link")
         assert a.statistics().dial_failures == {}
