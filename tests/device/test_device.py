@@ -344,6 +344,7 @@ def test_failing_features_do_not_stop_the_sensor(tmp_path, monkeypatch, caplog):
     assert caplog.text.count("the features failed") == 1  # the second reading has the same problem
     assert worker["failed"] == 2
     assert "the forecaster needs 4 approaches" in worker["last_failure"]
+    assert worker["problem"] == worker["last_failure"]
 
 
 def test_features_that_use_no_reading_are_reported(tmp_path, monkeypatch):
