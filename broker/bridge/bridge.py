@@ -107,7 +107,7 @@ class BridgeStatistics(NamedTuple):
     state: str
     """`active`; `standby` if another device is, or none yet; `away` if disconnected."""
     last_failure: str
-    """Why it is disconnected; otherwise the last message that the broker rejected."""
+    """Why it is disconnected; otherwise a gateway with other filters, or the last message that the broker rejected."""
     knows_bridges: bool
     """Whether the broker returns none of this device's messages: with MQTT 5, or if it supports the bridge bit."""
     waiting: int
@@ -258,7 +258,7 @@ class Bridge:
             name=self._at.name,
             address=str(self._lookup),
             state=state if self._client is not None else "away",
-            last_failure=self._last_failure or self._outward.last_rejected,
+            last_failure=self._last_failure or self._warning or self._outward.last_rejected,
             knows_bridges=self._dialler.version is not MqttVersion.MQTT311,
             waiting=self._outward.waiting,
             counters={name: count for name, count in sorted(counters.items()) if count},
@@ -379,9 +379,8 @@ class Bridge:
             self._update_role()
             self._outward.flush()
             now_ns = time.monotonic_ns()
-            if self._claims.is_due(
-                now_ns, asks=self._is_stuck(now_ns) or len(self._outward.queue) > 0
-            ):
+            asks = self._is_stuck(now_ns) or len(self._outward.queue) > 0 or self._warning != ""
+            if self._claims.is_due(now_ns, asks=asks):
                 self._claim()
             await asyncio.sleep(ROLE_S)
 
@@ -399,6 +398,7 @@ class Bridge:
             behind_ms=self._outward.behind_ms(),
             sent=self._progress.tell(everything=has_all),
             has_all=has_all,
+            filters=self._filters.both if has_all else None,
         )
         self._publish_claim(claim)
 
@@ -478,13 +478,27 @@ class Bridge:
             if not self._claim_topics.include(message.topic):
                 self._outward.on_delivered(message)
             elif not message.rebuild and message.origin == message.topic.split("/")[4]:
-                claim = self._claims.on_claim(message.origin, message.payload, time.monotonic_ns())
-                if claim is not None:
-                    self._progress.on_claim(message.origin, claim.sent, self._log.entries.end)
-                self._update_role()
-                self._outward.flush()
+                self._on_claim(message.origin, message.payload)
         if not self._outward.stands_by:
             self._outward.send()
+
+    def _on_claim(self, device: str, payload: bytes) -> None:
+        claim = self._claims.on_claim(device, payload, time.monotonic_ns())
+        if claim is not None:
+            self._progress.on_claim(device, claim.sent, self._log.entries.end)
+            if claim.filters is not None:
+                differ = claim.filters != self._filters.both
+                self._progress.on_filters(device, claim.filters[1], differ=differ)
+        self._update_role()
+        self._outward.flush()
+
+    @property
+    def _warning(self) -> str:
+        """Names a gateway with other filters. Both go on claiming then, so both can say it."""
+        for device, claim in self._claims.others(time.monotonic_ns()).items():
+            if claim.filters is not None and claim.filters != self._filters.both:
+                return f"{device} has other filters for this bridge, so messages may be late or lost; give all the same"
+        return ""
 
     def _on_sent(self, topic: str, payload: bytes) -> None:
         self._inward.on_sent(topic, payload)
@@ -498,8 +512,7 @@ def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroke
 
     def open_reader(reader_name: str, *, is_kept: bool) -> Reader:
         def wants(topic: str, qos: int, via: int) -> bool:
-            is_logged = via != mark and filters.is_logged(topic, qos)
-            return is_logged and (filters.keep_s(topic) > 0) is is_kept
+            return via != mark and filters.is_logged_in(topic, qos, is_kept=is_kept)
 
         own = [each for each in filters.outward if (each.keep_s > 0) is is_kept]
         keep_s = max((each.keep_s for each in own), default=0.0)

@@ -22,6 +22,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
+from flockmq.broker.bridge.filters import Filters  # noqa: TC001 - msgspec reads the annotation
 from flockmq.broker.bridge.sent_clocks import Ranges  # noqa: TC001 - msgspec reads the annotation
 from flockmq.broker.mesh.limits import MS
 
@@ -51,6 +52,8 @@ class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
     sent: Ranges = {}
     has_all: bool = False
     """Whether `sent` has all streams, not only those that have moved on."""
+    filters: Filters | None = None
+    """Only while it hears another device."""
 
 
 _decode: Final = msgspec.json.Decoder(Claim).decode
@@ -174,10 +177,11 @@ class Claims:
         behind_ms: int = 0,
         sent: Ranges | None = None,
         has_all: bool = False,
+        filters: Filters | None = None,
     ) -> bytes:
         """Return this device's claim; see `Claim`."""
         state: Final = "active" if self.active else "standby"
-        return _encode(Claim(state, connected, behind_ms, sent or {}, has_all))
+        return _encode(Claim(state, connected, behind_ms, sent or {}, has_all, filters))
 
     def resign(self, sent: Ranges | None = None) -> bytes:
         """Return this device's last claim, after which another one takes over at once."""

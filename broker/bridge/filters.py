@@ -8,7 +8,7 @@ Mosquitto does.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
 from flockmq.broker.mesh.limits import RETAINED_ENTRIES_MAX
@@ -18,7 +18,7 @@ from flockmq.broker.topic_names import topic_matcher, unfit_character
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["BridgeFilters", "Filter", "never_crosses", "without_covered"]
+__all__ = ["BridgeFilters", "Filter", "Filters", "never_crosses", "without_covered"]
 
 TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
 """Topics in the cache. While the broker is away, all retained ones are looked up each second, and a topic that is not
@@ -35,6 +35,10 @@ class Filter(NamedTuple):
     """Whether the foreign broker keeps the newest one on each topic, though the mesh does not."""
     keep_s: float = 0.0
     """How long messages of any QoS wait for the foreign broker; 0: only those of QoS 1 do, as long as there is room."""
+
+
+Filters: TypeAlias = tuple[frozenset[Filter], frozenset[Filter]]
+"""Those of `in`, and of `out`."""
 
 
 class _Crossing(NamedTuple):
@@ -67,6 +71,8 @@ class BridgeFilters:
     ) -> None:
         self.inward = inward
         self.outward = outward
+        self.both: Filters = frozenset(inward), frozenset(outward)
+        """For comparing with those of another gateway."""
         self._is_internal = is_internal
         self._enters = [topic_matcher(matched_filter(each.topic_filter)) for each in inward]
         self._leaves = [(topic_matcher(each.topic_filter), each) for each in outward]
@@ -94,6 +100,11 @@ class BridgeFilters:
         """Return whether a message waits in the delivery log until the broker has it."""
         crossing = self._look_up(topic)
         return bool(crossing.keep_s or (qos and crossing.qos))
+
+    def is_logged_in(self, topic: str, qos: int, *, is_kept: bool) -> bool:
+        """Return whether a message waits in the backlog with `keep`, or else in the one without."""
+        crossing = self._look_up(topic)
+        return is_kept if crossing.keep_s else bool(qos and crossing.qos and not is_kept)
 
     def is_two_way(self, topic: str) -> bool:
         """Return whether a topic crosses in both directions."""

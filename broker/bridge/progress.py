@@ -7,13 +7,16 @@ that has never heard another one says nothing, so it costs the mesh nothing.
 Decides: in doubt, a message is repeated. A range never reaches beyond a run (`log/runs.py`), so it has nothing that its
 gateway has missed. A gateway tells only what it has sent itself. A claim counts only for messages that were here before
 it, so a false one takes nothing from the future; and each message that is left out is counted for the claim's device.
+If its gateway has other filters, it counts only for messages that these match.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from flockmq.broker.bridge.filters import BridgeFilters
 from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
 from flockmq.broker.bridge.sent_clocks import STREAMS_MAX, Ranges, SentClocks
 from flockmq.broker.log.runs import ALONE
@@ -21,6 +24,9 @@ from flockmq.broker.mesh.wire.pieces import is_large
 from flockmq.broker.topics import classify
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq.broker.bridge.filters import Filter
     from flockmq.broker.log.entry import Entry
 
 __all__ = ["Progress", "stream_of"]
@@ -29,6 +35,8 @@ UNTOLD_MAX: Final = 200
 """Messages after which the others have been told. If this gateway dies, they repeat these, and those in flight."""
 OTHERS_MAX: Final = 8
 """Gateways whose ranges are remembered, those that were heard last; more than one is unusual."""
+FILTERS_MAX: Final = 1_000
+"""Of a gateway with other filters; checking a topic then takes up to 1 ms. What only further ones match is repeated."""
 
 
 def stream_of(entry: Entry, *, is_kept: bool) -> str:
@@ -43,6 +51,8 @@ class _Other:
 
     def __init__(self) -> None:
         self.sent = SentClocks()
+        self.filters: BridgeFilters | None = None
+        """None unless it has said that they differ from this gateway's."""
         self.heard: dict[str, int] = {}
         """By stream: where the log ended when it was last named."""
 
@@ -92,12 +102,20 @@ class Progress:
         if len(other.heard) > STREAMS_MAX:
             other.heard = {name: end for name, end in other.heard.items() if name in other.sent}
 
+    def on_filters(self, device: str, outward: Iterable[Filter], *, differ: bool) -> None:
+        """Note the `out` filters in the claim that `on_claim` has just got."""
+        filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
+        self._others[device].filters = filters
+
     def leave_to_another(self, entry: Entry, *, is_kept: bool) -> bool:
         """Return whether another gateway has reported a message, and count it then."""
         stream = stream_of(entry, is_kept=is_kept) if self._others else ""
         for device, other in self._others.items():
             was_here = entry.position < other.heard.get(stream, 0)
-            if was_here and other.sent.includes(stream, entry.clock):
+            if not was_here or not other.sent.includes(stream, entry.clock):
+                continue
+            theirs = other.filters
+            if theirs is None or theirs.is_logged_in(entry.topic, entry.qos, is_kept=is_kept):
                 self.left_to[device] += 1
                 return True
         return False

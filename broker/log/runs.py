@@ -29,8 +29,6 @@ __all__ = ["ALONE", "Runs"]
 
 ALONE: Final = 0
 """The run of a message that says nothing about others."""
-_OWN: Final = 1
-"""A device misses none of its own messages."""
 
 
 class Runs:
@@ -46,6 +44,8 @@ class Runs:
         self._incarnation = incarnation
         self._runs: dict[Stream, tuple[int, int, int]] = {}
         """Incarnation, first and last bundle. The mesh limits its streams."""
+        self._own_run = 1
+        """Of its own messages, of which it misses only large ones that it cannot join."""
         self._arrived = 0, ALONE
         """Incarnation and run of the messages that are being routed."""
 
@@ -53,6 +53,7 @@ class Runs:
         """Note an event of the mesh, before its messages are routed."""
         if isinstance(event, Gap):
             self._runs.pop((event.origin, event.lane), None)
+            self._own_run += event.origin == self._device
         elif isinstance(event, Deliver) and event.rebuild:
             self._arrived = 0, ALONE  # of history, only the new retained values are routed
         elif isinstance(event, Deliver):
@@ -62,8 +63,10 @@ class Runs:
 
     def stamp(self, entry: Entry) -> None:
         """Fill in incarnation and run of a message that is being routed."""
-        is_own = entry.origin == self._device
-        entry.incarnation, entry.run = (self._incarnation(), _OWN) if is_own else self._arrived
+        if entry.origin == self._device:
+            entry.incarnation, entry.run = self._incarnation(), self._own_run
+        else:
+            entry.incarnation, entry.run = self._arrived
         if entry.retained and wall_ms_of(entry.clock) > entry.at_ms + CLOCK_BACK_MS:
             entry.run = (
                 ALONE  # it exceeds a value from the future, so later messages have lower clocks

@@ -293,6 +293,30 @@ def test_gateway_that_stands_by_sends_what_the_active_one_never_got(tmp_path, mo
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
+def test_gateways_with_different_filters_say_so_and_lose_nothing(tmp_path, monkeypatch):
+    async def scenario():
+        async with site_without_hub(tmp_path) as site:
+            site.cables["a"].mend()
+            active = await site.start("a", PLAIN)
+            await until(lambda: bridge(active).state == "active", "the first gateway")
+            standby = await site.start("b", (*PLAIN, Filter("more/#", 1)))
+            site.cables["b"].mend()
+            for node, other in ((active, "b"), (standby, "a")):
+                words = f"{other} has other filters"
+                await until(lambda n=node, w=words: w in bridge(n).last_failure, "the warning")
+            for topic in ("out/x", "more/x", "out/x"):
+                await active.publish(topic, b"1", qos=1)
+            await until(lambda: bridge(standby).counters.get("out_by_a"), "the report")
+            monkeypatch.setattr(outward, "PASSED_OVER_MS", 0)
+            await until(lambda: site.received("more/x"), "what only the second one has")
+            await site.stop(standby)
+            await site.start("b", PLAIN)
+            await until(lambda: not bridge(active).last_failure, "the end of the warning")
+
+    asyncio.run(scenario())
+
+
 @pytest.mark.parametrize(
     ("filters", "words"),
     [

@@ -282,8 +282,13 @@ def test_messages_of_a_damaged_block_are_named_and_do_not_wait_for_ever(damaged)
 
 @pytest.mark.parametrize(
     "fields",
-    [b'"behind_ms":-1', b'"sent":{"%s":[[1,2]]}' % (b"x" * 1_000), b'"sent":{"x":[[1]]}'],
-    ids=["negative", "long name", "half a range"],
+    [
+        b'"behind_ms":-1',
+        b'"sent":{"%s":[[1,2]]}' % (b"x" * 1_000),
+        b'"sent":{"x":[[1]]}',
+        b'"filters":[[[[]]],[]]',
+    ],
+    ids=["negative", "long name", "half a range", "no filter"],
 )
 def test_absurd_claim_is_counted(fields):
     claims = Claims("a", 0)

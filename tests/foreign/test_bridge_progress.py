@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from flockmq.broker.bridge import sent_clocks
+from flockmq.broker.bridge.filters import Filter
 from flockmq.broker.bridge.progress import OTHERS_MAX, UNTOLD_MAX, Progress, stream_of
 from flockmq.broker.bridge.sent_clocks import WIDEST, SentClocks
 from flockmq.broker.log.entry import Entry
@@ -66,6 +67,36 @@ def test_short_gap_in_a_kept_stream_is_left_to_the_other_gateway(pair):
     assert len(ranges) == 2
     assert standby.unsent() == [4, 5, 9]
     assert standby.progress.left_to == {"a": 6}
+
+
+def test_own_large_message_that_is_not_joined_is_left_to_the_other_gateway():
+    active, standby = Gateway("x"), Gateway("b")
+    standby.get(1, 2, 3)
+    active.get(1)
+    active.runs.on_event(Gap("x", lane_of(2, kept=True), (1, 1), (1, 2)))
+    active.get(3)
+    active.send()
+    standby.hear(active)
+    assert standby.unsent() == [2]
+
+
+@pytest.mark.parametrize(
+    ("theirs", "unsent"),
+    [
+        (Filter("#", 1, keep_s=60), []),
+        (Filter("t", 1), [1]),
+        (Filter("other", 1, keep_s=60), [1]),
+        (Filter("(/#/+[\0", -1, keep_s=-1), [1]),
+    ],
+)
+def test_claim_counts_only_for_what_its_gateway_logs_in_that_backlog(pair, theirs, unsent):
+    active, standby = pair
+    for gateway in pair:
+        gateway.get(1)
+    active.send()
+    standby.hear(active)
+    standby.progress.on_filters("a", [theirs], differ=True)
+    assert standby.unsent() == unsent
 
 
 def test_value_that_comes_as_history_begins_no_range(pair):

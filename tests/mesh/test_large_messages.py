@@ -177,6 +177,8 @@ def test_message_whose_pieces_have_left_the_log_is_requested_if_it_is_retained(m
     assert payloads(network, "c") == []
     assert network.retained("c") == {"r": LARGE}
     assert counter(network, "c", "large_incomplete") == 2
+    first, second = network.devices["c"].gaps  # so a gateway does not report them as sent
+    assert (first.origin, first.after, first.upto) == ("a", (0, 0), second.after)
 
 
 def test_requests_for_a_value_that_no_device_has_end_in_a_pause():

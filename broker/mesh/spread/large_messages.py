@@ -1,14 +1,14 @@
 """Decides which messages may be large, and joins their pieces, whose bundles follow each other in a stream.
 
 The log holds all kept bundles anyway, so nothing else is stored until the last piece arrives. If the log has lost one
-by then, so is the message.
+by then, so is the message, and that is reported as a gap.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq.broker.mesh.events import MessageTooLong
+from flockmq.broker.mesh.events import Gap, MessageTooLong
 from flockmq.broker.mesh.limits import (
     LARGE_MESSAGE_BYTES_MAX,
     MESSAGE_BYTES_MAX,
@@ -55,6 +55,7 @@ def join_pieces(
     """
     header = stored.header
     incarnation, sequence = header.position
+    after = upto = START
     try:
         place, total, _ = read_piece(payload)
         before, last = sequence - place - 1, sequence - place - 1 + total
@@ -63,6 +64,7 @@ def join_pieces(
         if in_order and sequence < last:
             return None
         if in_order:
+            after, upto = state.kept[header.stream].large
             state.kept[header.stream].large = (START, START)
         bundles = state.log.encoded(header.stream, (incarnation, before), (incarnation, last))
         if not in_order and len(bundles) < total:
@@ -70,6 +72,10 @@ def join_pieces(
         return join(read_pieces(bundles))
     except BundleInvalid:
         state.counters["large_incomplete"] += 1
+        if (
+            upto == header.position
+        ):  # otherwise its first piece was in a gap, or before this device joined
+            state.events.append(Gap(header.origin, header.lane, after, upto))
         return None
 
 
