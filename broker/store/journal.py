@@ -6,8 +6,8 @@ records behind a gap are found again, but they are marked, since changes before 
 
 Zeros are written ahead, and the next records overwrite them. Otherwise the file system would have to note with each
 sync that the file has grown, which takes three more blocks on ext4. So there may be zeros at the end, and after a power
-cut also where something was not synced. Any other gap is damage. No more zeros follow if the last ones were used up
-without a sync, since the file grows between any two syncs then.
+cut also where something was not synced. Any other gap is damage. No zeros are written while the records between two
+syncs are longer than those would be, since the file grows anyway then.
 
 Layout: 8 bytes `flockmq1`, u32 last checksum of the previous file (0: none); then records, each u32 length, u32
 checksum (CRC-32 of the record, starting from the checksum before it), record. Big-endian.
@@ -75,7 +75,9 @@ class Journal:
         """Where the zeros end that were written last."""
         self._synced_bytes = 0
         self._syncs = 0
-        """How often it was synced since zeros were written."""
+        """How often it was synced since zeros were last due."""
+        self._due_bytes = 0
+        """Its size then."""
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
 
     @property
@@ -142,9 +144,12 @@ class Journal:
         """Write zeros behind the last record, up to the end of a page. On a full disk there are fewer, or none."""
         ahead = min(self._syncs * AHEAD_BYTES_PER_SYNC, AHEAD_BYTES_MAX)
         ahead += -(self.size_bytes + ahead) % PAGE_BYTES
-        self._file_bytes, self._syncs = self.size_bytes, 0
-        with contextlib.suppress(OSError):
-            self._file_bytes += _write(self._file, bytes(ahead), self.size_bytes)
+        is_useful = self.size_bytes - self._due_bytes < self._syncs * AHEAD_BYTES_PER_SYNC
+        self._file_bytes = self._due_bytes = self.size_bytes
+        self._syncs = 0
+        if is_useful:
+            with contextlib.suppress(OSError):
+                self._file_bytes += _write(self._file, bytes(ahead), self.size_bytes)
 
 
 def sync_directory(path: Path) -> None:

@@ -57,7 +57,8 @@ def encode_record(changes: Changes, sessions: SessionChanges | None) -> tuple[by
         whole, binding, steps, log = sessions
         if steps and (expiries := _expiries(steps)) is not None:
             steps = [change for change in steps if change[0] != "expires"]
-        known = whole, binding, steps
+        if whole or steps or expiries or log is None:
+            known = whole, binding, steps
     if log is not None or expiries:
         changes = _Changes(*astuple(changes))
         if expiries:
@@ -116,11 +117,12 @@ def decode_record(record: bytes) -> tuple[Changes, SessionChanges | None]:
         sessions.changes.extend(
             ("expires", (session, *values)) for session, values in changes.expiries.items()
         )
-        if changes.lz4:
-            try:
-                plain = lz4.block.decompress(changes.lz4, dict=_dictionary(changes))
-            except lz4.block.LZ4BlockError as error:
-                raise ValueError(error) from None
-            changes.log = _decode_log(plain)
-        sessions = sessions._replace(log=changes.log and LogChanges(*changes.log))
+    if changes.lz4:
+        try:
+            changes.log = _decode_log(lz4.block.decompress(changes.lz4, dict=_dictionary(changes)))
+        except lz4.block.LZ4BlockError as error:
+            raise ValueError(error) from None
+    if changes.log is not None:
+        sessions = sessions or SessionChanges(whole=False, binding=False, changes=[])
+        sessions = sessions._replace(log=LogChanges(*changes.log))
     return changes, sessions

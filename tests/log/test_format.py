@@ -9,6 +9,7 @@ from msgspec.structs import astuple
 from flockmq.broker.bridge.gaps import Gaps
 from flockmq.broker.log.entry import decode_entries
 from flockmq.broker.log.losses import Cause
+from flockmq.broker.store.records import decode_record
 from tests.log.logs import Stored
 
 STORED = Path(__file__).parent.parent / "data" / "delivery-log"
@@ -57,3 +58,15 @@ def test_gaps_of_a_bridge_are_read_after_a_kill(tmp_path, notes, found):
     with Stored(tmp_path) as stored:
         gaps = Gaps(stored.log, stored.reader(), None, None)
         assert [astuple(each.missed) for each in gaps.all] == found
+
+
+def test_record_whose_entries_refer_to_its_own_bundles_is_read():
+    record = (
+        "92de0002a36f776e919405920101c40168c42061207061796c6f6164207468617420697320686572"
+        "65206f6e6c79206f6e6365a36c7a34c42e43000000ff009291c437919f0102c40101a174c4202f00"
+        "0df00501a16103c200c400c200000081a3656e64c40102c0"
+    )
+    changes, sessions = decode_record(bytes.fromhex(record))
+    (entry,) = decode_entries(*sessions.log.batches)
+    assert (entry.topic, entry.payload) == ("t", changes.own[0].body)
+    assert sessions.log.values == {"end": b"\2"}

@@ -13,6 +13,7 @@ from flockmq.broker.errors import StoreFailed
 from flockmq.broker.mesh.events import Changes, OwnBundle
 from flockmq.broker.mesh.retained.retained_map import Entry
 from flockmq.broker.mqtt.limits import MIB
+from flockmq.broker.store.journal import Journal
 from flockmq.broker.store.store import CHECKPOINT_S, JOURNAL_BYTES_MIN, Store
 from tests.power import Disk, FullDisk
 from tests.store.state import boot, journals
@@ -174,3 +175,19 @@ def test_save_tries_a_checkpoint_on_a_full_disk_to_report_that(tmp_path, monkeyp
         store.commit(Changes(own=[OwnBundle(3, (1, 1), b"h", bytes(90_000))]))
         with pytest.raises(StoreFailed, match="cannot be written"):
             store.save()
+
+
+@pytest.mark.parametrize(("between_syncs", "grows"), [(1, range(1, 10)), (100, range(20, 21))])
+def test_zeros_are_written_ahead_only_if_they_spare_syncs_a_longer_file(
+    tmp_path, between_syncs, grows
+):
+    written, sizes = Journal(tmp_path / "journal", 1), set()
+    written.start(0)
+    for _ in range(20):
+        for _ in range(between_syncs):
+            written.append(b"x" * 200)
+        written.begin_sync()
+        sizes.add(written.path.stat().st_size)
+    written.close()
+    assert len(sizes) in grows
+    assert written.path.read_bytes().endswith(b"\0") is (between_syncs == 1)

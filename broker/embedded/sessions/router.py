@@ -195,7 +195,7 @@ class Router:
                     if not is_history:
                         flags = qos << 1 | retained | expires
                         self.shares.offer(session, flags, field, payload, properties, source)
-                elif isinstance(session, Tap):
+                elif not isinstance(session, Reader):
                     readers.append(session)
                 elif session.wants(topic, qos, via) and classify(topic).route is not Route.UNICAST:
                     readers.append(session)  # calls are of no use later
@@ -250,7 +250,7 @@ class Router:
         """Log a message for readers, and give it to the taps of other devices' sessions."""
         readers: list[Reader] = []
         for taker in takers:
-            if not isinstance(taker, Tap):
+            if isinstance(taker, Reader):
                 readers.append(taker)
             elif is_of_mesh and entry.qos and (reader := taker.take(copy(entry))) is not None:
                 readers.append(reader)
