@@ -14,10 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import subprocess
 import sys
 import tempfile
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -32,7 +33,7 @@ from flockmq.broker.store.commits import Durability
 from flockmq.broker.store.store import Store
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+    from collections.abc import AsyncIterator, Iterator
 
 COUNT: Final = 3_000
 PAUSE_S: Final = 0.002
@@ -50,10 +51,10 @@ class _Subscriber(asyncio.Protocol):
         self.arrived_s: list[float] = []
         self._parser, self._has_more = packets.PacketParser(), asyncio.Event()
 
-    async def connect(self, port: int, name: str) -> None:
+    async def connect(self, port: int) -> None:
         loop = asyncio.get_running_loop()
         self.transport, _ = await loop.create_connection(lambda: self, "127.0.0.1", port)
-        self.transport.write(packets.encode_connect(name, 0, clean_session=False))
+        self.transport.write(packets.encode_connect("reader", 0, clean_session=False))
         self.transport.write(packets.encode_subscribe(1, [("t/#", 1)]))
 
     def data_received(self, data: bytes) -> None:
@@ -88,51 +89,52 @@ def _message(noise: Random, number: int) -> tuple[str, str]:
     return f"t/{number % 100}", noise.randbytes(10).hex().ljust(100)
 
 
-def _hub_settings(folder: str, port: int) -> Path:
-    path = Path(folder, "mosquitto.conf")
-    path.write_text(
-        f"listener {port} 127.0.0.1\nallow_anonymous true\nset_tcp_nodelay true\nlog_dest none\n"
-    )
-    return path
+@contextmanager
+def _mosquitto() -> Iterator[int]:
+    """Yield its port. What it writes is added to this process's counts once it has ended."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    with tempfile.NamedTemporaryFile("w") as settings:
+        settings.write(f"listener {port} 127.0.0.1\nallow_anonymous true\n")
+        settings.write("set_tcp_nodelay true\nlog_dest none\n")
+        settings.flush()
+        with subprocess.Popen(["mosquitto", "-c", settings.name]) as hub:
+            try:
+                yield port
+            finally:
+                hub.terminate()
 
 
 @asynccontextmanager
-async def _site(gateways: str) -> AsyncIterator[tuple[Node, _Subscriber]]:
-    """Start two nodes and a Mosquitto. Yields the node that publishes, and the subscriber."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+async def _site(gateways: str, port: int) -> AsyncIterator[tuple[Node, _Subscriber]]:
+    """Start two nodes. Yields the one that publishes, and the subscriber."""
     bridge = BridgeAt("hub", "home", BrokerAddress("127.0.0.1", port), (), (Filter("t/#", 1),))
     with tempfile.TemporaryDirectory() as folder:
-        hub = await asyncio.create_subprocess_exec("mosquitto", "-c", _hub_settings(folder, port))
-        try:
-            a, b = nodes = [
-                Node(
-                    name,
-                    Store(Path(folder, name)),
-                    port=0,
-                    bridges=[bridge] * (name in gateways),
-                    durability=Durability.PROCESS,
-                )
-                for name in "ab"
-            ]
-            for node in nodes:
-                await node.start()
-            b.dial(Neighbour("a", "127.0.0.1", a.port))
-            await asyncio.sleep(1)
-            subscriber = _Subscriber()
-            await subscriber.connect(port if gateways else b.port, "reader")
-            await asyncio.sleep(7 if gateways else 1)  # one is active then, and the other silent
-            yield a, subscriber
-            for node in nodes:
-                await node.stop()
-            subscriber.transport.close()
-        finally:
-            hub.terminate()
-            await hub.wait()
+        a, b = nodes = [
+            Node(
+                name,
+                Store(Path(folder, name)),
+                port=0,
+                bridges=[bridge] * (name in gateways),
+                durability=Durability.PROCESS,
+            )
+            for name in "ab"
+        ]
+        for node in nodes:
+            await node.start()
+        b.dial(Neighbour("a", "127.0.0.1", a.port))
+        await asyncio.sleep(1)
+        subscriber = _Subscriber()
+        await subscriber.connect(port if gateways else b.port)
+        await asyncio.sleep(7 if gateways else 1)  # one is active then, and the other silent
+        yield a, subscriber
+        for node in nodes:
+            await node.stop()
+        subscriber.transport.close()
 
 
-async def _one_by_one(gateways: str) -> str:
-    async with _site(gateways) as (node, subscriber):
+async def _one_by_one(gateways: str, port: int) -> str:
+    async with _site(gateways, port) as (node, subscriber):
         noise, sent_s = Random(0), []
         before, traffic, began_s = _written_bytes(), _traffic_bytes(node), time.process_time()
         for number in range(COUNT):
@@ -151,8 +153,8 @@ async def _one_by_one(gateways: str) -> str:
     )
 
 
-async def _flood(gateways: str) -> str:
-    async with _site(gateways) as (node, subscriber):
+async def _flood(gateways: str, port: int) -> str:
+    async with _site(gateways, port) as (node, subscriber):
         noise, began_s, spent_s = Random(0), time.perf_counter(), time.process_time()
         for number in range(FLOOD_COUNT):
             if number % 100 == 0:
@@ -163,12 +165,13 @@ async def _flood(gateways: str) -> str:
     return f"{FLOOD_COUNT / taken_s:.0f} a second, {spent_s / FLOOD_COUNT * 1e6:.0f} us of processor time"
 
 
-async def main() -> None:
+def main() -> None:
     """Print the costs of one message."""
     for name, gateways in GATEWAYS.items():
-        sys.stdout.write(f"{name}: {await _one_by_one(gateways)}\n")
-        sys.stdout.write(f"{name}, flood: {await _flood(gateways)}\n")
+        for how, measure in (("", _one_by_one), (", flood", _flood)):
+            with _mosquitto() as port:
+                sys.stdout.write(f"{name}{how}: {asyncio.run(measure(gateways, port))}\n")
 
 
 if __name__ == "__main__":
-    asyncio.run(main())
+    main()

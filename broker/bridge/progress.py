@@ -109,8 +109,10 @@ class Progress:
 
     def leave_to_another(self, entry: Entry, *, is_kept: bool) -> bool:
         """Return whether another gateway has reported a message, and count it then."""
-        stream = stream_of(entry, is_kept=is_kept) if self._others else ""
         for device, other in self._others.items():
+            if not other.heard:
+                continue
+            stream = stream_of(entry, is_kept=is_kept)
             was_here = entry.position < other.heard.get(stream, 0)
             if not was_here or not other.sent.includes(stream, entry.clock):
                 continue

@@ -8,7 +8,9 @@ from contextlib import closing
 import pytest
 
 from flockmq.broker.embedded.sessions.session_journal import SessionChanges
-from flockmq.broker.mesh.events import Changes
+from flockmq.broker.log import entry as log_entry
+from flockmq.broker.log.stored import LogChanges
+from flockmq.broker.mesh.events import Changes, OwnBundle
 from flockmq.broker.mesh.retained.retained_map import Entry
 from flockmq.broker.mqtt.bodies import NEVER_S
 from flockmq.broker.store.store import Store
@@ -27,7 +29,7 @@ CLOCK = 1_800_000_000_000 << 16
 
 
 def kill_after_a_commit(directory):
-    """Store changes that MQTT 5 clients cause, without a checkpoint."""
+    """Store changes that the delivery log and MQTT 5 clients cause, without a checkpoint."""
     changes = Changes()
     changes.retain("plain", Entry(0, CLOCK, "a", b"1", 1))
     changes.retain("mqtt5", Entry(0, CLOCK, "a", b"2", 1, b"\x01\x01"))
@@ -42,6 +44,10 @@ def kill_after_a_commit(directory):
     ]
     with closing(Store(directory)) as store:
         store.boot()
+        for number, own in enumerate(([], [OwnBundle(5, (1, 1), b"head", b"body")]), 1):
+            logged = log_entry.Entry(number, 0, b"\1", "t", b"body", 1, "a", CLOCK)
+            log = LogChanges([log_entry.encode_entries([logged])])
+            store.commit(Changes(own=own), SessionChanges(False, False, [], log))
         store.commit(changes, SessionChanges(whole=False, binding=True, changes=sessions))
 
 
