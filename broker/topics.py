@@ -154,7 +154,7 @@ _UNRANKED, _DEVICE = Rank.NONE, "that device"
 _FLOCK_ROWS: Final[tuple[_Row, ...]] = (
     ("heartbeat/{device}", 0, False, _TREE, _TELEMETRY, 3_000, _UNRANKED, _DEVICE, "newest"),
     ("status/{device}", 1, True, _TREE, _CONTROL, 0, Rank.INCARNATION,
-     "that device; `lost` by a neighbour", "register, ranked by (incarnation, refutation)"),
+     "that device; `lost` by another", "register, ranked by (incarnation, refutation)"),
     ("obstacle/{device}/{id}", 1, False, _FLOOD, _URGENT, _PAYLOAD, _UNRANKED,
      _DEVICE, "set with removal, per observer"),
     ("count/{device}/{name}", 1, True, _TREE, _NORMAL, 0, _UNRANKED,
