@@ -93,23 +93,3 @@ def test_own_copy_of_an_example_comes_before_the_shipped_one(tmp_path):
         "def make(device, options):\n    return Lot()\n"
     )
     assert run(OWN_EXAMPLE, folder=tmp_path).stderr == ""
-
-
-@pytest.mark.slow
-def test_type_checkers_report_a_mistyped_name(tmp_path):
-    (tmp_path / "program.py").write_text("import flockmq\n\nflockmq.Nod\nflockmq.Node\n")
-    (tmp_path / "mypy.ini").write_text(
-        "[mypy]\nfollow_imports = silent\n"
-        "[mypy-flockmq.agent.*,flockmq.broker.*]\nfollow_imports = skip\n"  # a tenth of the time
-    )
-    done = subprocess.run(
-        [sys.executable, "-m", "mypy", "--cache-dir=/dev/null", "program.py"],
-        cwd=tmp_path,
-        env={"MYPYPATH": str(ROOT)},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    (error,) = [line for line in done.stdout.splitlines() if ": error:" in line]
-    assert "program.py:3" in error
-    assert '"Nod"' in error

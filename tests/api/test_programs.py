@@ -103,14 +103,16 @@ def test_web_service_shows_the_scan_of_the_lidar_and_takes_tasks_and_calls():
 
 
 @pytest.mark.slow
-def test_programs_of_the_manual_pass_a_strict_type_check_and_see_no_inner_names(tmp_path):
+def test_programs_of_the_manual_pass_a_strict_type_check_and_see_only_public_names(tmp_path):
     """`mypy` checks those in flockmq/examples with all other sources."""
     blocks = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
     for number, block in enumerate(
         each for each in blocks if "import flockmq" in each or "from flockmq" in each
     ):
         (tmp_path / f"program_{number}.py").write_text(block)
-    (tmp_path / "inner.py").write_text("import flockmq\n\nflockmq.Node('a').fault_switch\n")
+    (tmp_path / "inner.py").write_text(
+        "import flockmq\n\nflockmq.Node('a').fault_switch\nflockmq.Nod\n"
+    )
     done = subprocess.run(
         [
             sys.executable,
@@ -126,5 +128,6 @@ def test_programs_of_the_manual_pass_a_strict_type_check_and_see_no_inner_names(
         text=True,
         check=False,
     )
-    (error,) = [line for line in done.stdout.splitlines() if ": error:" in line]
-    assert error.startswith('inner.py:3: error: "Node" has no attribute "fault_switch"')
+    inner, mistyped = [line for line in done.stdout.splitlines() if ": error:" in line]
+    assert inner.startswith('inner.py:3: error: "Node" has no attribute "fault_switch"')
+    assert mistyped.startswith('inner.py:4: error: Module has no attribute "Nod"')

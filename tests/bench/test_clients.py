@@ -10,7 +10,7 @@ from bench.common.processes import program
 from bench.common.targets import TARGETS
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.skipif(program("mosquitto_pub") is None, reason="needs mosquitto-clients")
 def test_clients_of_all_brokers_get_every_message():
     found = asyncio.run(clients.run(quick=True)).json()

@@ -28,6 +28,7 @@ def test_idle_measures_two_fleets():
     assert found["ratios"]["core_percent"] >= 0
 
 
+@pytest.mark.long
 def test_watched_measures_one_page_and_several():
     found = asyncio.run(watched.run(quick=True)).json()
     assert found["problems"] == []

@@ -12,7 +12,7 @@ from bench.common.targets import TARGETS
 from flockmq.broker.mqtt import packets
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_every_version_of_mqtt_delivers_every_message():
     found = asyncio.run(mqtt5.run(quick=True)).json()
     assert found["problems"] == []

@@ -11,7 +11,7 @@ import pytest
 
 from flockmq.agent.demo.plan import DEVICES
 from flockmq.version import source_version
-from tests.docker.fleet import ROOT, remains_of, started, why_docker_is_unusable
+from tests.docker.fleet import ROOT, started, why_docker_is_unusable
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(300)]
 
@@ -360,5 +360,7 @@ def test_state_is_kept_until_the_volumes_are_removed(fleet):
         lambda after: all(after[name] > before[name] for name in DEVICES),
         "all are in a later incarnation",
     )
+    volumes = {f"{os.environ['COMPOSE_PROJECT_NAME']}_{name}" for name in DEVICES}
+    assert volumes <= set(fleet.run("docker volume ls --quiet").split())
     fleet.run("docker compose --profile '*' down --volumes")
-    assert remains_of(os.environ["COMPOSE_PROJECT_NAME"]) == []
+    assert volumes.isdisjoint(fleet.run("docker volume ls --quiet").split())

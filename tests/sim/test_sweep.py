@@ -47,6 +47,7 @@ def test_rare_event_happens(name):
     pytest.fail(f"{name} never happened")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", PLANTS)
 def test_known_bug_is_found(name):
     plant = PLANTS[name]
