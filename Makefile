@@ -25,7 +25,7 @@ help:
 	@echo "make fuzz      100,000 malformed MQTT packets, then coverage-guided bytes into the mesh, for FUZZ_SECONDS (300)"
 	@echo "make test      lint, types and the tests that are quick; about five minutes on two cores"
 	@echo "make test-all  the same and the slow tests"
-	@echo "make test-long the remaining seeds, rounds and cases; before a release"
+	@echo "make test-long the remaining seeds, rounds and cases, and others' tools; before a release"
 	@echo "make arm64     a device on an emulated arm64 Debian; 90 seconds"
 	@echo "make sweep     simulated fleets under faults, seed after seed, until Ctrl-C or SWEEP_SECONDS"
 	@echo "make check     lint and types only"
@@ -95,6 +95,9 @@ tests: develop
 
 test-long: develop
 	$(BIN)/pytest $(PARALLEL) -m long
+	tools/check_upgrade.sh -q -m long
+	tools/check_sklearn.sh -q
+	tools/check_tritonclient.sh -q
 
 arm64: develop
 	tools/check_arm64.sh

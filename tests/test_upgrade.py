@@ -53,7 +53,9 @@ def publish(port, *options):
     run("mosquitto_pub", "-p", port, "-q", 1, *options)
 
 
-@pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0"])
+@pytest.mark.parametrize(
+    "release", ["0.1.0", pytest.param("0.2.0", marks=pytest.mark.long), "0.3.0"]
+)
 def test_nothing_is_lost_by_an_upgrade_and_on_the_way_back(tmp_path, release):
     def check(port):
         """Check what the device keeps for longer than a start."""

@@ -9,7 +9,7 @@ pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
 from bench.benchmarks import cameras
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_four_cameras_have_one_worker():
     found = asyncio.run(cameras.run(quick=True)).json()
     assert found["problems"] == []

@@ -27,7 +27,7 @@ def recordings():
     }
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_taught_exercises_are_recognised(monkeypatch):
     monkeypatch.setattr(learn, "recordings", recordings)
     found = asyncio.run(learn.run(quick=True)).json()

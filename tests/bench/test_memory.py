@@ -39,7 +39,7 @@ def test_files_count_as_files(tmp_path):
         assert memory_of([os.getpid()]).files_mb > SIZE / 1e6
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_device_and_bare_programs_are_measured():
     found = asyncio.run(memory.run(quick=True)).json()
     assert found["problems"] == []

@@ -39,7 +39,7 @@ def test_chain_forwards_content_and_killed_device_resumes():
     assert found["systems"]["killed at half"]["chunks_sent_twice"] >= 0
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_retrained_layer_makes_a_small_delta():
     found = measured("delta")
     shares = {name: row["delta_over_full"] for name, row in found["systems"].items()}

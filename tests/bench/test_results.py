@@ -8,7 +8,7 @@ from bench.benchmarks import results
 from bench.common.targets import TARGETS
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_only_worse_versions_are_rolled_back():
     found = asyncio.run(results.run(quick=True)).json()
     assert set(found["ratios"]) == set(TARGETS["results"])

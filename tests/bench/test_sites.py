@@ -12,7 +12,7 @@ from bench.common.targets import TARGETS
 from tests.foreign.brokers import needs_mosquitto
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_junctions_hear_the_next_ones_in_other_sites():
     measured = simulate(CityPlan(4, 2, (0,), side=3), 8, 3)
     assert len(measured.asking) == 5

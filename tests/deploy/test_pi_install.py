@@ -126,7 +126,7 @@ def test_previous_version_returns_if_the_new_one_does_not_start(machine, tmp_pat
     assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq"))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_installer_says_if_the_previous_version_does_not_start_either(machine, tmp_path):
     done(machine.install(make_wheel(tmp_path, "1", refuses="run")))
     machine.set_service("activating")  # systemd starts it again and again

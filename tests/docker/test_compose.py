@@ -204,6 +204,7 @@ def test_disconnected_device_works_alone_and_synchronises_later(fleet):
         )
 
 
+@pytest.mark.long
 def test_revoked_device_cannot_link_until_it_has_a_new_identity(fleet):
     members = "docker compose exec authority flockmq fleet list --directory /ca"
     assert "device j-1-2: " in fleet.run(members)
@@ -241,6 +242,7 @@ def test_viewer_can_subscribe_from_the_host(fleet, tmp_path):
     assert len(done.stdout.splitlines()) == 5, done.stderr
 
 
+@pytest.mark.long
 def test_sixth_device_joins_without_restarting_others(fleet, fleets):
     _, six = fleets
     before = incarnations(fleet)

@@ -1,4 +1,4 @@
-"""Runs coroutine tests on uvloop, as devices do; the next tier, slow or long, repeats each on asyncio's own loop."""
+"""Runs coroutine tests on uvloop, as devices do; the long tests are the same on asyncio's own loop."""
 
 import asyncio
 import inspect
@@ -12,9 +12,9 @@ LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if inspect.iscoroutinefunction(metafunc.function):
         metafunc.fixturenames.append("loop_name")
-        later = [pytest.mark.long] if metafunc.definition.get_closest_marker("slow") else []
-        again = pytest.param("asyncio", marks=[pytest.mark.slow, *later])
-        metafunc.parametrize("loop_name", ["uvloop", again])
+        metafunc.parametrize(
+            "loop_name", ["uvloop", pytest.param("asyncio", marks=pytest.mark.long)]
+        )
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -36,6 +36,7 @@ def test_two_hundred_seeds_have_no_violations(first):
     assert set(done.never_happened) <= set(SELDOM)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SELDOM)
 def test_rare_event_happens(name):
     first = SELDOM[name].seed
