@@ -7,7 +7,7 @@ that has never heard another one says nothing, so it costs the mesh nothing.
 Decides: in doubt, a message is repeated. A range never reaches beyond a run (`log/runs.py`), so it has nothing that its
 gateway has missed. A gateway tells only what it has sent itself. A claim counts only for messages that were here before
 it, so a false one takes nothing from the future; and each message that is left out is counted for the claim's device.
-If its gateway has other filters, it counts only for messages that these match.
+It counts once its gateway has named its filters, and only for messages that these match.
 """
 
 from __future__ import annotations
@@ -51,8 +51,10 @@ class _Other:
 
     def __init__(self) -> None:
         self.sent = SentClocks()
+        self.has_named_filters = False
+        """It names them only while it hears another gateway, so its first claims may come without."""
         self.filters: BridgeFilters | None = None
-        """None unless it has said that they differ from this gateway's."""
+        """None unless they differ from this gateway's."""
         self.heard: dict[str, int] = {}
         """By stream: where the log ended when it was last named."""
 
@@ -104,13 +106,14 @@ class Progress:
 
     def on_filters(self, device: str, outward: Iterable[Filter], *, differ: bool) -> None:
         """Note the `out` filters in the claim that `on_claim` has just got."""
-        filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
-        self._others[device].filters = filters
+        other = self._others[device]
+        other.has_named_filters = True
+        other.filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
 
     def leave_to_another(self, entry: Entry, *, is_kept: bool) -> bool:
         """Return whether another gateway has reported a message, and count it then."""
         for device, other in self._others.items():
-            if not other.heard:
+            if not other.heard or not other.has_named_filters:
                 continue
             stream = stream_of(entry, is_kept=is_kept)
             was_here = entry.position < other.heard.get(stream, 0)

@@ -44,6 +44,7 @@ class Gateway:
     def hear(self, other):
         ranges = other.progress.tell(everything=True)
         self.progress.on_claim(other.name, ranges, len(self.entries) + 1)
+        self.progress.on_filters(other.name, (), differ=False)
         return ranges
 
     def unsent(self):
@@ -97,6 +98,18 @@ def test_claim_counts_only_for_what_its_gateway_logs_in_that_backlog(pair, their
     standby.hear(active)
     standby.progress.on_filters("a", [theirs], differ=True)
     assert standby.unsent() == unsent
+
+
+def test_claim_counts_only_once_the_filters_of_its_gateway_are_known(pair):
+    """A gateway that has just started may hear the active one before that hears it, and so names its filters."""
+    active, standby = pair
+    for gateway in pair:
+        gateway.get(1)
+    active.send()
+    standby.progress.on_claim("a", active.progress.tell(everything=False), 2)
+    assert standby.unsent() == [1]
+    standby.progress.on_filters("a", (), differ=False)
+    assert standby.unsent() == []
 
 
 def test_value_that_comes_as_history_begins_no_range(pair):
@@ -160,6 +173,7 @@ def test_false_claim_takes_nothing_from_the_future_and_is_named_with_what_it_tak
     gateway.get(1, 2)
     stream = stream_of(gateway.entries[0], is_kept=True)
     gateway.progress.on_claim("liar", {stream: [(0, 2**63)]}, len(gateway.entries) + 1)
+    gateway.progress.on_filters("liar", (), differ=False)
     gateway.get(3, 4)
     honest.get(3)
     honest.send()
