@@ -33,7 +33,7 @@ __all__ = ["DeliveryLog"]
 logger = logging.getLogger(__name__)
 
 LOSSES_MAX: Final = 20
-"""Losses that are remembered, the latest. More do not fit on a screen."""
+"""Losses that are remembered, the latest; those of expired sessions go first. More do not fit on a screen."""
 LOSS_JOINED_MS: Final = 86_400_000
 """Losses of one reader for one cause count as one until a day has passed without any."""
 LOSSES_LOGGED_MS: Final = 60_000
@@ -142,11 +142,18 @@ class DeliveryLog:
                 messages, from_ms = messages + earlier.messages, earlier.from_ms
                 break
         else:
-            if len(self.losses) < LOSSES_MAX or now_ms - self.losses[0].at_ms > LOSSES_LOGGED_MS:
+            if cause is not Cause.EXPIRED and self._may_warn(now_ms):
                 logger.warning("%s %s loses messages: %s", kind, name, cause)
         self.losses.append(Loss(kind.value, name, messages, from_ms, to_ms, cause.value, now_ms))
-        del self.losses[:-LOSSES_MAX]
+        while len(self.losses) > LOSSES_MAX:
+            expired = (at for at, each in enumerate(self.losses) if each.cause == Cause.EXPIRED)
+            del self.losses[next(expired, 0)]
         self._has_lost = self.entries.is_changed = True
+
+    def _may_warn(self, now_ms: int) -> bool:
+        """Return whether there were few losses lately, apart from sessions that have expired."""
+        losses = [each for each in self.losses if each.cause != Cause.EXPIRED]
+        return len(losses) < LOSSES_MAX or now_ms - losses[0].at_ms > LOSSES_LOGGED_MS
 
     def follow_clock(self) -> None:
         """Correct the times of this run if the wall clock was set."""

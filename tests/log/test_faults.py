@@ -13,8 +13,9 @@ import pytest
 from flockmq.broker.embedded.sessions.session_journal import SessionChanges
 from flockmq.broker.errors import StoreFailed
 from flockmq.broker.log import clock, entries, segments
+from flockmq.broker.log.delivery_log import LOSSES_MAX, DeliveryLog
 from flockmq.broker.log.entry import decode_entries
-from flockmq.broker.log.losses import Cause
+from flockmq.broker.log.losses import Cause, Kind
 from flockmq.broker.mesh.events import Changes, OwnBundle
 from flockmq.broker.store import journal
 from flockmq.broker.store.database import Database
@@ -451,3 +452,20 @@ async def test_own_message_is_in_its_record_once_and_survives_a_cut_at_any_byte(
     path.write_bytes(data)
     with Stored(state) as stored:
         assert await drain(stored.reader()) == [0, 1, 2]
+
+
+def test_sessions_that_expire_push_out_no_other_loss_and_silence_none(caplog):
+    log = DeliveryLog()
+
+    def lose(names, cause):
+        for name in names:
+            log.lose(Kind.CLIENT, str(name), 1, (0, 0), cause)
+        return [each.name for each in log.losses]
+
+    lose(["first"], Cause.LOG_FULL)
+    lose(range(100), Cause.EXPIRED)
+    newest = map(str, range(102 - LOSSES_MAX, 100))
+    assert lose(["second"], Cause.LOG_FULL) == ["first", *newest, "second"]
+    assert [each.args[1] for each in caplog.records] == ["first", "second"]
+    others = lose(range(100), Cause.LOG_FULL)
+    assert others == lose(["late"], Cause.EXPIRED) == list(map(str, range(100 - LOSSES_MAX, 100)))
