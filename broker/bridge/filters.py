@@ -146,10 +146,8 @@ def without_covered(filters: Iterable[Filter]) -> list[Filter]:
 
 def _covers(wide: str, narrow: str) -> bool:
     """Return whether each topic that matches the second filter also matches the first."""
-    if wide.startswith("$") or narrow.startswith(
-        "$"
-    ):  # a shared subscription gets messages of its own
-        return wide == narrow
+    if wide.startswith("$") or narrow.startswith("$"):
+        return wide == narrow  # a shared subscription gets messages of its own
     left = iter(narrow.split("/"))
     for level in wide.split("/"):
         if level == "#":

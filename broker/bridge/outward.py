@@ -407,9 +407,8 @@ class Outward:
             if backlog.is_kept
             else kept.has_before(min(entry.position, plain.follows_kept_to))
         ):
-            return (
-                False  # one of these may be on its topic, from before its filter got or lost `keep`
-            )
+            # One of these may be on its topic, from before its filter got or lost `keep`.
+            return False
         backlog.take()
         topic, properties, is_present = entry.topic, entry.properties, False
         if entry.retained and not active:

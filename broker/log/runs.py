@@ -68,9 +68,8 @@ class Runs:
         else:
             entry.incarnation, entry.run = self._arrived
         if entry.retained and wall_ms_of(entry.clock) > entry.at_ms + CLOCK_BACK_MS:
-            entry.run = (
-                ALONE  # it exceeds a value from the future, so later messages have lower clocks
-            )
+            # It exceeds a value from the future, so later messages have lower clocks.
+            entry.run = ALONE
 
     def _run_of(self, header: Header, delivered: int) -> int:
         stream, is_kept = (header.origin, header.lane), header.lane & KEPT

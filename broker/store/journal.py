@@ -214,11 +214,9 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
         records.append(record.content)
         at, last = record.start + _RECORD.size + len(record.content), record.checksum
     end = at + _RECORD.size + _length_at(data, at)
-    behind = len(_UNWRITTEN) - 1  # what is behind the end of the file was not written either
-    if (
-        end > at + _RECORD.size
-        and _UNWRITTEN not in (data[at:] + bytes(behind))[: end - at + behind]
-    ):
+    # Zeros may begin in the record and go on behind it. What is behind the file's end was not written either.
+    reach = end - at + len(_UNWRITTEN) - 1
+    if end > at + _RECORD.size and _UNWRITTEN not in data[at : at + reach].ljust(reach, b"\0"):
         damage.append("its last record is damaged")
     else:
         torn = torn or bool(data[at:].strip(b"\0"))

@@ -199,9 +199,8 @@ class Store:
             last, damaged = self._apply_journals(self._database, paths)
             loaded = self._database.boot()
             self.log = StoredLog(self.log.segments, self._database.log_values, [])
-            self._remove_journals(
-                paths.values(), damaged
-            )  # not before all of the database was read
+            # Not before all of the database was read.
+            self._remove_journals(paths.values(), damaged)
             self._start_journal(last + 1)
         except BaseException:
             self._database.close()

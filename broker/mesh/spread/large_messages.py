@@ -72,9 +72,8 @@ def join_pieces(
         return join(read_pieces(bundles))
     except BundleInvalid:
         state.counters["large_incomplete"] += 1
-        if (
-            upto == header.position
-        ):  # otherwise its first piece was in a gap, or before this device joined
+        # Otherwise its first piece was in a gap, or came before this device joined.
+        if upto == header.position:
             state.events.append(Gap(header.origin, header.lane, after, upto))
         return None
 
