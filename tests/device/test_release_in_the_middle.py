@@ -84,20 +84,22 @@ def test_nothing_is_lost_through_a_device_of_the_release(release, tmp_path):
         assert received.payloads("large") == [LARGE[50:], LARGE[150:], LARGE[250:]]
         assert received.payloads("r") == [b"old", LARGE]
 
-        await until(lambda: ("end", b"") in client.received, "the last message at the old device")
+        last_ones = {HOURLY, SETTING, ("end", b"")}
+        await until(lambda: last_ones <= {*client.received}, "the last messages at the old device")
         assert [payload for topic, payload in client.received if topic == "small"] == small
         takes_large = release["RELEASE"] not in {"0.1.0", "0.2.0"}
         others = [each for each in client.received if each[0] not in {"small", "large"}]
         last = LARGE if takes_large else b""
-        assert others == [("r", b"old"), ("r", last), HOURLY, SETTING, ("end", b"")]
+        others.sort(key=lambda each: each[0])  # a value that comes by comparing maps may overtake
+        assert others == [("end", b""), HOURLY, SETTING, ("r", b"old"), ("r", last)]
         large = [payload for topic, payload in client.received if topic == "large"]
         assert large == (received.payloads("large") if takes_large else [])
         client.close()
 
         nodes.append(await start("c", tmp_path, [old]))
         await until(lambda: nodes[-1].retained_value("r") == LARGE, "the value at a newcomer")
-        assert nodes[-1].retained_value(HOURLY[0]) == HOURLY[1]
-        assert nodes[-1].retained_value(SETTING[0]) == SETTING[1]
+        for topic, value in (HOURLY, SETTING):
+            await until(lambda t=topic, v=value: nodes[-1].retained_value(t) == v, topic)
         earlier = SETTING[1].replace(b'"counter":3', b'"counter":2')
         await nodes[-1].publish(SETTING[0], earlier)
         await nodes[-1].publish("last", b"", qos=1)
