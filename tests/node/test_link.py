@@ -220,12 +220,12 @@ def test_neighbour_that_hangs_up_at_once_is_dialled_at_the_normal_rate():
 
         async def greet_and_hang_up(reader, writer):
             dialled.append(1)
-            await reader.readuntil(b"mesh-a")
-            writer.write(packets.encode_connack(0))
-            await reader.readexactly(2)
-            writer.write(packets.encode_suback(1, b"\0"))
-            await writer.drain()
-            writer.close()
+            with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
+                await reader.readuntil(b"mesh-a")
+                writer.write(packets.encode_connack(0))
+                await reader.readexactly(2)
+                writer.write(packets.encode_suback(1, b"\0"))
+                await writer.drain()
 
         server = await asyncio.start_server(greet_and_hang_up, "127.0.0.1", 0)
         dial = dialler("127.0.0.1", server.sockets[0].getsockname()[1], Owner())

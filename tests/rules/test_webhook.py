@@ -142,9 +142,10 @@ def test_alert_that_is_refused_does_not_delay_the_newest_for_long(monkeypatch):
 )
 def test_secret_in_the_address_is_in_no_problem(reply, problem):
     async def speak(reader, writer):
-        await reader.readuntil(b"}")  # closing with unread bytes would reset the connection
-        writer.write(reply)
-        writer.close()
+        # The last call may be cancelled before it has sent anything.
+        with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
+            await reader.readuntil(b"}")  # closing with unread bytes would reset the connection
+            writer.write(reply)
 
     async def story():
         listener = await asyncio.start_server(speak, "127.0.0.1", 0)
