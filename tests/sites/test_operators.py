@@ -133,9 +133,17 @@ def test_all_sites_end_on_one_value_and_the_others_are_told(operators, seed):
         assert {value_of(each) for each in heard} >= {each for each in told if each is not None}
 
 
-@pytest.mark.parametrize("seed", range(5))
-def test_all_sites_get_one_version_with_all_its_files(operators, seed):
+@pytest.mark.parametrize("seed", [19, 0, 1, 2, 12])
+def test_all_sites_get_one_version_with_all_its_files(operators, monkeypatch, seed):
     broker = Broker(seed)
+
+    async def to_thread(function, *arguments):
+        """Takes a random number of turns, but the same in each run."""
+        for _ in range(broker.random.choice((0, 10, 100, 1_000))):
+            await asyncio.sleep(0)
+        return function(*arguments)
+
+    monkeypatch.setattr(asyncio, "to_thread", to_thread)
 
     async def publish(package, identity):
         access = Access(broker, identity)

@@ -40,10 +40,12 @@ _LISTS: Final = "flock/v1/all/files/"
 """Below it, for each model: which files are there."""
 
 
-class _Listed(msgspec.Struct):
+class _Listed(msgspec.Struct, omit_defaults=True):
     """The files of a model at the backbone: number of parts by digest."""
 
     files: dict[str, Annotated[int, Meta(ge=1, le=CHUNKS_MAX)]] = {}
+    coming: list[str] = []
+    """Those whose operator has not finished. That version may still win, so only the next one but one deletes them."""
 
 
 class _Summary(msgspec.Struct):
@@ -80,7 +82,8 @@ async def publish_to_sites(
         lists = {
             topic: _listed(each) for topic, each in retained.items() if topic.startswith(_LISTS)
         }
-        before = lists.pop(f"{_LISTS}{draft.name}", {})
+        listed = lists.pop(f"{_LISTS}{draft.name}", _Listed())
+        before = listed.files
         topics = {site: model_topic(site=site, name=draft.name) for site in at.chosen}
         for site, topic in topics.items():
             at.signer.check_after(topic, after, _counter_within(site, retained, draft.name))
@@ -91,7 +94,7 @@ async def publish_to_sites(
         }
         contents = {each.sha256: each for each in next(iter(signed.values())).manifest.contents}
         now = {sha256: content.count for sha256, content in contents.items()}
-        await _list(client, draft.name, before | now)
+        await _list(client, draft.name, _Listed(before | now, sorted({*now, *listed.coming})))
         for sha256 in await _incomplete(client, now):
             data = await asyncio.to_thread(package.read_content, sha256)
             await _put(client, sha256, data, contents[sha256].chunk_bytes)
@@ -101,11 +104,13 @@ async def publish_to_sites(
                 remember, access.identity, each.manifest, each.data, package.folder
             )
         await at.publish({topic: each.payload for topic, each in signed.items()})
+        await _list(client, draft.name, _Listed(before | now))
         if at.are_all:
-            for sha256 in before.keys() - now.keys() - set().union(*lists.values()):
+            left = {each: before[each] for each in listed.coming if each in before} | now
+            for sha256 in set(before).difference(left, *(each.files for each in lists.values())):
                 for index in reversed(range(before[sha256])):
                     await client.publish(f"{FILES_PREFIX}{sha256}/{index}", b"", retained=True)
-            await _list(client, draft.name, now)
+            await _list(client, draft.name, _Listed(left))
     return [Published(draft.name, site, draft.version, counter) for site in topics]
 
 
@@ -118,17 +123,16 @@ def _counter_within(site: str, retained: Mapping[str, bytes], name: str) -> int:
     return summary.counters.get(name, 0)
 
 
-def _listed(payload: bytes) -> dict[str, int]:
+def _listed(payload: bytes) -> _Listed:
     try:
-        return msgspec.json.decode(payload, type=_Listed).files
+        return msgspec.json.decode(payload, type=_Listed)
     except ValueError:  # there is none
-        return {}
+        return _Listed()
 
 
-async def _list(client: Connection, name: str, files: dict[str, int]) -> None:
+async def _list(client: Connection, name: str, listed: _Listed) -> None:
     """Note which files of a model are at the broker."""
-    listed = msgspec.json.encode(_Listed(files))
-    await client.publish(f"{_LISTS}{name}", listed, retained=True)
+    await client.publish(f"{_LISTS}{name}", msgspec.json.encode(listed), retained=True)
 
 
 async def _incomplete(client: Connection, files: Mapping[str, int]) -> list[str]:
