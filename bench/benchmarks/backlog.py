@@ -126,9 +126,11 @@ def _payload(number: int) -> bytes:
 
 async def _publish(node: Node, first: int, count: int) -> None:
     for number in range(first, first + count):
-        node.publish_nowait(f"t/{number % TOPICS}", _payload(number), qos=1)
-        if number % AT_ONCE == AT_ONCE - 1:
-            await node.committed()
+        topic = f"t/{number % TOPICS}"
+        if number % AT_ONCE < AT_ONCE - 1:
+            node.publish_nowait(topic, _payload(number), qos=1)
+        else:  # this also waits until the node has noticed that a neighbour is cut off
+            await node.publish(topic, _payload(number), qos=1)
 
 
 async def _journal_bytes(folder: Path, sessions: int) -> float:
