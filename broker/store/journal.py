@@ -69,6 +69,8 @@ class Journal:
         self.size_bytes = 0
         self.uncounted_bytes = 0
         """Length of the longest record that does not count towards the limit of all journals."""
+        self.saved_bytes = 0
+        """What compression has saved. It counts towards all limits, since the changes are in memory without it."""
         self.checksum = 0
         """The checksum of the last record."""
         self._file_bytes = 0

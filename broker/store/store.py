@@ -330,7 +330,7 @@ class Store:
             journal = self._journals[-1]
             counted = 0
             for each in self._journals:  # one or two
-                counted += each.size_bytes - each.uncounted_bytes
+                counted += each.size_bytes + each.saved_bytes - each.uncounted_bytes
             if counted > JOURNAL_BYTES_MAX:
                 raise self._refuse(
                     record, f"{journal.path} is full, and {self._path} cannot be written"
@@ -347,7 +347,9 @@ class Store:
                 self._pending_sessions.merge(sessions)
                 if sessions.whole:
                     journal.uncounted_bytes = max(journal.uncounted_bytes, len(record))
-            self.crowded = journal.size_bytes > JOURNAL_BYTES_MIN
+                if sessions.log is not None and changes.own:
+                    journal.saved_bytes += max(0, sum(map(len, sessions.log.batches)) - len(record))
+            self.crowded = journal.size_bytes + journal.saved_bytes > JOURNAL_BYTES_MIN
 
     def _refuse(self, record: bytes, reason: str) -> StoreFailed:
         """Return the error for a record that was not written. After a long one, the next commits fail at once."""

@@ -10,6 +10,7 @@ import pytest
 from flockmq.broker.embedded.limits import Limits
 from flockmq.broker.embedded.sessions.session_journal import SessionChanges
 from flockmq.broker.errors import StoreFailed
+from flockmq.broker.log.stored import LogChanges
 from flockmq.broker.mesh.events import Changes, OwnBundle
 from flockmq.broker.mesh.retained.retained_map import Entry
 from flockmq.broker.mqtt.limits import MIB
@@ -87,6 +88,22 @@ def test_size_of_the_journals_is_limited_while_checkpoints_fail(tmp_path, monkey
             store.commit(Changes(clock_bound=1))
         # Each is a descriptor, and a checkpoint is tried every few seconds.
         assert len(journals(tmp_path)) == 2
+
+
+def test_compressed_entries_count_as_the_memory_that_they_take(tmp_path, monkeypatch):
+    """Or the log would run out of memory before the journals are full, and lose what is acknowledged."""
+    monkeypatch.setattr("flockmq.broker.store.store.JOURNAL_BYTES_MIN", 200_000)
+    monkeypatch.setattr("flockmq.broker.store.store.JOURNAL_BYTES_MAX", 500_000)
+    own = Changes(own=[OwnBundle(3, (1, 1), b"h", b"b")])
+    logged = SessionChanges(False, False, [], LogChanges([bytes(90_000)]))
+    with closing(Store(tmp_path)) as store:
+        store.boot()
+        for number in range(1, 7):
+            store.commit(own, logged)
+            assert store.crowded is (number > 2)
+        assert journals(tmp_path)[0].stat().st_size < 10_000
+        with pytest.raises(StoreFailed, match="is full"):
+            store.commit(own, logged)
 
 
 @pytest.mark.slow
