@@ -6,8 +6,9 @@ records behind a gap are found again, but they are marked, since changes before 
 
 Zeros are written ahead, and the next records overwrite them. Otherwise the file system would have to note with each
 sync that the file has grown, which takes three more blocks on ext4. So there may be zeros at the end, and after a power
-cut also where something was not synced. Any other gap is damage. No zeros are written while the records between two
-syncs are longer than those would be, since the file grows anyway then.
+cut also where something was not synced. Any other gap in a file is damage. No zeros are written while the records
+between two syncs are longer than those would be, since the file grows anyway then. A gap between two files is no
+damage: the new one may reach the disk before the end of the old one.
 
 Layout: 8 bytes `flockmq1`, u32 last checksum of the previous file (0: none); then records, each u32 length, u32
 checksum (CRC-32 of the record, starting from the checksum before it), record. Big-endian.
@@ -179,6 +180,8 @@ class JournalContent(NamedTuple):
     """What is missing."""
     torn: bool = False
     """Whether records are incomplete that were not synced before a power cut."""
+    follows_gap: bool = False
+    """Whether the previous journal lacks its last records."""
 
 
 def read_journal(path: Path, checksum: int | None) -> JournalContent:
@@ -193,18 +196,15 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
     """
     data = path.read_bytes()
     if len(data) < _HEAD.size:
-        return JournalContent([], 0, checksum)
+        return JournalContent([], 0, 0)  # no journal goes on from 0, so the next one follows a gap
     magic, previous = _HEAD.unpack_from(data)
     damage = []
     torn = not any(data[: _HEAD.size])
-    if torn:
-        checksum = None
-    elif magic != MAGIC:
+    if not torn and magic != MAGIC:
         damage.append("its first bytes are not those of a journal")
-    elif checksum not in (None, previous):
-        damage.append("the records before it are missing")
+    follows_gap = magic == MAGIC and checksum not in (None, previous)
     records: list[bytes] = []
-    unbroken = 0 if damage or torn else None
+    unbroken = 0 if damage or torn or follows_gap else None
     at, last = _HEAD.size, previous
     while record := _record_at(data, at, last) or _next_record(data, at):
         if record.start > at:
@@ -228,6 +228,7 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
         last,
         ", ".join(damage),
         torn,
+        follows_gap,
     )
 
 

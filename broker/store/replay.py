@@ -50,6 +50,8 @@ def replay(paths: Iterable[Path]) -> Replayed:
             found.damaged[path] = content.damage
         if content.torn:
             logger.info("%s ends with an incomplete record, as after a power cut", path)
+        if content.follows_gap:
+            logger.warning("the last records before %s are missing, as after a power cut", path)
         for number, record in enumerate(content.records):
             broken = broken or number >= content.unbroken
             try:

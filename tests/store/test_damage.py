@@ -115,19 +115,38 @@ def test_journal_that_was_cut_off_restores_what_came_before(tmp_path, caplog):
             assert not found.damaged
 
 
-def test_journal_after_an_incomplete_one_counts_like_records_behind_a_gap(tmp_path):
-    with closing(Store(tmp_path)) as store:
+def begin_checkpoint(folder):
+    """Store two turns before the start of a checkpoint and two after it, and return both journals."""
+    with closing(Store(folder)) as store:
         store.boot()
         for number in range(1, 5):
             store.commit(turn(number))
             if number == 2:
                 store._start_journal(store._journals[-1].number + 1)
-    first, second = journals(tmp_path)
-    first.write_bytes(written(first)[:-1])
+    return journals(folder)
+
+
+@pytest.mark.parametrize("zeros", [0, 4096])
+@pytest.mark.parametrize(("end", "left"), [(-20, [1]), (12, []), (0, [])])
+def test_power_cut_at_the_start_of_a_checkpoint_damages_no_journal(
+    tmp_path, caplog, end, left, zeros
+):
+    """The new journal has reached the disk before the end of the old one, so it counts like records behind a gap."""
+    first, second = begin_checkpoint(tmp_path)
+    first.write_bytes(written(first)[:end] + bytes(zeros))
     restored = boot(tmp_path)
-    assert [own.position[1] for own in restored.own] == [1, 3, 4]
-    assert restored.passed[("other", 3)] == (1, 1)
-    assert kept(tmp_path) == [f"{second.name}.damaged-1"]
+    assert [own.position[1] for own in restored.own] == [*left, 3, 4]
+    assert restored.passed.get(("other", 3)) == ((1, 1) if left else None)
+    assert kept(tmp_path) == []
+    assert f"the last records before {second} are missing" in caplog.text
+
+
+@pytest.mark.parametrize(("number", "at"), [(0, 60), (0, -9), (1, 0), (1, 9), (1, 60)])
+def test_of_two_journals_only_the_damaged_one_is_kept(tmp_path, number, at):
+    journal = begin_checkpoint(tmp_path)[number]
+    flip(journal, at % len(written(journal)))
+    boot(tmp_path)
+    assert kept(tmp_path) == [f"{journal.name}.damaged-1"]
 
 
 def test_journal_that_is_a_folder_is_kept(tmp_path):
