@@ -59,6 +59,21 @@ def test_large_message_arrives_once_and_in_order(qos):
         assert payloads(network, name) == [LARGE, b"small", LESS]
 
 
+@pytest.mark.parametrize(("age_ms", "first"), [(1_000, "small"), (4_000, "large")])
+def test_retained_value_overtakes_a_large_message_while_devices_join(age_ms, first):
+    """They compare their maps at once then. Its bundle is not delivered again, and other messages keep their order."""
+    network = Network("abc", [("a", "b"), ("b", "c")], latency_ms=(150, 150))
+    network.run(age_ms)
+    network.publish("a", "large", LARGE, qos=1)
+    network.publish("a", "small", b"value", qos=1, retained=True)
+    network.publish("a", "last", b"", qos=1)
+    network.run(3_000)
+    topics = [topic for _, _, topic, _, _ in network.devices["c"].received]
+    assert sorted(topics) == ["large", "last", "small"]
+    assert (topics[0], topics[-1]) == (first, "last")
+    assert counter(network, "c", "reconciled") == (first == "small")
+
+
 def test_large_message_arrives_over_links_that_lose_and_reorder_frames():
     network = row(loss=0.2, reorder=True)
     sent = [LARGE, OTHER, LESS]
