@@ -73,8 +73,8 @@ minute at boot takes no longer than that of a moment with many messages. Guess."
 JOURNAL_BYTES_MIN: Final = 4 * 1024 * 1024
 """Size of the journal at which a checkpoint is due before its time. Its changes take about as much memory."""
 JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Size that the journals can reach while checkpoints fail; beyond it commits fail. Descriptions of all MQTT sessions do
-not count: each follows a failed commit, and would make the next one fail as well. Guess."""
+"""Size that the journals can reach while checkpoints fail or lag; beyond it commits fail. Descriptions of all MQTT
+sessions do not count: each follows a failed commit, and would make the next one fail as well. Guess."""
 LONG_RECORD_BYTES: Final = 1024 * 1024
 RETRY_S: Final = 0.2
 """Between attempts to write a longer record. Encoding it in each turn would take a millisecond and more. Guess."""
@@ -332,9 +332,8 @@ class Store:
             for each in self._journals:  # one or two
                 counted += each.size_bytes + each.saved_bytes - each.uncounted_bytes
             if counted > JOURNAL_BYTES_MAX:
-                raise self._refuse(
-                    record, f"{journal.path} is full, and {self._path} cannot be written"
-                )
+                cause = f"the disk is too slow, or {self._path} cannot be written"
+                raise self._refuse(record, f"{journal.path} is full: {cause}")
             try:
                 journal.append(record)
             except OSError as error:

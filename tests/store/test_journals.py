@@ -106,6 +106,17 @@ def test_compressed_entries_count_as_the_memory_that_they_take(tmp_path, monkeyp
             store.commit(own, logged)
 
 
+def test_journals_that_outgrow_a_slow_checkpoint_name_the_slow_disk(tmp_path, monkeypatch):
+    monkeypatch.setattr("flockmq.broker.store.store.JOURNAL_BYTES_MAX", 50_000)
+    with closing(Store(tmp_path)) as store:
+        store.boot()
+        store.commit(Changes(own=[OwnBundle(3, (1, 1), b"h", bytes(90_000))]))
+        with pytest.raises(StoreFailed, match="the disk is too slow"):
+            store.commit(Changes(clock_bound=1))
+        store.checkpoint()
+        store.commit(Changes(clock_bound=1))
+
+
 @pytest.mark.slow
 def test_journal_has_room_after_a_description_of_all_sessions(tmp_path):
     """It follows a failed commit. If it made the next one fail, another one would follow, and so on."""
