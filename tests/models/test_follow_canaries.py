@@ -7,13 +7,14 @@ from contextlib import asynccontextmanager
 import msgspec
 import pytest
 
-from flockmq.agent.models.adopt import canary_gate
+from flockmq.agent.models.adopt import canary_gate, follower
 from flockmq.agent.models.adopt.acceptance import Acceptance
 from flockmq.agent.models.adopt.follower_context import FleetStatus
 from flockmq.agent.models.package.manifest import Rollout
 from flockmq.agent.signed import restorer
 from tests.identity.fleet import T_MS
 from tests.models.follow import (
+    DENSE,
     OTHER,
     TOPIC,
     Desk,
@@ -60,6 +61,49 @@ async def waiting(tmp_path, models):
         await begin(it, first)
         await waits(it, payload(second, 2))
         yield it
+
+
+def test_failure_stays_published_however_long_the_disk_takes_for_it(tmp_path, models, monkeypatch):
+    """The notice of a long trial is due while the failure is stored. Other devices must still learn of it."""
+    monkeypatch.setattr(follower, "NOTICE_S", 3_600.5)
+    bad = package(models, "2", OTHER, DENSE)  # its sample is another's
+
+    async def story():
+        loop, notices, stored = asyncio.get_running_loop(), [], asyncio.Event()
+        call_later = loop.call_later
+
+        def note(delay_s, *call, **options):
+            if delay_s == follower.NOTICE_S:
+                notices.append(call)
+            return call_later(delay_s, *call, **options)
+
+        async def slow_write(*_):
+            for callback, *arguments in notices:
+                callback(*arguments)
+            stored.set()
+
+        monkeypatch.setattr(loop, "call_later", note)
+        async with running_follower(tmp_path, models) as it:
+            monkeypatch.setattr(it.follower._late_writes, "write", slow_write)
+            it.follower.on_manifest(payload(bad, 1))
+            await until(stored.is_set, "the failure")
+            assert notices
+            assert it.states[-1] == ("2", "failed")
+
+    asyncio.run(story())
+
+
+def test_long_trial_is_reported(tmp_path, models, monkeypatch):
+    monkeypatch.setattr(follower, "NOTICE_S", 0.0)
+
+    async def story():
+        async with running_follower(tmp_path, models) as it:
+            await begin(it, first)
+            assert it.states == [("1", "waiting"), ("1", "active")]
+            assert it.statuses[0].reason == "it is being loaded and tested"
+
+    first = good(models)
+    asyncio.run(story())
 
 
 def test_waiting_for_canaries_is_no_warning(tmp_path, models, caplog):

@@ -336,9 +336,8 @@ class ModelFollower:
             await self._unless_replaced(self._files.fetch(accepted))
             await self._unless_replaced(self._canary_gate.wait(accepted))
         files = await self._unless_replaced(self._files.fetch(accepted))
-        text = "it is being loaded and tested"
         notice = asyncio.get_running_loop().call_later(
-            NOTICE_S, self._reporter.publish, accepted, "waiting", text, logging.INFO
+            NOTICE_S, self._report_long_trial, accepted, self.status
         )
         try:
             # This may be hours later, and the operator may have been revoked.
@@ -363,6 +362,12 @@ class ModelFollower:
         self._switcher.switch_to(accepted, version, usual_ns)
         if accepted.manifest.rollout.is_watched:
             self._reporter.publish(accepted, "watched")
+
+    def _report_long_trial(self, accepted: AcceptedManifest, before: ModelStatus | None) -> None:
+        """Say that a trial goes on, unless there is a newer status: that may be its failure, which others wait for."""
+        if self.status is before:
+            text = "it is being loaded and tested"
+            self._reporter.publish(accepted, "waiting", text, logging.INFO)
 
     async def _complete_version(self) -> None:
         """Fetch the running version's file for the Edge TPU if it was not there before."""
