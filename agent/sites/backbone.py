@@ -110,8 +110,8 @@ class Backbone:
         self._credentials = credentials
         self._unsigned = 0
         self._rollout = Rollout(node, self._listen)
-        self._versions: dict[str, asyncio.Task[None]] = {}
-        """By topic: the newest version that enters."""
+        self._versions: dict[str, tuple[bytes, asyncio.Task[None]]] = {}
+        """By topic: the manifest of the newest version that enters, and what fetches its files."""
         self._random = random
         self._address = at.address
         self._lookup = Lookup(at.address.host, at.address.port)
@@ -392,6 +392,10 @@ class Backbone:
                 self._unsigned += 1
                 return
             known = self._node.retained_value(topic) or b""
+            coming, fetching = self._versions.get(topic, (b"", None))
+            is_newer = _rank(topic, coming) > max(_rank(topic, known), _rank(topic, payload))
+            if is_newer and self._credentials.is_signed(topic, coming):  # or it is revoked now
+                known = coming
             if _rank(topic, known) >= _rank(topic, payload):
                 if are_rivals(topic, known, payload):
                     self._publish(outdone_topic_of(topic), payload)
@@ -399,9 +403,10 @@ class Backbone:
             if classify(topic).name != "model":
                 self._publish(topic, payload)
                 return
-            if topic in self._versions:
-                self._versions[topic].cancel()
-            self._versions[topic] = self._start(self._rollout.adopt(message), f"version on {topic}")
+            if fetching is not None:
+                fetching.cancel()
+            fetching = self._start(self._rollout.adopt(message), f"version on {topic}")
+            self._versions[topic] = payload, fetching
         else:
             try:
                 self._unsigned += not self._credentials.take_from_backbone(topic, payload)

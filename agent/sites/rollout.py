@@ -61,6 +61,8 @@ class Rollout:
         self._chunks: dict[str, dict[int, bytes]] = {}
         """Of the files that are being fetched, by digest; empty ones have not arrived."""
         self._arrived = asyncio.Event()
+        self._fetching = asyncio.Lock()
+        """One file at a time: a version that was replaced may still wait for one that its successor needs, too."""
 
     def on_chunk(self, message: Message) -> None:
         """Take in a part of a file."""
@@ -110,6 +112,10 @@ class Rollout:
         Raises:
             ModelMissing: It is not there, or is damaged.
         """
+        async with self._fetching:
+            return await self._fetch(content)
+
+    async def _fetch(self, content: Content) -> bytes:
         chunks = self._chunks[content.sha256] = dict.fromkeys(range(content.count), b"")
         topic_filter = f"{FILES_PREFIX}{content.sha256}/+"
         self._listen(topic_filter, True)  # noqa: FBT003 - a callback

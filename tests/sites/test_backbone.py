@@ -15,13 +15,17 @@ import msgspec
 import pytest
 
 from flockmq.agent.config.config import ModelConfig
+from flockmq.agent.models.package.manifest import encode_manifest
 from flockmq.agent.settings.setting import Setting
+from flockmq.agent.sites.backbone import Backbone
+from flockmq.agent.sites.rollout import Rollout
 from flockmq.broker.identity.authority import Authority
 from flockmq.broker.identity.credentials import pem_payload
 from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms
 from flockmq.broker.signing.model_key import ModelKey
 from tests.foreign.brokers import needs_mosquitto, needs_nats
+from tests.models.manifests import manifest
 from tests.ports import free_ports
 from tests.program import assert_one_line
 from tests.sites.certified import issue, mosquitto, nats_cluster, start
@@ -179,6 +183,49 @@ def test_history_has_the_value_of_an_operator_who_lost_at_the_broker(fleet, call
                 await north.stop()
 
     assert asyncio.run(story()) == ([("bert", "2"), ("anna", "1")], 1)
+
+
+@pytest.mark.slow
+@needs_mosquitto
+def test_older_version_does_not_stop_one_whose_files_are_still_coming(fleet, call, monkeypatch):
+    assert call("ca", "issue", "anna", "--role", "operator", "--out", "anna")[0] == 0
+    key, entered, begun, ended = ModelKey(fleet / "anna", wall_ms()), [], [], []
+    versions = [
+        key.sign(encode_manifest(manifest(site="north", name="forecast", counter=counter)))
+        for counter in (20, 10, 30)
+    ]
+
+    async def adopt(_, message):
+        begun.append(versions.index(message.payload))
+        try:
+            await asyncio.Event().wait()
+        finally:
+            ended.append(versions.index(message.payload))
+
+    def enter(backbone, message, enter=Backbone._enter):
+        enter(backbone, message)
+        entered.append(message.payload)
+
+    monkeypatch.setattr(Rollout, "adopt", adopt)
+    monkeypatch.setattr(Backbone, "_enter", enter)
+
+    async def story():
+        port, topic = free_ports(1), "flock/v1/north/model/forecast"
+        async with mosquitto(fleet / "backbone", port):
+            (north,) = (await start(fleet, "north", ["till-1"], port)).values()
+            try:
+                async with await connected(port, login(fleet / "anna")) as client:
+                    await client.publish(topic, versions[0], qos=1, retain=True)
+                    await until(lambda: begun, "the first version")
+                    await client.publish(topic, versions[1], qos=1)
+                    await until(lambda: versions[1] in entered, "the older one")
+                    await client.publish(topic, versions[2], qos=1, retain=True)
+                    await until(lambda: 2 in begun and 0 in ended, "the newest one instead")
+                    assert 1 not in begun
+            finally:
+                await north.stop()
+
+    asyncio.run(story())
 
 
 def history(device, name):

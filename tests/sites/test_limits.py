@@ -62,6 +62,22 @@ def test_only_the_parts_of_a_file_are_kept_while_it_is_fetched():
     assert hashlib.sha256(asyncio.run(story())).hexdigest() == content.sha256
 
 
+def test_file_is_fetched_for_a_version_while_the_one_before_still_waits_for_it():
+    data = b"weights" * 100
+    content = content_of(data)
+    part = Message(f"{FILES_PREFIX}{content.sha256}/0", data)
+
+    async def story():
+        def listen(_, start):
+            if start:
+                asyncio.get_running_loop().call_soon(rollout.on_chunk, part)
+
+        rollout = Rollout(None, listen)
+        return await asyncio.gather(rollout.fetch(content), rollout.fetch(content))
+
+    assert asyncio.run(story()) == [data, data]
+
+
 def test_certificates_are_published_again_once_a_day_and_to_an_empty_broker():
     """Each site receives them, and pays for its connection."""
     published, values = Published(), {"a": b"1", "b": b"1"}
