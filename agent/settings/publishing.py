@@ -120,6 +120,7 @@ async def publish_setting_to_sites(
             for topic in topics
         }
         await at.publish(signed)
+        at.check_rivals(signed)
     return [SetSetting(change.name, site, counter, change.device or None) for site in at.chosen]
 
 

@@ -2,7 +2,11 @@
 
 Several operators may publish the same at once. The value with the highest counter counts, and each has the same counter
 for all its sites (`next_counter`), so all sites end on the value of one operator. But the broker keeps what came last.
-So whoever published after a newer value puts that back, also for sites that are away (`Sites.publish`).
+So an operator notes all that others publish while it is connected, however long it stalls (`Sites.read`). It leaves a
+newer value alone, and puts one back that it has overwritten unknowingly, for sites that are away (`Sites.publish`).
+
+MQTT cannot change several topics at once. The values of AT_ONCE sites are sent without a pause, so a command that is
+killed has hardly ever changed only some of them. The next one brings all to its own value.
 
 Mosquitto keeps its values in memory, and forgets the newest ones if it is killed. `save` prevents that.
 
@@ -14,13 +18,16 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+from collections import defaultdict
 from contextlib import asynccontextmanager
+from functools import partial
 from secrets import randbelow
 from typing import TYPE_CHECKING, Final
 
 from flockmq.agent.errors import NoDevice
 from flockmq.agent.signed.signer import SIGNED_TOPICS, Signer
 from flockmq.broker.errors import IdentityUnusable
+from flockmq.broker.identity.limits import DAY_MS
 from flockmq.broker.runtime.wall_clock import wall_ms
 from flockmq.broker.signing.model_key import read_operator
 from flockmq.broker.topic_names import is_id
@@ -31,7 +38,15 @@ if TYPE_CHECKING:
     from flockmq.agent.signed.access import Connection, FleetAccess, Message
     from flockmq.agent.signed.kinds import Kind
 
-__all__ = ["AT_ONCE", "SAVED_AFTER", "Sites", "meet_sites", "retained_at_backbone", "save"]
+__all__ = [
+    "AT_ONCE",
+    "SAVED_AFTER",
+    "Sites",
+    "meet_sites",
+    "retain",
+    "retained_at_backbone",
+    "save",
+]
 
 _ASKING: Final = "flock/v1/all/asking"
 _READ: Final = ("flock/v1/+/summary", "flock/v1/+/revocation/+", *SIGNED_TOPICS)
@@ -60,50 +75,70 @@ class Sites:
         self.signer = signer
         self.chosen = chosen
         """The sites that the operator has named."""
+        self.heard: defaultdict[str, set[bytes]] = defaultdict(set)
+        """By topic: the other payloads that `read` has found since."""
 
     @property
     def are_all(self) -> bool:
         """Whether these are all that the broker knows."""
         return set(self.chosen) == _sites_in(self.retained)
 
-    def next_counter(self, topics: Iterable[str]) -> int:
+    def next_counter(self, topics: Iterable[str], announced: int = 0) -> int:
         """Return the counter for what the operator publishes now on these topics.
 
         It has the microseconds since 1970, and so exceeds what a site has counted itself, which the broker does not
         know. The random part lets two operators never have the same one, also if a clock was wrong.
-        """
-        current = max(map(self.signer.highest_counter, topics))
-        return max(current, wall_ms() * 1_000) + 1 + randbelow(SPREAD)
 
-    async def publish(self, values: Mapping[str, bytes]) -> None:
-        """Publish signed values, on the same topic of each site. Newer ones of another operator are put back.
+        Args:
+            topics: The topics.
+            announced: A counter that somebody is about to use. It is exceeded too, unless it is over a day ahead.
+        """
+        now_ms, current = wall_ms(), max(map(self.signer.highest_counter, topics))
+        if announced < (now_ms + DAY_MS) * 1_000:
+            current = max(current, announced)
+        return max(current, now_ms * 1_000) + 1 + randbelow(SPREAD)
+
+    async def read(self, *filters: str) -> dict[str, bytes]:
+        """Return what the broker has on these topics, and what has changed on others since the last call.
 
         Raises:
-            NoDevice: The broker does not keep them.
-            AgentError: Another operator has published at the same time, and devices take that.
+            NoDevice: It does not answer as Mosquitto does.
         """
-        newest, missing, counter = dict(values), dict(values), self.signer.counter
+        found = {}
+        for message in await _heard(self.client, *filters):
+            found[message.topic] = message.payload
+            if message.payload != self.retained.get(message.topic):
+                self.heard[message.topic].add(message.payload)
+        return found
+
+    async def publish(self, values: Mapping[str, bytes]) -> None:
+        """Let the broker keep signed values, on the same topic of each site, or newer ones of another operator.
+
+        Raises:
+            NoDevice: It does not keep them.
+        """
         filters = {re.sub(r"^flock/v1/[^/]+/", "flock/v1/+/", topic) for topic in values}
         for _ in range(ATTEMPTS):
-            for topic, payload in missing.items():
-                await self.client.publish(topic, payload, retained=True)
-            kept = {}
-            for message in await _heard(self.client, *filters):
-                topic, payload = message.topic, message.payload
-                kept[topic] = payload
-                known = newest.get(topic, payload)
-                if payload != known and counter(topic, payload) > counter(topic, known):
-                    newest[topic] = payload
-            missing = {topic: each for topic, each in newest.items() if kept.get(topic) != each}
+            kept = await self.read(*filters)
+            newest = [(topic, self._newest(topic, own)) for topic, own in values.items()]
+            missing = [(topic, payload) for topic, payload in newest if kept.get(topic) != payload]
             if not missing:
-                break
-        else:
-            raise NoDevice(
-                f"the broker does not keep what an operator publishes on {next(iter(missing))}; see its access rules"
-            )
-        await save(self.client)
+                await save(self.client)
+                return
+            await retain(self.client, missing)
+        raise NoDevice(
+            f"the broker does not keep what an operator publishes on {missing[0][0]}; see its access rules"
+        )
+
+    def check_rivals(self, values: Mapping[str, bytes]) -> None:
+        """Raise `AgentError` if another operator has published at the same time, and devices take that."""
         for topic, payload in values.items():
-            self.signer.check_rivals(topic, payload, [newest[topic]])
+            self.signer.check_rivals(topic, payload, self.heard[topic] - {payload})
+
+    def _newest(self, topic: str, own: bytes) -> bytes:
+        """Return the value with the highest counter."""
+        others = self.heard[topic] - {own}
+        return max(own, *others, key=partial(self.signer.counter, topic)) if others else own
 
 
 @asynccontextmanager
@@ -156,14 +191,19 @@ async def retained_at_backbone(client: Connection, *filters: str) -> dict[str, b
     return {message.topic: message.payload for message in await _heard(client, *filters)}
 
 
+async def retain(client: Connection, values: Sequence[tuple[str, bytes]]) -> None:
+    """Publish retained values, given with their topics, AT_ONCE at a time."""
+    for at in range(0, len(values), AT_ONCE):
+        some = values[at : at + AT_ONCE]
+        await asyncio.gather(*(client.publish(*each, retained=True) for each in some))
+
+
 async def save(client: Connection) -> None:
     """Let Mosquitto write all values to its disk, and wait for that.
 
     MQTT knows no command for it, so this makes as many changes as Mosquitto waits for.
     """
-    for _ in range(0, SAVED_AFTER, AT_ONCE):
-        changes = (client.publish(_SAVED, b"{}", retained=True) for _ in range(AT_ONCE))
-        await asyncio.gather(*changes)
+    await retain(client, [(_SAVED, b"{}")] * SAVED_AFTER)
     await _heard(client)  # it answers after it has written
 
 

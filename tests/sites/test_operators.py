@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import itertools
 from pathlib import Path
-from random import Random
 
 import pytest
 
@@ -16,82 +15,11 @@ from flockmq.agent.models.transfer.content import sha256_of
 from flockmq.agent.settings.publishing import Change, publish_setting_to_sites
 from flockmq.agent.settings.setting import read_setting
 from flockmq.broker.signing.model_envelope import manifest_in, read_envelope
-from flockmq.broker.topic_names import topic_matcher
 from tests.sites.certified import operators_of
+from tests.sites.retaining import SITES, Access, Broker, Client
 from tests.waiting import DEADLINE_S
 
-SITES = ("east", "north", "south")
 SHIPPED = Path(__file__).parents[2] / "agent" / "data" / "models"
-
-
-class Broker:
-    """Keeps the last retained value of each topic, and passes messages on in one order."""
-
-    def __init__(self, seed):
-        self.random = Random(seed)
-        self.retained = {f"flock/v1/{site}/summary": b"{}" for site in SITES}
-        self.heard = []
-        """What a site that is connected all the time gets."""
-        self.clients = []
-
-
-class Message:
-    def __init__(self, topic, payload):
-        self.topic, self.payload = topic, payload
-
-
-class Client:
-    """One operator's connection. Each step takes a random number of turns."""
-
-    def __init__(self, broker):
-        self._broker = broker
-        self._filters = []
-        self._arrived = asyncio.Queue()
-        broker.clients.append(self)
-
-    @property
-    def messages(self):
-        return self
-
-    def __aiter__(self):
-        return self
-
-    async def __anext__(self):
-        return await self._arrived.get()
-
-    async def _delay(self):
-        for _ in range(self._broker.random.randrange(8)):
-            await asyncio.sleep(0)
-
-    async def subscribe(self, *filters):
-        await self._delay()
-        for each in filters:
-            self._filters.append(topic_matcher(each))
-            for topic, payload in self._broker.retained.items():
-                if self._filters[-1](topic):
-                    self._arrived.put_nowait(Message(topic, payload))
-
-    async def publish(self, topic, payload, *, retained=False, timeout_s=None):
-        await self._delay()
-        if retained:
-            self._broker.retained[topic] = payload
-            self._broker.heard.append((topic, payload))
-        for client in self._broker.clients:
-            if any(matches(topic) for matches in client._filters):
-                client._arrived.put_nowait(Message(topic, payload))
-        await self._delay()
-
-
-class Access:
-    """How an operator reaches the broker."""
-
-    def __init__(self, broker, identity):
-        self.identity = identity
-        self._broker = broker
-
-    @contextlib.asynccontextmanager
-    async def connect(self):
-        yield Client(self._broker)
 
 
 @pytest.fixture(scope="module")
@@ -133,7 +61,7 @@ def test_all_sites_end_on_one_value_and_the_others_are_told(operators, seed):
         assert {value_of(each) for each in heard} >= {each for each in told if each is not None}
 
 
-@pytest.mark.parametrize("seed", [19, 0, 1, 2, 12])
+@pytest.mark.parametrize("seed", [77, 19, 90, 0, 1, 2, 12])
 def test_all_sites_get_one_version_with_all_its_files(operators, monkeypatch, seed):
     broker = Broker(seed)
 
@@ -189,7 +117,6 @@ def test_broker_that_keeps_nothing_is_named(operators):
             if not retained:
                 await super().publish(topic, payload)
 
-    access = Access(broker, operators[0])
-    access.connect = lambda: contextlib.nullcontext(Forgetful(broker))
+    access = Access(broker, operators[0], Forgetful)
     with pytest.raises(NoDevice, match="does not keep"):
         asyncio.run(publish_setting_to_sites(access, Change("limit", "5"), ["north"]))

@@ -3,34 +3,51 @@
 The files are put there once, as retained parts, and a signed manifest for each site. Gateways fetch what their site
 lacks (`agent/sites/rollout.py`), also those that are away now. A list of the files of each model is retained beside
 them, so that the next version can delete what no site needs any more. It is written first, so a file in it need not be
-there as a whole: the parts are put there in order, and deleted from the last one on, so the last one stands for all.
+there as a whole: parts are put there and deleted in order, so the first and the last one stand for all.
+
+Several operators may publish at once, and any of them may stall or be killed. Three rules keep the files of the version
+that wins:
+
+- The list names the counter of its writer, and whoever begins later exceeds that. So the files that the latter deletes
+  are of no version that can still win.
+- Whoever has heard another operator write the list deletes nothing, and leaves that to the next command.
+- After the manifests, the files are checked again: one that was there before may have been deleted meanwhile.
+
+MQTT has no condition for a deletion. So one may be late by a whole command, which publishes the old file again. The
+command that has deleted it then fails, and names that version.
 """
 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 from msgspec import Meta
 
+from flockmq.agent.errors import ModelUnusable
 from flockmq.agent.models.limits import CHUNKS_MAX
+from flockmq.agent.models.package.manifest import ManifestInvalid, read_manifest
 from flockmq.agent.models.publishing.history import remember
 from flockmq.agent.models.publishing.signing import (
     Published,
     sign_version,
 )
-from flockmq.agent.signed.backbone import meet_sites, retained_at_backbone
+from flockmq.agent.signed.backbone import meet_sites, retain
 from flockmq.agent.signed.kinds import MODEL
 from flockmq.agent.signed.retained import FleetSnapshot
 from flockmq.broker.topic_names import model_topic
+from flockmq.broker.topics import classify
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
-    from flockmq.agent.models.package.manifest import Draft
+    from flockmq.agent.models.package.manifest import Draft, Manifest
     from flockmq.agent.models.package.package import Package
+    from flockmq.agent.models.transfer.content import Content
     from flockmq.agent.signed.access import Connection, FleetAccess
+    from flockmq.agent.signed.backbone import Sites
 
 __all__ = ["FILES_PREFIX", "publish_to_sites"]
 
@@ -40,12 +57,12 @@ _LISTS: Final = "flock/v1/all/files/"
 """Below it, for each model: which files are there."""
 
 
-class _Listed(msgspec.Struct, omit_defaults=True):
+class _Listed(msgspec.Struct):
     """The files of a model at the backbone: number of parts by digest."""
 
     files: dict[str, Annotated[int, Meta(ge=1, le=CHUNKS_MAX)]] = {}
-    coming: list[str] = []
-    """Those whose operator has not finished. That version may still win, so only the next one but one deletes them."""
+    counter: int = 0
+    """That of the newest version that is published, or about to be. Releases up to 0.3.0 leave it out."""
 
 
 class _Summary(msgspec.Struct):
@@ -73,44 +90,33 @@ async def publish_to_sites(
         after: Publish only if this is the current counter at each of the sites; None: whatever is current.
 
     Raises:
-        ModelUnusable: It is not.
+        ModelUnusable: It is not, or another operator has published at the same time.
         IdentityUnusable: There is no identity, or it is not an operator's.
         NoDevice: No such site is known at this broker.
     """
     async with meet_sites(access, MODEL, sites, f"{_LISTS}+") as at:
-        client, retained = at.client, at.retained
-        lists = {
-            topic: _listed(each) for topic, each in retained.items() if topic.startswith(_LISTS)
-        }
-        listed = lists.pop(f"{_LISTS}{draft.name}", _Listed())
-        before = listed.files
         topics = {site: model_topic(site=site, name=draft.name) for site in at.chosen}
         for site, topic in topics.items():
-            at.signer.check_after(topic, after, _counter_within(site, retained, draft.name))
-        counter = at.next_counter(topics.values())
+            at.signer.check_after(topic, after, _counter_within(site, at.retained, draft.name))
+        listed = _listed(at.retained.get(f"{_LISTS}{draft.name}", b""))
+        counter = at.next_counter(topics.values(), listed.counter)
         signed = {
             topic: sign_version(draft, FleetSnapshot(site, "", {}), at.signer, days, counter)
             for site, topic in topics.items()
         }
-        contents = {each.sha256: each for each in next(iter(signed.values())).manifest.contents}
-        now = {sha256: content.count for sha256, content in contents.items()}
-        await _list(client, draft.name, _Listed(before | now, sorted({*now, *listed.coming})))
-        for sha256 in await _incomplete(client, now):
-            data = await asyncio.to_thread(package.read_content, sha256)
-            await _put(client, sha256, data, contents[sha256].chunk_bytes)
+        manifest = next(iter(signed.values())).manifest
+        await _put_files(at, package, manifest)
         assert access.identity is not None, "sites accept nobody without one"
         for each in signed.values():
             await asyncio.to_thread(
                 remember, access.identity, each.manifest, each.data, package.folder
             )
-        await at.publish({topic: each.payload for topic, each in signed.items()})
-        await _list(client, draft.name, _Listed(before | now))
+        values = {topic: each.payload for topic, each in signed.items()}
+        await at.publish(values)
+        await _put_files(at, package, manifest)
+        at.check_rivals(values)
         if at.are_all:
-            left = {each: before[each] for each in listed.coming if each in before} | now
-            for sha256 in set(before).difference(left, *(each.files for each in lists.values())):
-                for index in reversed(range(before[sha256])):
-                    await client.publish(f"{FILES_PREFIX}{sha256}/{index}", b"", retained=True)
-            await _list(client, draft.name, _Listed(left))
+            await _delete_other_files(at, manifest)
     return [Published(draft.name, site, draft.version, counter) for site in topics]
 
 
@@ -130,20 +136,74 @@ def _listed(payload: bytes) -> _Listed:
         return _Listed()
 
 
-async def _list(client: Connection, name: str, listed: _Listed) -> None:
+async def _list(client: Connection, topic: str, listed: _Listed) -> None:
     """Note which files of a model are at the broker."""
-    await client.publish(f"{_LISTS}{name}", msgspec.json.encode(listed), retained=True)
+    await client.publish(topic, msgspec.json.encode(listed), retained=True)
 
 
-async def _incomplete(client: Connection, files: Mapping[str, int]) -> list[str]:
-    """Return the files, given as number of parts by digest, that are not at the broker as a whole."""
-    last = {sha256: f"{FILES_PREFIX}{sha256}/{count - 1}" for sha256, count in files.items()}
-    there = await retained_at_backbone(client, *last.values())
-    return [sha256 for sha256, topic in last.items() if topic not in there]
+def _counters_heard(at: Sites, manifest: Manifest) -> set[int]:
+    """Return the counter of a version, and those of all who have written its model's list since."""
+    lists = map(_listed, at.heard[f"{_LISTS}{manifest.name}"])
+    return {manifest.counter, *(each.counter for each in lists)}
 
 
-async def _put(client: Connection, sha256: str, data: bytes, chunk_bytes: int) -> None:
-    """Put a file at the broker, in parts."""
-    for index, at in enumerate(range(0, len(data), chunk_bytes)):
-        part = data[at : at + chunk_bytes]
-        await client.publish(f"{FILES_PREFIX}{sha256}/{index}", part, retained=True)
+def _part_topic(sha256: str, index: int) -> str:
+    return f"{FILES_PREFIX}{sha256}/{index}"
+
+
+def _ends(content: Content) -> set[str]:
+    """Return the topics of the first and the last part of a file."""
+    return {_part_topic(content.sha256, index) for index in (0, content.count - 1)}
+
+
+async def _put_files(at: Sites, package: Package, manifest: Manifest) -> None:
+    """List the files of a version, and put those at the broker that are not there as a whole."""
+    topic, contents = f"{_LISTS}{manifest.name}", {each.sha256: each for each in manifest.contents}
+    listed = _listed((await at.read(topic)).get(topic, b""))
+    files = listed.files | {sha256: content.count for sha256, content in contents.items()}
+    new = _Listed(files, max(_counters_heard(at, manifest)))
+    if new != listed:
+        await _list(at.client, topic, new)
+    there = await at.read(*(end for content in contents.values() for end in sorted(_ends(content))))
+    for sha256, content in contents.items():
+        if not all(map(there.get, _ends(content))):
+            data = await asyncio.to_thread(package.read_content, sha256)
+            for index, start in enumerate(range(0, len(data), content.chunk_bytes)):
+                part = data[start : start + content.chunk_bytes]
+                await at.client.publish(_part_topic(sha256, index), part, retained=True)
+
+
+async def _delete_other_files(at: Sites, manifest: Manifest) -> None:
+    """Delete the files of a model that neither this version nor another model has.
+
+    Raises:
+        ModelUnusable: A version that was published meanwhile has one of them.
+    """
+    topic = f"{_LISTS}{manifest.name}"
+    found = await at.read(f"{_LISTS}+")
+    if _counters_heard(at, manifest) != {manifest.counter}:
+        return
+    files = _listed(found.pop(topic, b"")).files
+    own = {content.sha256: content.count for content in manifest.contents}
+    others = (_listed(each).files for name, each in found.items() if name.startswith(_LISTS))
+    unused = sorted(set(files).difference(own, *others))
+    parts = [_part_topic(each, index) for each in unused for index in reversed(range(files[each]))]
+    await retain(at.client, [(part, b"") for part in parts])
+    found = await at.read()
+    if topic not in found and files != own:
+        await _list(at.client, topic, _Listed(own, manifest.counter))
+    for other in _versions_in(at, found):
+        has_lost = other.name == manifest.name and other.counter <= manifest.counter
+        if not has_lost and any(content.sha256 in unused for content in other.contents):
+            raise ModelUnusable(
+                f"another operator has published version {other.version} of {other.name} meanwhile, and this command "
+                "may have deleted a file of it; publish that version again"
+            )
+
+
+def _versions_in(at: Sites, values: Mapping[str, bytes]) -> Iterator[Manifest]:
+    """Yield the manifests that operators have signed."""
+    for topic, payload in values.items():
+        if classify(topic).name == "model" and (document := at.signer.read(topic, payload)):
+            with suppress(ManifestInvalid):
+                yield read_manifest(document.data)
