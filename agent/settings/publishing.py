@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections import Counter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
@@ -27,7 +28,7 @@ from flockmq.broker.topic_names import setting_topic
 from flockmq.broker.topics import classify, parse
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from flockmq.agent.signed.access import FleetAccess
 
@@ -79,13 +80,7 @@ async def publish_setting(access: FleetAccess, change: Change) -> SetSetting:
         )
     _check_device(change, fleet.site, fleet.retained)
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
-    known = [
-        each for each in fleet.retained if classify(each).name in {"setting", "device-setting"}
-    ]
-    if len(known) >= SETTINGS_MAX and topic not in known:
-        raise SettingUnusable(
-            f"site {fleet.site} has {SETTINGS_MAX:,} settings already; {WHEN_FULL}"
-        )
+    _check_room([topic], fleet.retained)
     signer = await asyncio.to_thread(Signer, access.identity, fleet.retained)
     signer.check_after(topic, change.after)
     counter = signer.highest_counter(topic) + 1
@@ -100,7 +95,7 @@ async def publish_setting_to_sites(
     """Set something in several sites, at the broker where they meet.
 
     Raises:
-        SettingUnusable: Name or value is invalid, or somebody else has changed it.
+        SettingUnusable: Name or value is invalid, somebody else has changed it, or there are too many.
         NoDevice: The broker does not answer, or knows no such site.
         FlockmqError: The identity cannot be used.
     """
@@ -114,6 +109,7 @@ async def publish_setting_to_sites(
             if change.device:
                 _check_device(change, site, await _ask_for_devices(access, site))
             at.signer.check_after(topic, change.after)
+        _check_room(topics, at.retained)
         counter = at.next_counter(topics)
         signed = {
             topic: await asyncio.to_thread(_sign, at.signer, topic, change, value, counter)
@@ -122,6 +118,15 @@ async def publish_setting_to_sites(
         await at.publish(signed)
         at.check_rivals(signed)
     return [SetSetting(change.name, site, counter, change.device or None) for site in at.chosen]
+
+
+def _check_room(topics: Iterable[str], retained: Mapping[str, bytes]) -> None:
+    """Raise `SettingUnusable` if one of these settings is new, and its site has all that it may."""
+    known = {each for each in retained if classify(each).name in {"setting", "device-setting"}}
+    counts = Counter(parse(each)["site"] for each in known)
+    for site in (parse(topic)["site"] for topic in topics if topic not in known):
+        if counts[site] >= SETTINGS_MAX:
+            raise SettingUnusable(f"site {site} has {SETTINGS_MAX:,} settings already; {WHEN_FULL}")
 
 
 def _check_device(change: Change, site: str, retained: Mapping[str, bytes]) -> None:

@@ -33,7 +33,10 @@ __all__ = [
 SETTINGS_MAX: Final = 1_000
 """Settings of a site: 20 for each of 50 devices. Each change writes the history of all of them to the disk.
 One that was taken back keeps its place, since its counter keeps earlier values out. Guess."""
-WHEN_FULL: Final = "use the name of one of them; a setting may be a JSON object with many values"
+WHEN_FULL: Final = (
+    "use a name that `flockmq setting show` lists, as one that is null keeps its place; a setting may be a JSON object "
+    "with many values"
+)
 VALUE_BYTES_MAX: Final = 16 * 1024
 """Every device keeps all settings in memory, and each change crosses all links. Guess."""
 SHOWN_CHARACTERS: Final = 100

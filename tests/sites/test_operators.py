@@ -109,6 +109,21 @@ def test_number_that_no_operator_has_signed_blocks_nobody(operators):
     assert {value_of(broker.retained[f"flock/v1/{site}/setting/limit"]) for site in SITES} == {5}
 
 
+def test_setting_that_a_full_site_would_refuse_is_not_published(operators, monkeypatch):
+    monkeypatch.setattr("flockmq.agent.settings.publishing.SETTINGS_MAX", 1)
+    broker = Broker(0)
+
+    def change(name, value, site):
+        access = Access(broker, operators[0])
+        asyncio.run(publish_setting_to_sites(access, Change(name, value), [site]))
+
+    change("limit", "null", "north")
+    with pytest.raises(SettingUnusable, match=r"site north has 1 settings .* null keeps its place"):
+        change("speed", "5", "all")
+    assert not any(topic.endswith("/speed") for topic in broker.retained)
+    change("limit", "5", "all")
+
+
 def test_broker_that_keeps_nothing_is_named(operators):
     broker = Broker(0)
 
