@@ -159,7 +159,7 @@ def _ends(content: Content) -> set[str]:
 async def _put_files(at: Sites, package: Package, manifest: Manifest) -> None:
     """List the files of a version, and put those at the broker that are not there as a whole."""
     topic, contents = f"{_LISTS}{manifest.name}", {each.sha256: each for each in manifest.contents}
-    listed = _listed((await at.read(topic)).get(topic, b""))
+    listed = _listed((await at.read(f"{_LISTS}+")).get(topic, b""))
     files = listed.files | {sha256: content.count for sha256, content in contents.items()}
     new = _Listed(files, max(_counters_heard(at, manifest)))
     if new != listed:
