@@ -162,7 +162,7 @@ async def _million(result: BenchResult, folder: Path, count: int) -> None:
             await _leave(node, f"rare-{number}", "t/7")
         result.ratios["memory_more_mb"] = await highest_mb(QUEUED) - before_mb
     async with _node(folder) as node:
-        await node.committed()  # the first turn rebuilds the mesh's log
+        await _history_recalled(node)
         result.add(
             "flockmq",
             log_bytes_per_message=node.statistics().broker.log.size_bytes / (count - QUEUED),
@@ -181,6 +181,14 @@ async def _million(result: BenchResult, folder: Path, count: int) -> None:
                 result.ratios["scanned_per_s"] = per_s
             if client.received != wanted or not client.is_in_order:
                 result.problems.append(f"{name} got {client.received} of {wanted}, or out of order")
+
+
+async def _history_recalled(node: Node) -> None:
+    """Wait until a node has gone through the mesh's own log after its start, which takes many turns."""
+    before = None
+    while (rebuilt := node.statistics().mesh.counters.get("rebuilt", 0)) != before:
+        before = rebuilt
+        await asyncio.sleep(0.1)
 
 
 async def _receive(client: _Client, count: int) -> None:
