@@ -1,7 +1,7 @@
 """Measures what a message costs two linked nodes while nobody is behind.
 
-One node publishes 100 bytes at QoS 1. At the other, a persistent session reads them, or a bridge sends them to a
-Mosquitto with a subscriber; or both are its gateways.
+Each node has a process of its own. One publishes 100 bytes at QoS 1. At the other, a persistent session reads them, or
+a bridge sends them to a Mosquitto with a subscriber; or both are its gateways, and the first or the second is active.
 
 - Up to 500 a second, each in a turn of its own: bytes written to files, bytes of the pages that this has changed,
   bytes between the nodes, and processor time, all with the last checkpoint; and the median time until one arrives.
@@ -13,6 +13,7 @@ It uses only what release 0.3.0 has. To compare, run `python -P tools/message_co
 from __future__ import annotations
 
 import asyncio
+import multiprocessing
 import socket
 import subprocess
 import sys
@@ -22,7 +23,7 @@ from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.broker.bridge.bridge import BridgeAt, Filter
 from flockmq.broker.links.link import Neighbour
@@ -34,6 +35,7 @@ from flockmq.broker.store.store import Store
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
+    from multiprocessing.connection import Connection
 
 COUNT: Final = 3_000
 PAUSE_S: Final = 0.002
@@ -41,7 +43,38 @@ FLOOD_COUNT: Final = 20_000
 WINDOW: Final = 500
 """Mosquitto drops what exceeds 1,000 for its subscriber."""
 WAIT_S: Final = 60.0
-GATEWAYS: Final = {"a session": "", "a bridge": "b", "two gateways": "ab"}
+OTHER: Final = "b"
+"""The node that does not publish."""
+
+
+class _Case(NamedTuple):
+    publisher: str
+    gateways: str
+    """The one with the smallest name is active."""
+
+
+CASES: Final = {
+    "a session": _Case("a", ""),
+    "a bridge": _Case("a", "b"),
+    "two gateways, the publisher active": _Case("a", "ab"),
+    "two gateways, the other active": _Case("c", "bc"),
+}
+
+
+class _Spent(NamedTuple):
+    """What processes have used. Asyncio's sockets are not counted as files."""
+
+    written_bytes: float
+    pages_bytes: float
+    processor_s: float
+
+    @staticmethod
+    def so_far() -> _Spent:
+        counts = dict(line.split(": ") for line in Path("/proc/self/io").read_text().splitlines())
+        return _Spent(int(counts["wchar"]), int(counts["write_bytes"]), time.process_time())
+
+    def until_now(self) -> _Spent:
+        return _Spent(*(now - then for now, then in zip(self.so_far(), self, strict=True)))
 
 
 class _Subscriber(asyncio.Protocol):
@@ -75,12 +108,6 @@ class _Subscriber(asyncio.Protocol):
                 await self._has_more.wait()
 
 
-def _written_bytes() -> tuple[int, int]:
-    """Return what this process has written to files, and the pages for that. Asyncio's sockets are not counted."""
-    counts = dict(line.split(": ") for line in Path("/proc/self/io").read_text().splitlines())
-    return int(counts["wchar"]), int(counts["write_bytes"])
-
-
 def _traffic_bytes(node: Node) -> int:
     return sum(peer.bytes_in + peer.bytes_out for peer in node.statistics().mesh.peers)
 
@@ -91,7 +118,7 @@ def _message(noise: Random, number: int) -> tuple[str, str]:
 
 @contextmanager
 def _mosquitto() -> Iterator[int]:
-    """Yield its port. What it writes is added to this process's counts once it has ended."""
+    """Yield its port."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     with tempfile.NamedTemporaryFile("w") as settings:
@@ -106,37 +133,62 @@ def _mosquitto() -> Iterator[int]:
 
 
 @asynccontextmanager
-async def _site(gateways: str, port: int) -> AsyncIterator[tuple[Node, _Subscriber]]:
-    """Start two nodes. Yields the one that publishes, and the subscriber."""
-    bridge = BridgeAt("hub", "home", BrokerAddress("127.0.0.1", port), (), (Filter("t/#", 1),))
+async def _node(name: str, case: _Case, hub_port: int) -> AsyncIterator[Node]:
+    bridge = BridgeAt("hub", "home", BrokerAddress("127.0.0.1", hub_port), (), (Filter("t/#", 1),))
     with tempfile.TemporaryDirectory() as folder:
-        a, b = nodes = [
-            Node(
-                name,
-                Store(Path(folder, name)),
-                port=0,
-                bridges=[bridge] * (name in gateways),
-                durability=Durability.PROCESS,
-            )
-            for name in "ab"
-        ]
-        for node in nodes:
-            await node.start()
-        b.dial(Neighbour("a", "127.0.0.1", a.port))
+        bridges = [bridge] * (name in case.gateways)
+        node = Node(
+            name, Store(Path(folder)), port=0, bridges=bridges, durability=Durability.PROCESS
+        )
+        await node.start()
+        yield node
+        await node.stop()
+
+
+def _run_other(case: _Case, hub_port: int, parent: Connection) -> None:
+    """Send the node's port, and then what it has spent between two signs of the parent."""
+
+    async def run() -> None:
+        async with _node(OTHER, case, hub_port) as node:
+            parent.send(node.port)
+            await asyncio.to_thread(parent.recv)
+            before = _Spent.so_far()
+            await asyncio.to_thread(parent.recv)
+        parent.send(tuple(before.until_now()))
+
+    asyncio.run(run())
+
+
+@asynccontextmanager
+async def _site(
+    case: _Case, hub_port: int, spent: list[float]
+) -> AsyncIterator[tuple[Node, _Subscriber]]:
+    """Start both nodes. Yields the one that publishes, and the subscriber. Then fills in what both have `spent`."""
+    pipe, its_end = multiprocessing.Pipe()
+    other = multiprocessing.get_context("spawn").Process(
+        target=_run_other, args=(case, hub_port, its_end), daemon=True
+    )
+    other.start()
+    other_port = pipe.recv()
+    async with _node(case.publisher, case, hub_port) as node:
+        node.dial(Neighbour(OTHER, "127.0.0.1", other_port))
         await asyncio.sleep(1)
         subscriber = _Subscriber()
-        await subscriber.connect(port if gateways else b.port)
-        await asyncio.sleep(7 if gateways else 1)  # one is active then, and the other silent
-        yield a, subscriber
-        for node in nodes:
-            await node.stop()
-        subscriber.transport.close()
+        await subscriber.connect(hub_port if case.gateways else other_port)
+        await asyncio.sleep(7 if case.gateways else 1)  # one is active then, and the other silent
+        pipe.send("begin")
+        before = _Spent.so_far()
+        yield node, subscriber
+        pipe.send("end")
+    spent += map(sum, zip(before.until_now(), pipe.recv(), strict=True))
+    subscriber.transport.close()
+    other.join()
 
 
-async def _one_by_one(gateways: str, port: int) -> str:
-    async with _site(gateways, port) as (node, subscriber):
-        noise, sent_s = Random(0), []
-        before, traffic, began_s = _written_bytes(), _traffic_bytes(node), time.process_time()
+async def _one_by_one(case: _Case, hub_port: int) -> str:
+    spent: list[float] = []
+    async with _site(case, hub_port, spent) as (node, subscriber):
+        noise, sent_s, traffic = Random(0), [], _traffic_bytes(node)
         for number in range(COUNT):
             message = _message(noise, number)
             sent_s.append(time.perf_counter())
@@ -144,33 +196,34 @@ async def _one_by_one(gateways: str, port: int) -> str:
             await asyncio.sleep(PAUSE_S)
         await subscriber.has(COUNT)
         traffic = _traffic_bytes(node) - traffic
-    spent_s = time.process_time() - began_s
-    written, pages = (now - then for now, then in zip(_written_bytes(), before, strict=True))
+    written, pages, spent_s = (each / COUNT for each in spent)
     latency_s = median(end - start for start, end in zip(sent_s, subscriber.arrived_s, strict=True))
     return (
-        f"{written / COUNT:.0f} bytes written, {pages / COUNT:.0f} in pages, {traffic / COUNT:.1f} sent, "
-        f"{spent_s / COUNT * 1e6:.0f} us of processor time, latency {latency_s * 1e6:.0f} us"
+        f"{written:.0f} bytes written, {pages:.0f} in pages, {traffic / COUNT:.1f} sent, "
+        f"{spent_s * 1e6:.0f} us of processor time, latency {latency_s * 1e6:.0f} us"
     )
 
 
-async def _flood(gateways: str, port: int) -> str:
-    async with _site(gateways, port) as (node, subscriber):
-        noise, began_s, spent_s = Random(0), time.perf_counter(), time.process_time()
+async def _flood(case: _Case, hub_port: int) -> str:
+    spent: list[float] = []
+    async with _site(case, hub_port, spent) as (node, subscriber):
+        noise, began_s = Random(0), time.perf_counter()
         for number in range(FLOOD_COUNT):
             if number % 100 == 0:
                 await subscriber.has(number + 100 - WINDOW)
             node.publish_nowait(*_message(noise, number), qos=1)
         await subscriber.has(FLOOD_COUNT)
-        taken_s, spent_s = time.perf_counter() - began_s, time.process_time() - spent_s
-    return f"{FLOOD_COUNT / taken_s:.0f} a second, {spent_s / FLOOD_COUNT * 1e6:.0f} us of processor time"
+        taken_s = time.perf_counter() - began_s
+    spent_s = _Spent(*spent).processor_s / FLOOD_COUNT
+    return f"{FLOOD_COUNT / taken_s:.0f} a second, {spent_s * 1e6:.0f} us of processor time"
 
 
 def main() -> None:
     """Print the costs of one message."""
-    for name, gateways in GATEWAYS.items():
+    for name, case in CASES.items():
         for how, measure in (("", _one_by_one), (", flood", _flood)):
             with _mosquitto() as port:
-                sys.stdout.write(f"{name}{how}: {asyncio.run(measure(gateways, port))}\n")
+                sys.stdout.write(f"{name}{how}: {asyncio.run(measure(case, port))}\n")
 
 
 if __name__ == "__main__":

@@ -39,7 +39,8 @@ READ_MESSAGES: Final = 500
 READ_BYTES: Final = 512 * 1024
 """What is read at once, when less than half as much is left: a millisecond of work, and 25 round trips."""
 TAKEN_MAX: Final = 1_000
-"""Messages that stay in memory behind one that the broker has not answered; it must answer in order. Two reads."""
+"""Messages that stay in memory behind one that the broker has not answered; it must answer in order. Two reads.
+As many new ones may wait for their turn, so that a burst is not read from the log."""
 UNLOGGED_MAX: Final = 10_000
 UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
 """What waits in memory while the log takes nothing: the bursts of a few seconds. Guesses."""
@@ -210,7 +211,8 @@ class Backlog:
 
     def _take_logged(self, entry: Entry) -> bool:
         """Take a new entry, unless others come first. A retained one is read later, when its value is held."""
-        if self._read_to < self.reader.end or entry.retained or self._is_full():
+        is_full = len(self.head) >= TAKEN_MAX or self._head_bytes >= READ_BYTES
+        if is_full or self._read_to < self.reader.end or entry.retained:
             return False
         if self._gaps and self._gaps.next_before(entry.position):
             return False
