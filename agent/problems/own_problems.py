@@ -12,7 +12,7 @@ from flockmq.agent.interfaces.sensor import UNNAMED, WORKING_STATES
 from flockmq.agent.payloads.problem import BAD, FAILING, NOTE
 from flockmq.agent.problems.found import Found
 from flockmq.broker.identity.tls import UNFINISHED
-from flockmq.broker.log.losses import Kind
+from flockmq.broker.log.losses import Cause, Kind
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -35,6 +35,7 @@ DISK_FREE_MIN: Final = 0.03
 """Share of the disk that should be free. Some systems keep 5 % for root, and those are not counted as free."""
 
 _LOG: Final = "its log has the whole story"
+_MEND_DISK: Final = "free some space or replace the disk; `flockmq doctor` names the folder"
 _STEADY: Final = "raise steady_kbit_s in device.toml"
 MIB: Final = 1024 * 1024
 _DELETE: Final = "delete unused topics by publishing an empty retained message"
@@ -78,7 +79,7 @@ def _disk(report: DeviceReport) -> Iterator[Found]:
         yield Found(
             "storage", "nothing can be stored, so messages of QoS 1 and 2 are not acknowledged",
             report.store_problem,
-            "free some space or replace the disk; `flockmq doctor` names the folder", FAILING,
+            _MEND_DISK, FAILING,
         )  # fmt: skip
     elif report.disk_free is not None and report.disk_free < DISK_FREE_MIN:
         yield Found(
@@ -306,6 +307,20 @@ _EVENTS: Final = (
 )  # fmt: skip
 """Counters in a report, the field that describes the last event, and what to say."""
 
+_AFTER_LOSS: Final[dict[str, str]] = {
+    Cause.NOT_STORED: _MEND_DISK,
+    Cause.DAMAGED: "replace the disk if this happens again",
+    Cause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",
+    Cause.SOURCE_AWAY: "bring the sensor's device back sooner, or raise the bridge's keep",
+}
+"""What to do about losses that are not the fault of the one who waited."""
+
+
+def _after_loss(report: DeviceReport, name: str, usual: str) -> str:
+    """Return what to do about the last loss of a client or bridge."""
+    cause = next((each.cause for each in report.delivery_log.lost if each.name == name), "")
+    return _AFTER_LOSS.get(cause, usual)
+
 
 def _events(report: DeviceReport) -> Iterator[Found]:
     """Yield what has happened at least once."""
@@ -314,13 +329,15 @@ def _events(report: DeviceReport) -> Iterator[Found]:
         count = report.counters.get(counter, 0)
         if count or last:
             why = f"{count}, the last: {last}" if last and count else last or f"{count} times"
-            yield Found(counter, what, why, do, NOTE, times=max(count, 1))
+            advice = _after_loss(report, last, do) if field == "last_dropped" else do
+            yield Found(counter, what, why, advice, NOTE, times=max(count, 1))
     if losses := [each for each in report.delivery_log.lost if each.kind == Kind.BRIDGE]:
         loss = losses[0]
         yield Found(
             "bridge_lost", "messages dropped that waited for a bridge",
             f"{loss.messages} for {loss.name}, as {loss.cause}",
-            "raise its keep, or log_mb in [store]", NOTE, times=sum(each.messages for each in losses),
+            _after_loss(report, loss.name, "raise its keep, or log_mb in [store]"), NOTE,
+            times=sum(each.messages for each in losses),
         )  # fmt: skip
     refusals = (
         ("refused_tags", "messages refused, as their authentication failed", report.refused_tags, ""),

@@ -15,7 +15,7 @@ from flockmq.agent.errors import ConfigError
 from flockmq.agent.problems.own_problems import own_problems
 from flockmq.agent.reports.report import node_report
 from flockmq.agent.reports.report_fields import DeviceReport
-from flockmq.broker.log.losses import Cause
+from flockmq.broker.log.losses import Cause, Kind
 from tests.node.fleet import start
 from tests.program import (
     DEADLINE_S,
@@ -130,3 +130,17 @@ async def test_status_names_who_waits_and_who_has_lost_messages(tmp_path):
     assert re.search(lost, out.getvalue())
     (problem,) = own_problems(report, {})
     assert (problem.what, problem.times) == ("messages dropped that waited for a bridge", 2)
+
+
+@pytest.mark.parametrize(
+    ("cause", "advice"),
+    [(Cause.NOT_STORED, ["replace the disk"] * 2), (Cause.LOG_FULL, ["more often", "log_mb"])],
+)
+async def test_advice_after_a_loss_fits_its_cause(tmp_path, cause, advice):
+    node = await start("a", tmp_path)
+    node.clients.log.lose(Kind.CLIENT, "till", 0, (0, 0), cause)
+    node.clients.log.lose(Kind.BRIDGE, "hub", 1, (0, 0), cause)
+    report = msgspec.convert(node_report(node.statistics(), 1.0), DeviceReport)
+    await node.stop()
+    for problem, words in zip(own_problems(report, {}), advice, strict=True):
+        assert words in problem.do
