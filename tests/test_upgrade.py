@@ -36,7 +36,8 @@ def run(*command, **options):
 def install(version, *options):
     """Install a version as CHANGELOG.md says."""
     (wheel,) = (ENVIRONMENT / version).glob("*.whl")
-    run(ENVIRONMENT / "bin" / "pip", "install", "--disable-pip-version-check", *options, wheel)
+    quick = "--disable-pip-version-check", "--no-compile"
+    run(ENVIRONMENT / "bin" / "pip", "install", *quick, *options, wheel)
 
 
 def reader(port, name, count=None):
