@@ -7,8 +7,8 @@ DEVELOPED := $(VENV)/.developed
 EXTRAS ?= dev
 SWEEP_SECONDS ?= 0
 FUZZ_SECONDS ?= 300
-# Two workers for each processor, since tests mostly wait for processes and sockets.
-PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
+# More than two workers for each processor, since tests mostly wait for processes and sockets.
+PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN) + 1) --dist worksteal
 # The quick tests wait more.
 QUICK := -n $(shell expr 3 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
 HERE := not docker and not tflite_runtime

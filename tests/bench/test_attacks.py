@@ -30,10 +30,11 @@ BY_DEVICES = [attack.name for attack in attacks.ATTACKS if attack.device]
 @pytest.mark.parametrize(
     "names",
     [
-        [attacks.NO_ATTACK.name],
+        pytest.param([attacks.NO_ATTACK.name], marks=pytest.mark.long),
         BY_CONNECTIONS[:6],  # these share a fleet
         BY_CONNECTIONS[6:],
-        *([name] for name in BY_DEVICES),
+        BY_DEVICES[:1],
+        *(pytest.param([name], marks=pytest.mark.long) for name in BY_DEVICES[1:]),
     ],
     ids=lambda names: names[0],
 )

@@ -7,7 +7,7 @@ import pytest
 from bench.benchmarks import backlog
 from bench.common.targets import TARGETS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 def test_backlog_measures_its_targets_and_loses_nothing():

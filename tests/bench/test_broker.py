@@ -20,7 +20,7 @@ RATIOS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_every_broker_delivers_every_message_once_in_order():
     found = asyncio.run(broker.run(quick=True)).json()
     assert found["problems"] == []

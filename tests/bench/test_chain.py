@@ -32,7 +32,7 @@ def measure(names):
     return asyncio.run(chain.run(quick=True, only=names)).json()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_every_installed_system_delivers_every_update_in_order():
     names = [system.name for system in chain.systems()]
     found = measure(names)

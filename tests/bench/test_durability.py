@@ -6,7 +6,7 @@ import pytest
 
 from bench.benchmarks import durability
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 
 def test_durability_measures_acknowledgements():

@@ -13,7 +13,7 @@ from flockmq.agent.infer.runtimes.onnx import find_runtime as find_onnx
 from flockmq.agent.infer.runtimes.tflite import find_runtime
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_infer_measures_everything():
     found = asyncio.run(infer.run(quick=True)).json()
     assert found["problems"] == []

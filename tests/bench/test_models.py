@@ -48,7 +48,7 @@ def test_retrained_layer_makes_a_small_delta():
     assert shares[f"{DENSE}, 1 steps"] < 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_only_the_retrained_layer_changes():
     base, moved = convolutions(1), convolutions(1, Moved(LARGEST, 1.0))
     assert len(base) == len(moved)

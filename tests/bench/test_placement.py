@@ -8,7 +8,7 @@ from bench.benchmarks import placement
 from bench.common.processes import program
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["central", "on device, synced"])
 def test_each_placement_decides(name):
     if name == "central" and program("mosquitto") is None:

@@ -19,7 +19,7 @@ PARTS = {
 """With the beginnings of their figures' names. The other parts start more devices, and run the same code."""
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_together_measures_its_targets():
     found = asyncio.run(together.run(quick=True, only=list(PARTS))).json()
     assert found["problems"] == []

@@ -209,7 +209,7 @@ def wait_for_pid(process, name):
     raise AssertionError(process.stderr.read())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_device_killed_by_the_user_restarts_in_a_live_demo(start):
     process = start("seconds=None", "calm=True", "speed=1.0")
     device = wait_for_pid(process, "j-1-2")
@@ -263,7 +263,7 @@ def test_port_beyond_the_valid_range_is_rejected(start):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_three_devices_share_a_model_in_stages(start, port, tmp_path):
     """The camera j-1-1 asks the gateway j-0-1, which asks the traffic light j-2-1."""
     process = start("headless=True", "calm=True", "speed=1.0", "seconds=600", "stages=True")

@@ -96,7 +96,7 @@ def test_interrupted_run_can_be_repeated_and_failed_upgrade_changes_nothing(mach
     assert machine.files() == before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_upgrade_that_would_end_a_running_device_changes_nothing(machine, tmp_path):
     done(machine.install(make_wheel(tmp_path, "1")))
     broken = make_wheel(tmp_path, "2", refuses="doctor")
@@ -170,7 +170,7 @@ def install_source(machine, source, free_mb):
     )
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_source_becomes_machine_code_where_that_is_possible(machine, tmp_path):
     plain, compiled = make_wheel(tmp_path, "1"), make_wheel(tmp_path, "2")
     source = make_source(tmp_path / "source", plain, compiled)

@@ -151,6 +151,7 @@ def test_stopped_device_is_down_and_gets_missed_messages_later(fleet):
     until_back(fleet, "j-1-2", before)
 
 
+@pytest.mark.long
 def test_killed_device_is_lost_and_gets_missed_messages_later(fleet):
     others = [name for name in DEVICES if name != "j-1-0"]
     before = fleet.status(of="j-1-0", at="j-1-1")
@@ -351,6 +352,7 @@ def test_authority_stops_on_a_signal_and_all_volumes_are_named(fleet):
     fleet.run("docker compose start authority")
 
 
+@pytest.mark.long
 def test_state_is_kept_until_the_volumes_are_removed(fleet):
     before = incarnations(fleet)
     fleet.run("docker compose --profile '*' down")
