@@ -1,5 +1,7 @@
 # `make help` lists the targets.
-PYTHON ?= python3
+SUITS := -c 'import ensurepip, sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 14))'
+# The system's Python is the one that devices have. It is also optimised; one built by pyenv takes a quarter longer.
+PYTHON ?= $(shell /usr/bin/python3 $(SUITS) 2>/dev/null && echo /usr/bin/python3 || echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -41,8 +43,8 @@ install: $(INSTALLED)
 develop: $(DEVELOPED)
 
 $(INSTALLED): pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 14))' \
-	  || { echo "flockmq needs Python 3.11 to 3.14; call make PYTHON=python3.13, say"; exit 1; }
+	@$(PYTHON) $(SUITS) 2>/dev/null \
+	  || { echo "flockmq needs Python 3.11 to 3.14 with venv (Debian: python3-venv); call make PYTHON=python3.13, say"; exit 1; }
 	@echo "Installing into $(VENV); the first time this takes a minute or two."
 	$(PYTHON) -m venv $(VENV)
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt --upgrade pip  # Python's takes twice as long

@@ -5,7 +5,7 @@ set -eu
 cd "$(dirname "$0")/.."
 environment=.venv-sklearn
 if ! [ -e "$environment/ready" ]; then
-    "${PYTHON:-python3}" -m venv --clear --without-pip "$environment"
+    .venv/bin/python -m venv --clear --without-pip "$environment"
     .venv/bin/pip --python "$environment/bin/python" install --quiet --disable-pip-version-check \
         --only-binary :all: \
         scikit-learn==1.9.1 skl2onnx==1.20.0 onnx==1.24.0 pandas==3.1.2

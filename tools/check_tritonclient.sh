@@ -5,7 +5,7 @@ set -eu
 cd "$(dirname "$0")/.."
 environment=.venv-triton
 if ! [ -e "$environment/ready" ]; then
-    "${PYTHON:-python3}" -m venv --clear --without-pip "$environment"
+    .venv/bin/python -m venv --clear --without-pip "$environment"
     .venv/bin/pip --python "$environment/bin/python" install --quiet --disable-pip-version-check \
         --only-binary :all: \
         "tritonclient[http,grpc]==${TRITONCLIENT:-2.75.0}"

@@ -5,7 +5,7 @@ set -eu
 cd "$(dirname "$0")/.."
 environment=$PWD/.venv-upgrade
 if ! [ -e "$environment/ready" ]; then
-    "${PYTHON:-python3}" -m venv --clear --without-pip "$environment"
+    .venv/bin/python -m venv --clear --without-pip "$environment"
     grep -v '^onnxruntime==' constraints.txt >"$environment/constraints.txt"  # earlier releases need an earlier one
     install() {
         .venv/bin/pip --python "$environment/bin/python" install --quiet --disable-pip-version-check --no-compile \
