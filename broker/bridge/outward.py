@@ -349,12 +349,16 @@ class Outward:
         if client is not None and self._pending:
             self._add_pending()
         self._add_logged(may_send=client is not None)
-        if client is None:
-            return
-        if self._pending:
+        if client is not None and self._pending:
             self._add_pending()
-        if not self.queue.has_unsent:
-            return
+        if client is not None and self.queue.has_unsent:
+            self._write(client)
+        for backlog in self._backlogs:  # last, so that the broker works meanwhile
+            if len(backlog.taken) > IN_FLIGHT_MAX:
+                backlog.settle()
+
+    def _write(self, client: Client) -> None:
+        """Send the queue's messages for which the broker has room."""
         sent, data, too_long = self.queue.next_packets(_now_ms())
         for message in too_long:
             self._log_reason(message, PACKET_TOO_LARGE)
@@ -383,8 +387,6 @@ class Outward:
                 if backlog.head and self._add_next(backlog, may_send=may_send):
                     goes_on = True
         for backlog in self._backlogs:
-            if len(backlog.taken) > IN_FLIGHT_MAX:
-                backlog.settle()
             if backlog.retained and self._other_active:
                 backlog.due_retained()  # the other device has got so far
             elif backlog.retained and may_send:
