@@ -1,7 +1,7 @@
 """Measures what a message costs two linked nodes while nobody is behind.
 
-Each node has a process of its own. One publishes 100 bytes at QoS 1. At the other, a persistent session reads them, or
-a bridge sends them to a Mosquitto with a subscriber; or both are its gateways, and the first or the second is active.
+Each node has a process of its own. One publishes 100 bytes at QoS 1. A persistent session at the other reads them. Or
+a bridge sends them to a Mosquitto with a subscriber, and one or both of the nodes are its gateways.
 
 - Up to 500 a second, each in a turn of its own: bytes written to files, bytes of the pages that this has changed,
   bytes between the nodes, and processor time, all with the last checkpoint; and the median time until one arrives.
@@ -55,7 +55,8 @@ class _Case(NamedTuple):
 
 CASES: Final = {
     "a session": _Case("a", ""),
-    "a bridge": _Case("a", "b"),
+    "a bridge at the publisher": _Case("a", "a"),
+    "a bridge at the other": _Case("a", "b"),
     "two gateways, the publisher active": _Case("a", "ab"),
     "two gateways, the other active": _Case("c", "bc"),
 }
