@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.broker.bridge.bridge import BridgeAt, Filter
 from flockmq.broker.links.link import Neighbour
-from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.client.client import BrokerAddress
 from flockmq.broker.node import Node
 from flockmq.broker.store.commits import Durability
@@ -78,35 +77,27 @@ class _Spent(NamedTuple):
         return _Spent(*(now - then for now, then in zip(self.so_far(), self, strict=True)))
 
 
-class _Subscriber(asyncio.Protocol):
-    """Acknowledges messages, and notes when they arrive."""
+class _Subscriber:
+    """A `mosquitto_sub` with a persistent session, which prints when each message arrives."""
 
     def __init__(self) -> None:
         self.arrived_s: list[float] = []
-        self._parser, self._has_more = packets.PacketParser(), asyncio.Event()
 
-    async def connect(self, port: int) -> None:
-        loop = asyncio.get_running_loop()
-        self.transport, _ = await loop.create_connection(lambda: self, "127.0.0.1", port)
-        self.transport.write(packets.encode_connect("reader", 0, clean_session=False))
-        self.transport.write(packets.encode_subscribe(1, [("t/#", 1)]))
-
-    def data_received(self, data: bytes) -> None:
-        self._parser.feed(data)
-        answers = [
-            packets.encode_ack(packets.PUBACK, packets.parse_publish(flags, body)[2])
-            for kind, flags, body in self._parser.packets()
-            if kind == packets.PUBLISH
-        ]
-        self.arrived_s += [time.perf_counter()] * len(answers)
-        self.transport.write(b"".join(answers))
-        self._has_more.set()
+    async def start(self, port: int) -> None:
+        options = f"-p {port} -i reader -c -q 1 --nodelay -t t/# -F %U".split()
+        self._process = await asyncio.create_subprocess_exec(
+            "mosquitto_sub", *options, stdout=subprocess.PIPE
+        )
 
     async def has(self, count: int) -> None:
+        assert self._process.stdout is not None, "it is a pipe"
         async with asyncio.timeout(WAIT_S):
             while len(self.arrived_s) < count:
-                self._has_more.clear()
-                await self._has_more.wait()
+                self.arrived_s.append(float(await self._process.stdout.readline()))
+
+    async def stop(self) -> None:
+        self._process.terminate()
+        await self._process.wait()
 
 
 def _traffic_bytes(node: Node) -> int:
@@ -175,14 +166,14 @@ async def _site(
         node.dial(Neighbour(OTHER, "127.0.0.1", other_port))
         await asyncio.sleep(1)
         subscriber = _Subscriber()
-        await subscriber.connect(hub_port if case.gateways else other_port)
+        await subscriber.start(hub_port if case.gateways else other_port)
         await asyncio.sleep(7 if case.gateways else 1)  # one is active then, and the other silent
         pipe.send("begin")
         before = _Spent.so_far()
         yield node, subscriber
         pipe.send("end")
     spent += map(sum, zip(before.until_now(), pipe.recv(), strict=True))
-    subscriber.transport.close()
+    await subscriber.stop()
     other.join()
 
 
@@ -192,7 +183,7 @@ async def _one_by_one(case: _Case, hub_port: int) -> str:
         noise, sent_s, traffic = Random(0), [], _traffic_bytes(node)
         for number in range(COUNT):
             message = _message(noise, number)
-            sent_s.append(time.perf_counter())
+            sent_s.append(time.time())
             await node.publish(*message, qos=1)
             await asyncio.sleep(PAUSE_S)
         await subscriber.has(COUNT)
