@@ -46,7 +46,8 @@ $(INSTALLED): pyproject.toml constraints.txt
 	@$(PYTHON) $(SUITS) 2>/dev/null \
 	  || { echo "flockmq needs Python 3.11 to 3.14 with venv (Debian: python3-venv); call make PYTHON=python3.13, say"; exit 1; }
 	@echo "Installing into $(VENV); the first time this takes a minute or two."
-	$(PYTHON) -m venv $(VENV)
+	@# An environment keeps its Python, unless another one is named. Two in one folder would break it.
+	{ [ "$(origin PYTHON)" = file ] && $(BIN)/pip --version; } >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
 	@$(BIN)/pip install --quiet --disable-pip-version-check -c constraints.txt --upgrade pip  # Python's takes twice as long
 	$(BIN)/pip install --disable-pip-version-check -c constraints.txt -e .
 	@touch $@
