@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
+from weakref import WeakValueDictionary
 
 from flockmq.agent.errors import AgentError, ModelMissing
 from flockmq.agent.models.limits import CHUNK_BYTES_MAX
@@ -61,8 +62,8 @@ class Rollout:
         self._chunks: dict[str, dict[int, bytes]] = {}
         """Of the files that are being fetched, by digest; empty ones have not arrived."""
         self._arrived = asyncio.Event()
-        self._fetching = asyncio.Lock()
-        """One file at a time: a version that was replaced may still wait for one that its successor needs, too."""
+        self._fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """By digest: a version that was replaced may still wait for a file that its successor needs, too."""
 
     def on_chunk(self, message: Message) -> None:
         """Take in a part of a file."""
@@ -112,7 +113,7 @@ class Rollout:
         Raises:
             ModelMissing: It is not there, or is damaged.
         """
-        async with self._fetching:
+        async with self._fetching.setdefault(content.sha256, asyncio.Lock()):
             return await self._fetch(content)
 
     async def _fetch(self, content: Content) -> bytes:

@@ -217,7 +217,7 @@ def test_older_version_does_not_stop_one_whose_files_are_still_coming(fleet, cal
                 async with await connected(port, login(fleet / "anna")) as client:
                     await client.publish(topic, versions[0], qos=1, retain=True)
                     await until(lambda: begun, "the first version")
-                    await client.publish(topic, versions[1], qos=1)
+                    await client.publish(topic, versions[1], qos=1, retain=True)
                     await until(lambda: versions[1] in entered, "the older one")
                     await client.publish(topic, versions[2], qos=1, retain=True)
                     await until(lambda: 2 in begun and 0 in ended, "the newest one instead")

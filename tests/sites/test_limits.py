@@ -78,6 +78,22 @@ def test_file_is_fetched_for_a_version_while_the_one_before_still_waits_for_it()
     assert asyncio.run(story()) == [data, data]
 
 
+def test_file_that_does_not_come_holds_up_no_other():
+    gone, wanted = content_of(b"gone"), content_of(b"wanted")
+
+    async def story():
+        listening = []
+        rollout = Rollout(None, lambda topic_filter, _: listening.append(topic_filter))
+        waiting, fetching = (asyncio.create_task(rollout.fetch(each)) for each in (gone, wanted))
+        await asyncio.sleep(0)
+        assert len(listening) == 2
+        rollout.on_chunk(Message(f"{FILES_PREFIX}{wanted.sha256}/0", b"wanted"))
+        assert await fetching == b"wanted"
+        assert not waiting.done()
+
+    asyncio.run(story())
+
+
 def test_certificates_are_published_again_once_a_day_and_to_an_empty_broker():
     """Each site receives them, and pays for its connection."""
     published, values = Published(), {"a": b"1", "b": b"1"}
