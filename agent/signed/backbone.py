@@ -10,7 +10,8 @@ killed has hardly ever changed only some of them. The next one brings all to its
 
 Mosquitto keeps its values in memory, and forgets the newest ones if it is killed. `save` prevents that.
 
-Only counters that an operator has signed are believed, and none of one who is revoked.
+Only counters that an operator has signed are believed, and none of one who is revoked. One that is merely announced can
+raise the next counter by a day at most.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ from flockmq.agent.models.publishing.signing import (
     Published,
     sign_version,
 )
-from flockmq.agent.signed.backbone import meet_sites, retain
+from flockmq.agent.signed.backbone import meet_sites, retain, save
 from flockmq.agent.signed.kinds import MODEL
 from flockmq.agent.signed.retained import FleetSnapshot
 from flockmq.broker.topic_names import model_topic
@@ -113,7 +113,8 @@ async def publish_to_sites(
             )
         values = {topic: each.payload for topic, each in signed.items()}
         await at.publish(values)
-        await _put_files(at, package, manifest)
+        if await _put_files(at, package, manifest):
+            await save(at.client)
         at.check_rivals(values)
         if at.are_all:
             await _delete_other_files(at, manifest)
@@ -156,8 +157,8 @@ def _ends(content: Content) -> set[str]:
     return {_part_topic(content.sha256, index) for index in (0, content.count - 1)}
 
 
-async def _put_files(at: Sites, package: Package, manifest: Manifest) -> None:
-    """List the files of a version, and put those at the broker that are not there as a whole."""
+async def _put_files(at: Sites, package: Package, manifest: Manifest) -> bool:
+    """List the files of a version, and put those at the broker that it lacks in part. Returns whether it lacked any."""
     topic, contents = f"{_LISTS}{manifest.name}", {each.sha256: each for each in manifest.contents}
     listed = _listed((await at.read(f"{_LISTS}+")).get(topic, b""))
     files = listed.files | {sha256: content.count for sha256, content in contents.items()}
@@ -165,12 +166,13 @@ async def _put_files(at: Sites, package: Package, manifest: Manifest) -> None:
     if new != listed:
         await _list(at.client, topic, new)
     there = await at.read(*(end for content in contents.values() for end in sorted(_ends(content))))
-    for sha256, content in contents.items():
-        if not all(map(there.get, _ends(content))):
-            data = await asyncio.to_thread(package.read_content, sha256)
-            for index, start in enumerate(range(0, len(data), content.chunk_bytes)):
-                part = data[start : start + content.chunk_bytes]
-                await at.client.publish(_part_topic(sha256, index), part, retained=True)
+    missing = [each for each in contents.values() if not all(map(there.get, _ends(each)))]
+    for content in missing:
+        data = await asyncio.to_thread(package.read_content, content.sha256)
+        for index, start in enumerate(range(0, len(data), content.chunk_bytes)):
+            part = data[start : start + content.chunk_bytes]
+            await at.client.publish(_part_topic(content.sha256, index), part, retained=True)
+    return bool(missing)
 
 
 async def _delete_other_files(at: Sites, manifest: Manifest) -> None:
