@@ -73,13 +73,15 @@ def test_failure_stays_published_however_long_the_disk_takes_for_it(tmp_path, mo
         call_later = loop.call_later
 
         def note(delay_s, *call, **options):
+            timer = call_later(delay_s, *call, **options)
             if delay_s == follower.NOTICE_S:
-                notices.append(call)
-            return call_later(delay_s, *call, **options)
+                notices.append((timer, *call))
+            return timer
 
         async def slow_write(*_):
-            for callback, *arguments in notices:
-                callback(*arguments)
+            for timer, callback, *arguments in notices:
+                if not timer.cancelled():
+                    callback(*arguments)
             stored.set()
 
         monkeypatch.setattr(loop, "call_later", note)

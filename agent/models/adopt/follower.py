@@ -48,7 +48,7 @@ from flockmq.agent.signed.late_writes import LateWrites
 from flockmq.broker.runtime.tasks import start_task
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping
+    from collections.abc import Callable, Coroutine, Iterator, Mapping
 
     from flockmq.agent.infer.failover_client import FailoverClient
     from flockmq.agent.messages import ModelState, ModelStatus
@@ -336,14 +336,12 @@ class ModelFollower:
             await self._unless_replaced(self._files.fetch(accepted))
             await self._unless_replaced(self._canary_gate.wait(accepted))
         files = await self._unless_replaced(self._files.fetch(accepted))
-        notice = asyncio.get_running_loop().call_later(
-            NOTICE_S, self._report_long_trial, accepted, self.status
-        )
         try:
-            # This may be hours later, and the operator may have been revoked.
-            await asyncio.to_thread(self._acceptance.accept_again, accepted)
-            attempt = self._trials.try_version(accepted, files, self._switcher.version)
-            version, usual_ns = await self._unless_replaced(attempt)
+            with self._noticed_if_long(accepted):
+                # This may be hours later, and the operator may have been revoked.
+                await asyncio.to_thread(self._acceptance.accept_again, accepted)
+                attempt = self._trials.try_version(accepted, files, self._switcher.version)
+                version, usual_ns = await self._unless_replaced(attempt)
         except ManifestRefused as error:
             self._pending = None
             self._reporter.report_refusal(error, announce=True)
@@ -356,18 +354,22 @@ class ModelFollower:
         except VersionRejected as error:
             await self._on_failed(accepted, "failed", error.reason, str(error))
             return
-        finally:
-            notice.cancel()
         self._pending = None
         self._switcher.switch_to(accepted, version, usual_ns)
         if accepted.manifest.rollout.is_watched:
             self._reporter.publish(accepted, "watched")
 
-    def _report_long_trial(self, accepted: AcceptedManifest, before: ModelStatus | None) -> None:
-        """Say that a trial goes on, unless there is a newer status: that may be its failure, which others wait for."""
-        if self.status is before:
-            text = "it is being loaded and tested"
-            self._reporter.publish(accepted, "waiting", text, logging.INFO)
+    @contextlib.contextmanager
+    def _noticed_if_long(self, accepted: AcceptedManifest) -> Iterator[None]:
+        """Say that a trial goes on. Never after its end: that would replace its failure, which others wait for."""
+        text = "it is being loaded and tested"
+        notice = asyncio.get_running_loop().call_later(
+            NOTICE_S, self._reporter.publish, accepted, "waiting", text, logging.INFO
+        )
+        try:
+            yield
+        finally:
+            notice.cancel()
 
     async def _complete_version(self) -> None:
         """Fetch the running version's file for the Edge TPU if it was not there before."""
