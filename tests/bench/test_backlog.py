@@ -7,7 +7,7 @@ import pytest
 from bench.benchmarks import backlog
 from bench.common.targets import TARGETS
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 def test_backlog_measures_its_targets_and_loses_nothing():
