@@ -97,7 +97,8 @@ tests: develop
 	$(BIN)/pytest $(PARALLEL) -m "not long and $(HERE)"
 
 test-long: develop
-	$(BIN)/pytest $(PARALLEL) -m long
+	$(BIN)/pytest $(PARALLEL) -m "long and not docker"
+	$(BIN)/pytest -m "long and docker"
 	tools/check_upgrade.sh -q -m long
 	tools/check_sklearn.sh -q
 	tools/check_tritonclient.sh -q

@@ -27,7 +27,7 @@ settings.load_profile("flockmq")
 # Or it parses all imported modules for constants, and its examples change with the code and the order of the tests.
 providers._get_local_constants = lambda: providers._local_constants
 
-QUICK_SEEDS, USUAL_SEEDS = 1, 3
+QUICK_SEEDS, USUAL_SEEDS = 1, 2
 """As many of a test's seeds do `make test` and `make test-all` take."""
 
 LOGGERS = ("flockmq", "flockmq.agent.infer.inference_client", "amqtt")

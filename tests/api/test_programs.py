@@ -102,7 +102,7 @@ def test_web_service_shows_the_scan_of_the_lidar_and_takes_tasks_and_calls():
     asyncio.run(story())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_programs_of_the_manual_pass_a_strict_type_check_and_see_only_public_names(tmp_path):
     """`mypy` checks those in flockmq/examples with all other sources."""
     blocks = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)

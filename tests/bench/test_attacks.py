@@ -54,7 +54,14 @@ def test_benchmark_covers_every_attack_by_connections():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("attack", ["no certificate", "revoked", "connections", "half open"])
+@pytest.mark.parametrize(
+    "attack",
+    [
+        "no certificate",
+        "half open",
+        *(pytest.param(each, marks=pytest.mark.long) for each in ("revoked", "connections")),
+    ],
+)
 def test_neighbour_reconnects_at_its_first_attempt_during_a_flood(tmp_path, monkeypatch, attack):
     """The attacker uses other addresses; the neighbour's is known because it was linked before."""
     failures = []

@@ -31,7 +31,7 @@ def test_version_reaches_every_device_without_loss():
     assert 1 <= found["ratios"]["publisher_copies"] <= 3
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_chain_forwards_content_and_killed_device_resumes():
     found = measured("chain", "killed")
     assert found["ratios"]["chain_over_hop"] > 0

@@ -24,7 +24,7 @@ def test_junctions_hear_the_next_ones_in_other_sites():
     assert measured.received_by(measured.quiet) < 1.1 * apart.received_by(measured.quiet)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_site_sends_everything_once_however_many_want_it():
     assert sent_bytes(10, 60) < 1.1 * sent_bytes(1, 60)
 

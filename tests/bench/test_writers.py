@@ -19,7 +19,7 @@ def test_messages_are_valid(name):
         assert decode(class_name, payload)
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_flood_is_measured():
     found = asyncio.run(writers.run(quick=True, only=["results"])).json()
     assert found["ratios"]["most_mb"] == found["systems"]["results"]["grown_mb"] > 0

@@ -72,6 +72,7 @@ def test_full_disk_is_a_one_line_error(monkeypatch):
     assert_one_line(run_cli("broker", "--port", "0"), "no temporary folder can be created: No usa")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["--version", "doctor", "ca --help"])
 def test_output_on_a_full_disk_is_a_one_line_error(command):
     with Path("/dev/full").open("w") as full:
@@ -163,7 +164,7 @@ for arguments in json.loads(sys.argv[1]):
 """Runs each command in a process of its own, and imports the program only once."""
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
 def test_commands_run_with_closed_standard_streams(tmp_path, closed):
     valid = ["ca", "init", "--directory", str(tmp_path / "ca")]

@@ -164,7 +164,7 @@ def test_signal_stops_all_processes_and_removes_the_files(start, port, tmp_path)
     assert all(free(port + i) for i in range(5))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_live_demo_shows_a_table_and_ends_with_ctrl_c(start, tmp_path):
     watcher, terminal = os.openpty()
     process = start("seconds=None", "speed=1.0", stdout=terminal)
@@ -222,7 +222,7 @@ def test_device_killed_by_the_user_restarts_in_a_live_demo(start):
     assert "kill j-1-2 at " in output
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_device_that_ends_by_itself_ends_a_headless_demo(start, tmp_path):
     process = start("headless=True", "calm=True", "speed=1.0", "seconds=600")
     device = wait_for_pid(process, "j-1-2")

@@ -75,7 +75,7 @@ def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
     assert machine.files() == before
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_interrupted_run_can_be_repeated_and_failed_upgrade_changes_nothing(machine, tmp_path):
     before = machine.files()
     wheel = make_wheel(tmp_path, "1")

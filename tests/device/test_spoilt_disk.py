@@ -87,7 +87,7 @@ class Pump:
     ("how", "when"),
     [
         ("full", "while it runs"),
-        ("read-only", "before its start"),
+        pytest.param("read-only", "before its start", marks=pytest.mark.long),
         pytest.param("full", "before its start", marks=pytest.mark.long),
         pytest.param("read-only", "while it runs", marks=pytest.mark.long),
     ],

@@ -32,6 +32,7 @@ def here(tmp_path, monkeypatch, call):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_issue_renew_rotate_and_revoke_in_a_running_fleet(here):
     """Changes for lot-2 are published through lot-1."""
     for name in ("lot-1", "lot-2"):

@@ -35,6 +35,7 @@ def recognised(space, known, means=None):
     return np.mean(found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("features", [2, 128, FEATURES_MAX])
 def test_labels_are_told_apart_with_any_number_of_features(features):
     known = examples(features)

@@ -41,6 +41,7 @@ def past(port, count, *options):
     return output_of("sub", "-p", port, "--since", "1h", "-C", count, *options)
 
 
+@pytest.mark.slow
 def test_past_messages_are_there_after_a_kill(tmp_path):
     config = device_toml(tmp_path, KEEPS)
     with device(config) as (process, port, _):

@@ -13,7 +13,9 @@ FULL = Limits().queue_messages_max
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", COMMITS)
+@pytest.mark.parametrize(
+    "release", [pytest.param(r, marks=[pytest.mark.long] * (r == "0.2.0")) for r in COMMITS]
+)
 async def test_long_backlog_opens_whole_and_the_log_waits_for_the_next_upgrade(
     tmp_path, monkeypatch, release
 ):

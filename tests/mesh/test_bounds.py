@@ -129,7 +129,7 @@ def test_digests_raise_incarnation_at_most_once_per_session():
     assert before < mesh.incarnation <= before + 1
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_streams_are_limited_when_digests_keep_naming_new_ones():
     mesh = mesh_with_neighbour(Restored(first_boot=False))
     now_ns = NOW_NS

@@ -133,7 +133,7 @@ def test_memory_stays_bounded_under_hostile_records(small_limits, budget, only):
             assert {path: size for path, size in containers(driver.mesh) if size > 120} == {}
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("strength", list(Strength))
 @pytest.mark.parametrize("only", [None, Header])
 @pytest.mark.interpreted

@@ -59,6 +59,7 @@ def test_ten_differences_in_ten_thousand_values_cost_at_most_20_kb():
     assert counters(network, "b")["reconciliations"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("different", [1, 30, 300, 3000])
 def test_bytes_are_proportional_to_the_difference(different):
     network = separated(3_000)

@@ -280,7 +280,7 @@ def test_good_version_reaches_every_working_device(drawn, share, seed):
         assert able <= fleet.running()
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @given(drawn=towns(dying=0), share=SHARES, seed=st.integers(0, 99))
 def test_bad_version_stays_on_its_canaries(drawn, share, seed):
     fleet = town(drawn, share, seed, bad=True)

@@ -32,6 +32,7 @@ def test_chunks_cover_the_file_and_match_their_digests(size_bytes):
     assert len(pieces) == content.count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "size_bytes", [CHUNKS_MAX * CHUNK_BYTES_MIN, CHUNKS_MAX * CHUNK_BYTES_MIN + 1, MODEL_BYTES_MAX]
 )

@@ -65,6 +65,7 @@ class Desk:
         raise NoDevice("the files are not uploaded")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "state", ["failed", "refused", "rolled-back", "held", "missing", "waiting"]
 )

@@ -174,7 +174,7 @@ def test_unknown_sites_and_too_many_are_refused(tmp_path, monkeypatch):
     asyncio.run(story())
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @needs_mosquitto
 @pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed: apt install chromium")
 def test_browser_opens_another_site_and_returns(tmp_path):

@@ -38,7 +38,7 @@ def expected(values, length):
     return pixels
 
 
-@pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize(("before", "after"), [(480, 800), (1080, 800), (1920, 1066), (300, 7)])
 def test_pictures_of_cameras_follow_the_filter(before, after):
     picture = np.random.default_rng(before).integers(0, 256, (before, 2, 3), np.uint8)
