@@ -7,19 +7,23 @@ a bridge sends them to a Mosquitto with a subscriber, and one or both of the nod
   bytes between the nodes, and processor time, all with the last checkpoint; and the median time until one arrives.
 - A flood, with at most WINDOW on their way: messages a second, and processor time.
 
-It uses only what release 0.3.0 has. To compare, run `python -P tools/message_cost.py` with each checkout in PYTHONPATH.
+`python tools/message_cost.py CHECKOUT...` compares checkouts from release 0.3.0 on. Their nodes run at the same time,
+and take turns at publishing, so a machine that changes its speed changes it for all.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
+import json
 import multiprocessing
+import os
 import socket
 import subprocess
 import sys
 import tempfile
 import time
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -36,9 +40,11 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
     from multiprocessing.connection import Connection
 
-COUNT: Final = 3_000
+ROUNDS: Final = 20
+COUNT: Final = 150
+"""In each round, as is FLOOD_COUNT."""
 PAUSE_S: Final = 0.002
-FLOOD_COUNT: Final = 20_000
+FLOOD_COUNT: Final = 10_000
 WINDOW: Final = 500
 """Mosquitto drops what exceeds 1,000 for its subscriber."""
 WAIT_S: Final = 60.0
@@ -177,45 +183,107 @@ async def _site(
     other.join()
 
 
-async def _one_by_one(case: _Case, hub_port: int) -> str:
+async def _rounds() -> AsyncIterator[int]:
+    """Yield the number of each round when it is this checkout's turn, and end when all have had their last."""
+    for number in range(ROUNDS + 1):
+        sys.stdout.write("\n")
+        sys.stdout.flush()
+        await asyncio.to_thread(input)
+        if number < ROUNDS:
+            yield number
+
+
+async def _one_by_one(case: _Case, hub_port: int) -> dict[str, float]:
     spent: list[float] = []
     async with _site(case, hub_port, spent) as (node, subscriber):
-        noise, sent_s, traffic = Random(0), [], _traffic_bytes(node)
-        for number in range(COUNT):
-            message = _message(noise, number)
-            sent_s.append(time.time())
-            await node.publish(*message, qos=1)
-            await asyncio.sleep(PAUSE_S)
-        await subscriber.has(COUNT)
-        traffic = _traffic_bytes(node) - traffic
-    written, pages, spent_s = (each / COUNT for each in spent)
+        noise, sent_s, traffic = Random(0), [], -_traffic_bytes(node)
+        async for _ in _rounds():
+            for number in range(COUNT):
+                message = _message(noise, number)
+                sent_s.append(time.time())
+                await node.publish(*message, qos=1)
+                await asyncio.sleep(PAUSE_S)
+            await subscriber.has(len(sent_s))
+        traffic += _traffic_bytes(node)
+    written, pages, spent_s = (each / len(sent_s) for each in spent)
     latency_s = median(end - start for start, end in zip(sent_s, subscriber.arrived_s, strict=True))
-    return (
-        f"{written:.0f} bytes written, {pages:.0f} in pages, {traffic / COUNT:.1f} sent, "
-        f"{spent_s * 1e6:.0f} us of processor time, latency {latency_s * 1e6:.0f} us"
-    )
+    return {
+        "bytes written": written,
+        "in changed pages": pages,
+        "between the nodes": traffic / len(sent_s),
+        "processor time, us": spent_s * 1e6,
+        "latency, us": latency_s * 1e6,
+    }
 
 
-async def _flood(case: _Case, hub_port: int) -> str:
+async def _flood(case: _Case, hub_port: int) -> dict[str, float]:
     spent: list[float] = []
     async with _site(case, hub_port, spent) as (node, subscriber):
-        noise, began_s = Random(0), time.perf_counter()
-        for number in range(FLOOD_COUNT):
-            if number % 100 == 0:
-                await subscriber.has(number + 100 - WINDOW)
-            node.publish_nowait(*_message(noise, number), qos=1)
-        await subscriber.has(FLOOD_COUNT)
-        taken_s = time.perf_counter() - began_s
-    spent_s = _Spent(*spent).processor_s / FLOOD_COUNT
-    return f"{FLOOD_COUNT / taken_s:.0f} a second, {spent_s * 1e6:.0f} us of processor time"
+        noise, taken_s = Random(0), 0.0
+        async for done in _rounds():
+            began_s = time.perf_counter()
+            for number in range(done * FLOOD_COUNT, (done + 1) * FLOOD_COUNT):
+                if number % 100 == 0:
+                    await subscriber.has(number + 100 - WINDOW)
+                node.publish_nowait(*_message(noise, number), qos=1)
+            await subscriber.has((done + 1) * FLOOD_COUNT)
+            taken_s += time.perf_counter() - began_s
+    count = ROUNDS * FLOOD_COUNT
+    return {
+        "flood: messages a second": count / taken_s,
+        "flood: processor time, us": _Spent(*spent).processor_s / count * 1e6,
+    }
+
+
+MEASURES: Final = {"one by one": _one_by_one, "flood": _flood}
+
+
+def _compare(checkouts: list[str], case: str, measure: str) -> Iterator[str]:
+    """Yield a line for each figure: its value for each checkout, and the last one over the first."""
+    command = [sys.executable, "-P", __file__, "--measure", measure, "--case", case]
+    with ExitStack() as stack:
+        pipes = []
+        for checkout in checkouts:
+            process = subprocess.Popen(
+                command,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                bufsize=0,
+                env=os.environ | {"PYTHONPATH": checkout},
+            )
+            stack.enter_context(process)
+            assert process.stdin is not None, "it is a pipe"
+            assert process.stdout is not None, "it is a pipe"
+            pipes.append((process.stdin, process.stdout))
+        for _, answers in pipes:
+            answers.readline()
+        for _ in range(ROUNDS + 1):
+            lines = []
+            for turns, answers in pipes:
+                turns.write(b"\n")
+                lines.append(answers.readline())
+    results = [json.loads(line) for line in lines]
+    for name in results[0]:
+        values = "".join(f"{each[name]:10.1f}" for each in results)
+        yield f"  {name:26}{values}{results[-1][name] / (results[0][name] or 1):8.2f}\n"
 
 
 def main() -> None:
     """Print the costs of one message."""
-    for name, case in CASES.items():
-        for how, measure in (("", _one_by_one), (", flood", _flood)):
-            with _mosquitto() as port:
-                sys.stdout.write(f"{name}{how}: {asyncio.run(measure(case, port))}\n")
+    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
+    parser.add_argument("checkouts", nargs="*", default=["."])
+    parser.add_argument("--case", choices=CASES, help="only this one")
+    parser.add_argument("--measure", choices=MEASURES, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.measure:
+        with _mosquitto() as port:
+            result = asyncio.run(MEASURES[options.measure](CASES[options.case], port))
+        sys.stdout.write(f"{json.dumps(result)}\n")
+        return
+    for case in [options.case] if options.case else CASES:
+        sys.stdout.write(f"{case}\n")
+        for measure in MEASURES:
+            sys.stdout.writelines(_compare(options.checkouts, case, measure))
 
 
 if __name__ == "__main__":

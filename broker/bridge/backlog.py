@@ -17,9 +17,10 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.bridge.progress import stream_of
 from flockmq.broker.bridge.send_queue import Ticket
 from flockmq.broker.log.losses import Cause
 from flockmq.broker.mesh.limits import MS
@@ -44,6 +45,7 @@ As many new ones may wait for their turn, so that a burst is not read from the l
 UNLOGGED_MAX: Final = 10_000
 UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
 """What waits in memory while the log takes nothing: the bursts of a few seconds. Guesses."""
+_ENTRY: Final = attrgetter("entry")
 
 
 class Backlog:
@@ -74,7 +76,8 @@ class Backlog:
         self._head_bytes = 0
         self.taken: deque[Ticket] = deque()
         """Those that the position has not passed."""
-        self._has_room = asyncio.Event()
+        self._has_room: asyncio.Event | None = None
+        """Exists while reading waits for it."""
         reader.takes_unlogged = self._take_unlogged
 
     async def run(self, on_read: Callable[[], None]) -> None:
@@ -82,8 +85,9 @@ class Backlog:
         self.reader.takes_logged = self._take_logged
         while True:
             while self._is_full():
-                self._has_room.clear()
+                self._has_room = asyncio.Event()
                 await self._has_room.wait()
+            self._has_room = None
             if self._gaps and (fetch := self._gaps.next_before(self._read_to)):
                 self._add(await self._gaps.read(fetch), fetch)
             elif self._read_to < self.reader.end:
@@ -121,20 +125,26 @@ class Backlog:
 
     def peek(self) -> Ticket | None:
         """Return the next message that nobody has sent; None if there is none now."""
-        while self.head and len(self.taken) < TAKEN_MAX:
-            entry = self.head[0].entry
-            is_lost = 0 < entry.position < self.reader.position
-            if not is_lost and not self._progress.leave_to_another(entry, is_kept=self.is_kept):
-                return self.head[0]
-            self.take().finish(is_sent=False)
+        head = self.head
+        while head and (room := TAKEN_MAX - len(self.taken)) > 0:
+            position, count = head[0].entry.position, 0
+            if 0 < position < self.reader.position:  # it is lost
+                count = 1
+            elif position < self._progress.reported_to:
+                entries = map(_ENTRY, islice(head, room))
+                count = self._progress.leave_to_another(entries, is_kept=self.is_kept)
+            if not count:
+                return head[0]
+            for _ in range(count):
+                self.take().is_done = True
         return None
 
     def take(self) -> Ticket:
-        """Take the message that `peek` has returned. Its ticket must be finished, or put back."""
+        """Take the message that `peek` has returned. Its ticket must get done, or be put back."""
         ticket = self.head.popleft()
         self._head_bytes -= len(ticket.entry.payload)
         self.taken.append(ticket)
-        if not self._has_room.is_set() and not self._is_full():
+        if self._has_room is not None and not self._is_full():
             self._has_room.set()
         return ticket
 
@@ -159,26 +169,25 @@ class Backlog:
 
     def settle(self) -> None:
         """Move the position past the messages that are done."""
-        done: list[Entry] = []
-        sent_bytes = 0
-        while self.taken and self.taken[0].is_done:
-            ticket = self.taken.popleft()
-            entry = ticket.entry
-            if entry.position:
-                done.append(entry)
-            elif self._gaps and ticket.fetch:
-                self._gaps.on_done(ticket.fetch, entry)
-            if ticket.is_sent:
-                sent_bytes += entry.size_bytes
-                stream = stream_of(entry, is_kept=self.is_kept)
-                self._progress.on_sent(stream, entry.run, entry.clock)
-        reader = self.reader
+        reader, taken = self.reader, self.taken
+        done: list[Ticket] = []
+        while taken and taken[0].is_done:
+            done.append(taken.popleft())
         if done:
-            reader.advance(done)
-        if sent_bytes:  # messages are also dropped while the broker is away
-            self._log.pace.on_read(reader, sent_bytes)
+            self._pass(done)
         if reader.waiting and not self.head and not self.taken and self._read_to >= reader.end:
             reader.lose_rest(self._read_to)
+
+    def _pass(self, done: list[Ticket]) -> None:
+        reader, before_bytes = self.reader, self.reader.waiting_bytes
+        reader.advance([ticket.entry for ticket in done if ticket.entry.position])
+        if self._gaps:
+            for ticket in done:
+                if ticket.fetch and not ticket.entry.position:
+                    self._gaps.on_done(ticket.fetch, ticket.entry)
+        if sent := [ticket.entry for ticket in done if ticket.is_sent]:
+            self._progress.on_sent(sent, is_kept=self.is_kept)
+            self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
 
     def hold_retained(self, topic: str) -> None:
         """Let the retained value of a topic follow all messages that wait now."""
@@ -217,7 +226,7 @@ class Backlog:
         if self._gaps and self._gaps.next_before(entry.position):
             return False
         now_ms = time.monotonic_ns() // MS
-        self.head.append(Ticket(entry, now_ms, now_ms, None))
+        self.head.append(Ticket(entry, now_ms, now_ms))
         self._head_bytes += len(entry.payload)
         self._read_to = entry.position + 1
         return True

@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
+    from flockmq.broker.bridge.send_queue import Outgoing
     from flockmq.broker.delivered import Delivered
     from flockmq.broker.embedded.broker import EmbeddedBroker
     from flockmq.broker.log.reader import Reader
@@ -133,8 +134,10 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
     def incarnation(self) -> int:
         """A number that is higher after each boot."""
 
-    def subscribe(self, callback: Callable[[list[Delivered]], None]) -> None:
-        """Call back with every batch of messages that the mesh delivers."""
+    def subscribe(
+        self, callback: Callable[[list[Delivered]], None], *, prefixes: tuple[str, ...] = ()
+    ) -> None:
+        """See `Node.subscribe`."""
 
     def watch_events(self, callback: Callable[[Event], None]) -> None:
         """Call back with each event of the mesh before it is routed."""
@@ -200,6 +203,7 @@ class Bridge:
         self._was_replaced = True
         """Whether another device may have been active since this one was."""
         self._last_failure = "not tried yet"
+        owner.subscribe(self._on_claims, prefixes=(self._claim_topics.prefix,))
         owner.subscribe(self._on_delivered)
 
     async def run(self) -> None:
@@ -328,16 +332,16 @@ class Bridge:
 
     def packet(self, kind: int, flags: int, body: bytes) -> None:
         """Handle a packet from the foreign broker."""
-        if kind in {packets.PUBLISH, packets.OVERSIZED}:
+        if kind == packets.PUBACK:
+            if len(body) > 2 and self._mqtt5:  # it has a reason code
+                self._outward.on_acknowledged(*read_puback(body))
+            else:
+                self._outward.on_acknowledged(packets.parse_packet_id(body))
+        elif kind in {packets.PUBLISH, packets.OVERSIZED}:
             oversized = kind == packets.OVERSIZED
             self._inward.on_publish(flags, body, mqtt5=self._mqtt5, oversized=oversized)
             if self._inward.is_full and self._client is not None:
                 self._client.pause(paused=True)
-        elif kind == packets.PUBACK:
-            if self._mqtt5:
-                self._outward.on_acknowledged(*read_puback(body))
-            else:
-                self._outward.on_acknowledged(packets.parse_packet_id(body))
         elif kind == packets.SUBACK:
             codes = read_suback(body, mqtt5=self._mqtt5)
             failures = [code for code in codes if code >= FAILURE]
@@ -473,14 +477,15 @@ class Bridge:
                 retry_s = loop.time() + REJECTED_S
 
     def _on_delivered(self, batch: list[Delivered]) -> None:
-        """Handle messages of the mesh."""
-        for message in batch:
-            if not self._claim_topics.include(message.topic):
-                self._outward.on_delivered(message)
-            elif not message.rebuild and message.origin == message.topic.split("/")[4]:
-                self._on_claim(message.origin, message.payload)
+        self._outward.on_delivered(batch)
         if not self._outward.stands_by:
             self._outward.send()
+
+    def _on_claims(self, batch: list[Delivered]) -> None:
+        for message in batch:
+            is_live = self._claim_topics.include(message.topic) and not message.rebuild
+            if is_live and message.origin == message.topic.split("/")[4]:
+                self._on_claim(message.origin, message.payload)
 
     def _on_claim(self, device: str, payload: bytes) -> None:
         claim = self._claims.on_claim(device, payload, time.monotonic_ns())
@@ -500,8 +505,10 @@ class Bridge:
                 return f"{device} has other filters for this bridge, so messages may be late or lost; give all the same"
         return ""
 
-    def _on_sent(self, topic: str, payload: bytes) -> None:
-        self._inward.on_sent(topic, payload)
+    def _on_sent(self, messages: list[Outgoing]) -> None:
+        if self._inward.expects_echoes:
+            for message in messages:
+                self._inward.on_sent(message.topic, message.payload)
 
 
 def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker) -> list[Reader]:

@@ -20,13 +20,11 @@ class ClaimTopics:
         self.own = bridge_topic(site=site, device=device, name=name)
         """Where this device claims its role."""
         before, _, after = self.own.rpartition(f"/{device}/")
-        self._prefix, self._suffix = f"{before}/", f"/{after}"
+        self.prefix, self._suffix = f"{before}/", f"/{after}"
         """Claims are on topics with a device's id between these."""
 
     def include(self, topic: str) -> bool:
         """Return whether a topic is for claims about this broker."""
         return (
-            topic.startswith(self._prefix)
-            and topic.endswith(self._suffix)
-            and topic.count("/") == 5
+            topic.startswith(self.prefix) and topic.endswith(self._suffix) and topic.count("/") == 5
         )

@@ -119,7 +119,7 @@ class Outward:
         filters: What is sent.
         owner: The node.
         via: The bridge's mark in messages of the mesh.
-        on_sent: Called with topic and payload of each message that is sent, since the broker may send it back.
+        on_sent: Called with the messages that are sent, since the broker may send them back.
         counters: Counts dropped messages.
         pending: Topics whose retained values the broker had not received when the device stopped.
         backlogs: What waits in the delivery log; the one without `keep` first.
@@ -130,7 +130,7 @@ class Outward:
         filters: BridgeFilters,
         owner: OutwardOwner,
         via: int,
-        on_sent: Callable[[str, bytes], None],
+        on_sent: Callable[[list[Outgoing]], None],
         counters: Counter[str],
         pending: Iterable[str] = (),
         backlogs: Sequence[Backlog] = (),
@@ -248,12 +248,14 @@ class Outward:
         if self._expiring:
             self._delete_expired()
 
-    def on_delivered(self, message: Delivered) -> None:
-        """Send or queue a message of the mesh, if it matches the filters. Call `send` after the last one."""
-        if not message.retained and (
-            self._other_active or self._filters.is_logged(message.topic, message.qos)
-        ):
-            return
+    def on_delivered(self, batch: list[Delivered]) -> None:
+        """Send or queue messages that match the filters, unless the log brings them. Call `send` then."""
+        stands_by, is_logged = self.stands_by, self._filters.is_logged
+        for message in batch:
+            if message.retained or not (stands_by or is_logged(message.topic, message.qos)):
+                self._on_message(message)
+
+    def _on_message(self, message: Delivered) -> None:
         if self._filters.outward_qos(message.topic) is None:
             return
         if message.retained and not self._encoder.mqtt5:
@@ -362,8 +364,7 @@ class Outward:
         sent, data, too_long = self.queue.next_packets(_now_ms())
         for message in too_long:
             self._log_reason(message, PACKET_TOO_LARGE)
-        for message in sent:
-            self._on_sent(message.topic, message.payload)
+        self._on_sent(sent)
         if data:
             client.write(data)
             if not client.connack.maximum_qos and (self._pinging is None or self._pinging.done()):
@@ -383,8 +384,10 @@ class Outward:
         goes_on = True
         while goes_on:
             goes_on = False
-            for backlog in self._backlogs:
-                if backlog.head and self._add_next(backlog, may_send=may_send):
+            ready = [backlog for backlog in self._backlogs if backlog.head]
+            for backlog in ready:
+                room = IN_FLIGHT_MAX - len(self.queue) if may_send else 0
+                if self._add_from(backlog, min(room, 1) if len(ready) > 1 else room):
                     goes_on = True
         for backlog in self._backlogs:
             if backlog.retained and self._other_active:
@@ -392,28 +395,33 @@ class Outward:
             elif backlog.retained and may_send:
                 self._pending.update(dict.fromkeys(backlog.due_retained(), 0))
 
-    def _add_next(self, backlog: Backlog, *, may_send: bool) -> bool:
-        """Queue or skip the next message of a backlog, and return whether that was possible."""
-        ticket, active = backlog.peek(), self._other_active
-        if ticket is None or (active and not _is_passed_over(ticket, active)):
-            return False
-        if self._is_skipped(ticket, backlog):
-            backlog.take().finish(is_sent=False)
-            return True
-        if not may_send or len(self.queue) >= IN_FLIGHT_MAX:
-            return False
-        entry = ticket.entry
+    def _add_from(self, backlog: Backlog, room: int) -> bool:
+        """Queue up to so many messages of a backlog, and skip needless ones. Returns whether any was taken."""
+        active, taken_before = self._other_active, len(backlog.taken)
+        may_follow = backlog.is_kept or backlog.follows_kept_to
+        while (ticket := backlog.peek()) is not None:
+            if active and not _is_passed_over(ticket, active):
+                break
+            if self._is_skipped(ticket, backlog):
+                backlog.take().is_done = True
+            elif room > 0 and not (may_follow and self._follows_other(backlog, ticket)):
+                room -= 1
+                self._add_ticket(backlog.take(), backlog)
+            else:
+                break
+        return len(backlog.taken) > taken_before
+
+    def _follows_other(self, backlog: Backlog, ticket: Ticket) -> bool:
+        """Return whether the other backlog may have an older message, from before a filter got or lost `keep`."""
         plain, kept = self._backlogs
-        if (
-            plain.has_before(entry.position)
-            if backlog.is_kept
-            else kept.has_before(min(entry.position, plain.follows_kept_to))
-        ):
-            # One of these may be on its topic, from before its filter got or lost `keep`.
-            return False
-        backlog.take()
+        if backlog.is_kept:
+            return plain.has_before(ticket.entry.position)
+        return kept.has_before(min(ticket.entry.position, plain.follows_kept_to))
+
+    def _add_ticket(self, ticket: Ticket, backlog: Backlog) -> None:
+        entry = ticket.entry
         topic, properties, is_present = entry.topic, entry.properties, False
-        if entry.retained and not active:
+        if entry.retained and not self._other_active:
             is_present = self._owner.retained_clock(topic) == entry.clock
             if is_present:
                 backlog.retained.pop(topic, None)
@@ -426,29 +434,14 @@ class Outward:
                 topic, entry.payload, properties, ticket.read_ms, retained=is_present, ticket=ticket
             )
         )
-        return True
 
     def _is_skipped(self, ticket: Ticket, backlog: Backlog) -> bool:
         """Return whether a message of the log is not for the broker any more, and count it if it is lost."""
         entry, filters, active = ticket.entry, self._filters, self._other_active
         topic = entry.topic
-        if filters.outward_qos(topic) is None:  # the filters have changed
+        if filters.crossing(topic).qos is None:  # the filters have changed
             return True
-        # An earlier release does not say what it has sent. But it has no `keep` for the time before it was active.
-        was_kept = backlog.is_kept and ticket.logged_ms < self._other_active_ms - PASSED_OVER_MS
-        if active and active.behind_ms is None and not was_kept:
-            return True
-        if active and filters.is_two_way(topic):
-            # It would come back at the active device, which gets retained values anyway.
-            self._counters["out_dropped"] += not entry.retained
-            return True
-        # After a newer value, subscribers would end with this one. And the active device compares values, too.
-        is_compared = not entry.incarnation
-        if (
-            active
-            and entry.retained
-            and (is_compared or self._owner.retained_clock(topic) != entry.clock)
-        ):
+        if active and self._is_left_to(active, ticket, backlog):
             return True
         if not (backlog.is_kept and backlog.note_if_too_old(ticket, filters.keep_s(topic))):
             if not entry.has_expired:
@@ -457,6 +450,23 @@ class Outward:
         if entry.retained and not active:
             self.send_retained(topic)  # the broker's value is outdated
         return True
+
+    def _is_left_to(self, active: Claim, ticket: Ticket, backlog: Backlog) -> bool:
+        """Return whether a message is not sent from here, although the active device has not reported it."""
+        entry = ticket.entry
+        # An earlier release does not say what it has sent. But it has no `keep` for the time before it was active.
+        was_kept = backlog.is_kept and ticket.logged_ms < self._other_active_ms - PASSED_OVER_MS
+        if active.behind_ms is None and not was_kept:
+            return True
+        if self._filters.is_two_way(entry.topic):
+            # It would come back at the active device, which gets retained values anyway.
+            self._counters["out_dropped"] += not entry.retained
+            return True
+        # After a newer value, subscribers would end with this one. And the active device compares values, too.
+        is_compared = not entry.incarnation
+        return entry.retained and (
+            is_compared or self._owner.retained_clock(entry.topic) != entry.clock
+        )
 
     async def _acknowledge_by_pings(self, client: Client) -> None:
         """Acknowledge the messages that were sent before a ping which the broker has answered."""
@@ -550,9 +560,8 @@ class Outward:
         expires_ms = 0
         if properties and (lifetime_ms := expiry_ms(properties)):
             expires_ms = (from_ms or _now_ms()) + lifetime_ms
-        is_retained_there = not (
-            retained or self._other_active
-        ) and self._filters.is_retained_there(topic)
+        may_retain = not retained and self._other_active is None
+        is_retained_there = may_retain and self._filters.crossing(topic).retain
         return Outgoing(topic, payload, retained, properties, expires_ms, is_retained_there, ticket)
 
     def _note_expiry(self, message: Delivered) -> None:
@@ -595,7 +604,7 @@ class Outward:
             self.queue.note_rejected(message.topic, ANY_BYTES)
             self._log_reason(message, PACKET_TOO_LARGE)
         else:
-            self._on_sent(message.topic, message.payload)
+            self._on_sent([message])
             client.write(packet)
 
     def _log_rejected(self, message: Outgoing) -> None:

@@ -13,8 +13,8 @@ It counts once its gateway has named its filters, and only for messages that the
 from __future__ import annotations
 
 from collections import Counter
-from itertools import islice
-from typing import TYPE_CHECKING, Final
+from itertools import chain, groupby, islice
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from flockmq.broker.bridge.filters import BridgeFilters
 from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
@@ -24,7 +24,7 @@ from flockmq.broker.mesh.wire.pieces import is_large
 from flockmq.broker.topics import classify
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from flockmq.broker.bridge.filters import Filter
     from flockmq.broker.log.entry import Entry
@@ -38,12 +38,24 @@ OTHERS_MAX: Final = 8
 FILTERS_MAX: Final = 1_000
 """Of a gateway with other filters; checking a topic then takes up to 1 ms. What only further ones match is repeated."""
 
+_Key: TypeAlias = tuple[str, int, int, int]
+"""Origin, incarnation and number of a message's stream, without `keep`; and its run."""
+
 
 def stream_of(entry: Entry, *, is_kept: bool) -> str:
     """Return the name of the stream in which all gateways get a message in the same order."""
+    return _name_of(_key_of(entry), is_kept=is_kept)
+
+
+def _key_of(entry: Entry) -> _Key:
     is_repaired = entry.qos > 0 or is_large(entry.payload)
-    number = classify(entry.topic).priority * 8 + is_kept * 4 + entry.retained * 2 + is_repaired
-    return f"{entry.origin} {entry.incarnation} {number}"
+    number = classify(entry.topic).priority * 8 + entry.retained * 2 + is_repaired
+    return entry.origin, entry.incarnation, number, entry.run
+
+
+def _name_of(key: _Key, *, is_kept: bool) -> str:
+    origin, incarnation, number, _ = key
+    return f"{origin} {incarnation} {number + is_kept * 4}"
 
 
 class _Other:
@@ -72,6 +84,8 @@ class Progress:
         self._moved: tuple[dict[str, int], dict[str, int]] = {}, {}
         """From which clock on streams have moved since the last claim, and before it: one claim may be lost."""
         self._untold = 0
+        self.reported_to = 0
+        """No message at or after this position is reported."""
         self.left_to: Counter[str] = Counter()
         """By gateway: the messages that were not sent since it had reported them."""
 
@@ -80,17 +94,28 @@ class Progress:
         """Whether another gateway was heard since the start."""
         return bool(self._others)
 
-    def on_sent(self, stream: str, run: int, clock: int) -> None:
-        """Note that the broker has a message, and all before it in its run."""
-        open_run, first, last = self._open.pop(stream, (ALONE, 0, 0))
-        if run == ALONE or run != open_run or clock < last:
-            first = clock
+    def on_sent(self, entries: list[Entry], *, is_kept: bool) -> None:
+        """Note that the broker has these messages, and all before each in its run."""
+        self._untold += len(entries)
+        for key, neighbours in groupby(entries, _key_of):
+            stream, run = _name_of(key, is_kept=is_kept), key[-1]
+            clocks = [entry.clock for entry in neighbours]
+            if run != ALONE and clocks == sorted(clocks):
+                self._add(stream, run, clocks[0], clocks[-1])
+            else:
+                for clock in clocks:
+                    self._add(stream, run, clock, clock)
+
+    def _add(self, stream: str, run: int, first: int, last: int) -> None:
+        """Let the range of a stream grow by these clocks, or begin a new one."""
+        self._moved[0][stream] = min(first, self._moved[0].get(stream, first))
+        open_run, open_first, open_last = self._open.pop(stream, (ALONE, 0, 0))
+        if run != ALONE and run == open_run and first >= open_last:
+            first = open_first
         if len(self._open) >= STREAMS_MAX:
             del self._open[next(iter(self._open))]
-        self._open[stream] = run, first, clock
-        self._own.add(stream, first, clock)
-        self._moved[0][stream] = min(clock, self._moved[0].get(stream, clock))
-        self._untold += 1
+        self._open[stream] = run, first, last
+        self._own.add(stream, first, last)
 
     def on_claim(self, device: str, ranges: Ranges, log_end: int) -> None:
         """Note what another gateway says, while the log ends at a position."""
@@ -99,6 +124,8 @@ class Progress:
         if len(self._others) > OTHERS_MAX:
             oldest = next(iter(self._others))
             del self._others[oldest], self.left_to[oldest]
+        if ranges:
+            self.reported_to = log_end
         other.sent.merge(ranges)
         other.heard.update(dict.fromkeys(ranges, log_end))
         if len(other.heard) > STREAMS_MAX:
@@ -110,20 +137,28 @@ class Progress:
         other.has_named_filters = True
         other.filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
 
-    def leave_to_another(self, entry: Entry, *, is_kept: bool) -> bool:
-        """Return whether another gateway has reported a message, and count it then."""
+    def leave_to_another(self, entries: Iterator[Entry], *, is_kept: bool) -> int:
+        """Count and return how many messages, from the first one on, another gateway has reported in one range."""
+        entry = next(entries)
+        key = _key_of(entry)
+        stream = _name_of(key, is_kept=is_kept)
         for device, other in self._others.items():
-            if not other.heard or not other.has_named_filters:
+            found = other.sent.range_of(stream, entry.clock) if other.has_named_filters else None
+            if found is None:
                 continue
-            stream = stream_of(entry, is_kept=is_kept)
-            was_here = entry.position < other.heard.get(stream, 0)
-            if not was_here or not other.sent.includes(stream, entry.clock):
-                continue
-            theirs = other.filters
-            if theirs is None or theirs.is_logged_in(entry.topic, entry.qos, is_kept=is_kept):
-                self.left_to[device] += 1
-                return True
-        return False
+            (first, last), heard, theirs = found, other.heard.get(stream, 0), other.filters
+            count = 0
+            for each in chain([entry], entries):
+                is_in_range = first <= each.clock <= last and _key_of(each) == key
+                if not is_in_range or each.position >= heard:
+                    break
+                if theirs and not theirs.is_logged_in(each.topic, each.qos, is_kept=is_kept):
+                    break
+                count += 1
+            if count:
+                self.left_to[device] += count
+                return count
+        return 0
 
     @property
     def is_due(self) -> bool:

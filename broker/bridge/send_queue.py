@@ -23,6 +23,8 @@ from collections import Counter, deque
 from itertools import chain, takewhile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+import msgspec
+
 from flockmq.broker.mesh.wire.expiry import expiry_ms, reduce_expiry
 from flockmq.broker.mqtt import packets
 from flockmq.broker.mqtt.client.answers import Connack
@@ -59,27 +61,24 @@ REJECTED_TOPICS_MAX: Final = 1_000
 """Topics on which the broker has rejected a message; beyond that, the oldest is forgotten. Guess."""
 
 
-class Ticket:
+class Ticket(msgspec.Struct, gc=False):
     """A message of the delivery log on its way to the broker.
 
     Its times are on the monotonic clock, so it gets no older when the wall clock is set.
     """
 
-    __slots__ = ("entry", "fetch", "is_done", "is_sent", "logged_ms", "read_ms")
-
-    def __init__(self, entry: Entry, logged_ms: int, read_ms: int, fetch: Fetch | None) -> None:
-        self.entry = entry
-        self.fetch = fetch
-        """The gap that it is from; None if this device has logged it."""
-        self.logged_ms, self.read_ms = logged_ms, read_ms
-        self.is_done = self.is_sent = False
-
-    def finish(self, *, is_sent: bool = True) -> None:
-        """Note that it needs nothing more. `is_sent`: nor from other gateways, as the broker has or refuses it."""
-        self.is_done, self.is_sent = True, is_sent
+    entry: Entry
+    logged_ms: int
+    read_ms: int
+    fetch: Fetch | None = None
+    """The gap that it is from; None if this device has logged it."""
+    is_done: bool = False
+    """Whether it needs nothing more."""
+    is_sent: bool = False
+    """Nor from other gateways, as the broker has or refuses it."""
 
 
-class Outgoing(NamedTuple):
+class Outgoing(msgspec.Struct, frozen=True, gc=False):
     """A message for the foreign broker."""
 
     topic: str
@@ -93,10 +92,6 @@ class Outgoing(NamedTuple):
     """Whether the broker retains it although the mesh does not."""
     ticket: Ticket | None = None
     """Is finished when the message leaves the queue; None if it is not from the log."""
-
-    def has_expired(self, now_ms: int) -> bool:
-        """Return whether its message expiry interval has passed."""
-        return 0 < self.expires_ms <= now_ms
 
 
 class PublishEncoder(NamedTuple):
@@ -128,9 +123,8 @@ class PublishEncoder(NamedTuple):
         if message.expires_ms:
             left_ms = max(1, message.expires_ms - now_ms)  # Mosquitto takes 0 s for no expiry
             properties = reduce_expiry(properties, expiry_ms(properties) - left_ms)
-        packet = packets.publish_frame(
-            flags, topic_field, message.payload, packet_id, with_length(properties)
-        )
+        block = with_length(properties) if properties else b"\0"
+        packet = packets.publish_frame(flags, topic_field, message.payload, packet_id, block)
         return packet if len(packet) <= self.limits.packet_bytes_max else None
 
 
@@ -237,7 +231,7 @@ class SendQueue:
         while self._waiting and len(self._in_flight) < room:
             message = self._waiting.popleft()
             self.waiting_bytes -= len(message.payload)
-            if message.has_expired(now_ms):
+            if 0 < message.expires_ms <= now_ms:
                 self.expired += 1
                 _finish(message)
                 if not message.retained:
@@ -260,7 +254,7 @@ class SendQueue:
         message = self._remove(packet_id)
         if message is not None:
             self.acknowledged += 1
-            if message.payload and self._rejected_bytes.get(message.topic) == ANY_BYTES:
+            if self._rejected_bytes.get(message.topic) == ANY_BYTES and message.payload:
                 del self._rejected_bytes[message.topic]
         return message
 
@@ -374,5 +368,5 @@ class SendQueue:
 
 
 def _finish(message: Outgoing) -> None:
-    if message.ticket is not None:
-        message.ticket.finish()
+    if (ticket := message.ticket) is not None:
+        ticket.is_done = ticket.is_sent = True

@@ -73,11 +73,11 @@ class SentClocks:
                 if first <= last:
                     self.add(stream, first, last)
 
-    def includes(self, stream: str, clock: int) -> bool:
-        """Return whether a message was sent."""
-        ranges = self._ranges.get(stream, ())
+    def range_of(self, stream: str, clock: int) -> tuple[int, int] | None:
+        """Return the range that has a message; None if it was not sent."""
+        ranges = self._ranges.get(stream, [])
         after = bisect_right(ranges, clock, key=_FIRST)
-        return after > 0 and clock <= ranges[after - 1][1]
+        return ranges[after - 1] if after and clock <= ranges[after - 1][1] else None
 
     def ranges(self, since: Mapping[str, int], *, everything: bool) -> Ranges:
         """Return the ranges of some streams from a clock on, and the widest and the last of these or of all streams."""

@@ -15,7 +15,7 @@ import msgspec
 
 from flockmq.broker.log.clock import LogClock, Shift
 from flockmq.broker.log.entries import Entries
-from flockmq.broker.log.entry import Entry, decode_entries, slots_of
+from flockmq.broker.log.entry import Entry, decode_entries, end_of, slots_of
 from flockmq.broker.log.losses import Cause, Kind, Loss
 from flockmq.broker.log.pace import Pace
 from flockmq.broker.log.reader import NOTES, READER, Reader, StoredReader
@@ -55,7 +55,7 @@ class DeliveryLog:
         end = max(
             segments.end,
             _decode(values, _END, int) or 1,
-            decode_entries(batches[-1])[-1].position + 1 if batches else 1,
+            end_of(batches[-1]) if batches else 1,
             *(state.position for state in states.values()),
         )
         clock = LogClock(end, _decode(values, _SHIFTS, list[Shift]) or [])
@@ -122,8 +122,7 @@ class DeliveryLog:
         for reader in readers:
             slots |= 1 << reader.slot
             reader.on_logged(entry, size_bytes)
-        entry.slots = slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
-        entries.add(entry, size_bytes)
+        entries.add(entry, slots, size_bytes)
         if entry.qos and entry.origin == self.device:
             self.pace.on_published(readers, entry.topic, size_bytes)
 

@@ -8,9 +8,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from bisect import bisect_right
-from typing import TYPE_CHECKING, Final, NamedTuple
+from operator import attrgetter
+from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.log.entry import Read, decode_entries, encode_entries, pick
+import msgspec
+
+from flockmq.broker.log.entry import Read, decode_entries, encode_entries, end_of, pick
 from flockmq.broker.log.segment import BLOCK_BYTES
 from flockmq.broker.log.stored import LogChanges
 from flockmq.broker.mesh.wire.expiry import expiry_ms, reduce_expiry
@@ -34,9 +37,12 @@ BATCHES_AT_ONCE: Final = 500
 """Batches in memory that are read before others may run, and at most BLOCK_BYTES of them: half a millisecond."""
 
 
-class _Batch(NamedTuple):
+class _Batch(msgspec.Struct, gc=False):
     end: int
     encoded: bytes
+
+
+_END: Final = attrgetter("end")
 
 
 class Entries:
@@ -58,7 +64,9 @@ class Entries:
         self._changes = LogChanges()
         self._new: list[Entry] = []
         self._new_bytes = 0
-        self._batches = [_Batch(decode_entries(each)[-1].position + 1, each) for each in batches]
+        self._slots = 0, b""
+        """Those of the last entry, as a number and encoded."""
+        self._batches = [_Batch(end_of(each), each) for each in batches]
         self._memory_bytes = sum(map(len, batches))
         self._changed_bytes = self._taken_bytes = self._unstored_bytes = 0
         self._reading = asyncio.Lock()
@@ -69,8 +77,12 @@ class Entries:
         """Whether another entry may be added."""
         return self._memory_bytes < MEMORY_BYTES_MAX and self._unstored_bytes < UNSTORED_BYTES_MAX
 
-    def add(self, entry: Entry, size_bytes: int) -> None:
-        """Add the entry with the position `end`."""
+    def add(self, entry: Entry, slots: int, size_bytes: int) -> None:
+        """Add the entry with the position `end`, for the slots whose bits are set."""
+        if slots != self._slots[0]:
+            self._slots = slots, slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
+        entry.slots = self._slots[1]
+        self._changes.slots |= slots
         self.end += 1
         self.is_changed = True
         self._new.append(entry)
@@ -105,7 +117,7 @@ class Entries:
         """Free the memory of the entries before a position."""
         batches = self._batches
         if batches and batches[0].end <= position:
-            count = bisect_right(batches, position, key=_end_of)
+            count = bisect_right(batches, position, key=_END)
             self._memory_bytes -= sum(len(batch.encoded) for batch in batches[:count])
             del batches[:count]
 
@@ -136,7 +148,7 @@ class Entries:
 
     def _read_memory(self, query: Query) -> Read:
         self._encode_new()
-        start = bisect_right(self._batches, query.position, key=_end_of)
+        start = bisect_right(self._batches, query.position, key=_END)
         some: list[bytes] = []
         end, size_bytes = self.end, 0
         for batch in self._batches[start : start + BATCHES_AT_ONCE]:
@@ -164,7 +176,3 @@ class Entries:
             self._changes.batches.append(encoded)
             self._memory_bytes += len(encoded)
             self._changed_bytes += len(encoded)
-
-
-def _end_of(batch: _Batch) -> int:
-    return batch.end

@@ -11,9 +11,19 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
-__all__ = ["Entry", "Query", "Read", "decode_entries", "encode_entries", "pick", "slots_of"]
+__all__ = [
+    "Entry",
+    "Query",
+    "Read",
+    "decode_entries",
+    "encode_entries",
+    "end_of",
+    "pick",
+    "size_of",
+    "slots_of",
+]
 
 OVERHEAD_BYTES: Final = 48
 """What an encoded entry has besides topic, payload and properties, with the name of a usual device."""
@@ -56,6 +66,17 @@ class Entry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
 
 encode_entries: Final[Callable[[list[Entry]], bytes]] = msgspec.msgpack.Encoder().encode
 decode_entries: Final = msgspec.msgpack.Decoder(list[Entry]).decode
+
+
+def end_of(batch: bytes) -> int:
+    """Return the position after the last of some encoded entries."""
+    return decode_entries(batch)[-1].position + 1
+
+
+def size_of(entries: Sequence[Entry]) -> int:
+    """Return the sum of their `size_bytes`, in half the time."""
+    lengths = [len(each.topic) + len(each.payload) + len(each.properties) for each in entries]
+    return sum(lengths) + OVERHEAD_BYTES * len(entries)
 
 
 def slots_of(slots: bytes) -> Iterator[int]:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
-from flockmq.broker.log.entry import Query
+from flockmq.broker.log.entry import Query, size_of
 from flockmq.broker.log.losses import Cause, Kind
 
 if TYPE_CHECKING:
@@ -151,9 +151,11 @@ class Reader:
 
     def advance(self, entries: Sequence[Entry]) -> int:
         """Note that these entries, its oldest, are done. Returns how many of them still waited."""
-        done = [entry.size_bytes for entry in entries if entry.position >= self.position]
+        done = entries
+        if done and done[0].position < self.position:
+            done = [entry for entry in entries if entry.position >= self.position]
         if done:
-            self._move(entries[-1].position + 1, len(done), sum(done), entries[-1].at_ms)
+            self._move(entries[-1].position + 1, len(done), size_of(done), entries[-1].at_ms)
         return len(done)
 
     async def skip_to(self, position: int, cause: Cause | None = None) -> None:

@@ -21,7 +21,7 @@ from functools import cache
 from itertools import chain
 from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
 
-from flockmq.broker.log.entry import Read, decode_entries, encode_entries, pick, slots_of
+from flockmq.broker.log.entry import Read, decode_entries, encode_entries, end_of, pick, slots_of
 from flockmq.broker.log.segment import (
     Index,
     encode_block,
@@ -206,7 +206,7 @@ class Segments:
             for block in blocks:
                 self._append(block, blocks)
             if batches:
-                self.end = max(self.end, decode_entries(batches[-1])[-1].position + 1)
+                self.end = max(self.end, end_of(batches[-1]))
 
     def _append(self, first: list[Entry], others: Iterator[list[Entry]]) -> None:
         """Write blocks to the last segment or a new one, until it is full."""

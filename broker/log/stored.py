@@ -5,9 +5,12 @@ Besides entries, the log stores a few named values, such as the positions of its
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
+
+from flockmq.broker.log.entry import end_of
 
 if TYPE_CHECKING:
     from flockmq.broker.log.segments import Segments
@@ -24,12 +27,22 @@ class LogChanges(msgspec.Struct, array_like=True):
     """By name; None deletes a value."""
     passed: dict[int, int] = {}
     """By slot: the position that its reader has moved to. Only in memory, for the next checkpoint."""
+    slots: int = 0
+    """A bit for each slot that any of the new entries is for. Only in memory, too."""
 
     def merge(self, newer: LogChanges) -> None:
         """Add later changes."""
         self.batches += newer.batches
         self.values |= newer.values
         self.passed |= newer.passed
+        self.slots |= newer.slots
+
+    def unpassed_batches(self) -> list[bytes]:
+        """Return the batches from the first one that a reader may need; at least the last one."""
+        slots = (slot for slot in range(self.slots.bit_length()) if self.slots >> slot & 1)
+        slowest = min((self.passed.get(slot, 0) for slot in slots), default=0)
+        last = len(self.batches) - 1
+        return self.batches[bisect_right(self.batches, slowest, hi=last, key=end_of) :]
 
 
 class StoredLog(NamedTuple):

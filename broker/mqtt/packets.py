@@ -88,6 +88,10 @@ class UnfitPublish(MalformedPacket):
 @lru_cache(maxsize=1024)
 def fixed_header(first: int, length: int) -> bytes:
     """Encode the first byte of a packet and the length of the rest."""
+    if length < 128:
+        return bytes((first, length))
+    if length < 16_384:
+        return bytes((first, length & 127 | 128, length >> 7))
     return bytes((first,)) + encode_variable(length)
 
 

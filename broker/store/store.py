@@ -500,7 +500,10 @@ class Store:
             except OSError as error:
                 self._not_synced(error)  # this checkpoint replaces the journal
         try:
-            self.log.segments.append(log.batches, {} if self._sync_failed else log.passed)
+            if self._sync_failed:
+                self.log.segments.append(log.batches, {})
+            else:
+                self.log.segments.append(log.unpassed_batches(), log.passed)
         except OSError as error:
             reason = reason_of(error, self._path.parent)
             raise StoreFailed(

@@ -61,7 +61,7 @@ class Gateway:
             self.log.append([reader], entry)
         flags = qos << QOS_SHIFT
         self.outward.on_delivered(
-            Delivered("x", 1, self.clock, 0, topic, payload, retained, False, flags)
+            [Delivered("x", 1, self.clock, 0, topic, payload, retained, False, flags)]
         )
 
     async def work(self, *, ignored=()):

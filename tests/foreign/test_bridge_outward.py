@@ -90,7 +90,7 @@ def test_retained_value_is_sent_as_it_is_at_that_time():
     outward.open(broker)
     last = f"home/{5 * IN_FLIGHT_MAX - 1}"
     values[last] = b"new"
-    outward.on_delivered(delivered(last, b"new"))
+    outward.on_delivered([delivered(last, b"new")])
     while broker.take(outward):
         pass
     assert (last, b"old") not in broker.taken
@@ -100,9 +100,9 @@ def test_retained_value_is_sent_as_it_is_at_that_time():
 def test_retained_values_that_find_no_room_are_sent_later():
     values = {"first": b"1", "fresh": b"2"}
     outward = outward_of(values)
-    outward.on_delivered(delivered("first", b"1"))
-    outward.on_delivered(delivered("fresh", b"2", qos=0))
-    outward.on_delivered(delivered("event", b"3", qos=0, retained=False))
+    outward.on_delivered([delivered("first", b"1")])
+    outward.on_delivered([delivered("fresh", b"2", qos=0)])
+    outward.on_delivered([delivered("event", b"3", qos=0, retained=False)])
     broker = Broker()
     outward.open(broker)
     while broker.take(outward):
@@ -113,8 +113,8 @@ def test_retained_values_that_find_no_room_are_sent_later():
 def test_meshs_value_is_newer_until_the_broker_acknowledges_it():
     values = {"both/x": b"1", "out/x": b"1", "both/old": b"0"}
     outward = outward_of(values, (Filter("both/#", 1),), pending=["both/old"])
-    outward.on_delivered(delivered("both/x", b"1"))
-    outward.on_delivered(delivered("out/x", b"1"))
+    outward.on_delivered([delivered("both/x", b"1")])
+    outward.on_delivered([delivered("out/x", b"1")])
     assert outward.has_newer("both/x") and outward.has_newer("both/old")
     assert outward.unsent_topics() == ["both/old", "both/x"], (
         "only topics in both directions are stored"
@@ -126,7 +126,7 @@ def test_meshs_value_is_newer_until_the_broker_acknowledges_it():
         pass
     assert outward.unsent_topics() == []
     assert outward.has_newer("both/x"), "a value that arrives now may be older than the PUBACK"
-    outward.on_delivered(delivered("both/old", b"1", qos=0))
+    outward.on_delivered([delivered("both/old", b"1", qos=0)])
     assert outward.has_newer("both/old"), "for QoS 0 there is none"
     outward.remember_acknowledged(enabled=True)  # the next query of the same comparison
     assert outward.has_newer("both/x")
@@ -138,7 +138,7 @@ def test_retained_value_at_qos_0_is_sent_again_if_its_connection_was_lost():
     """Otherwise the broker's older value would replace it in the mesh."""
     outward = outward_of({"both/x": b"new"}, (Filter("both/#", 1),))
     outward.open(Broker())
-    outward.on_delivered(delivered("both/x", b"new", qos=0))
+    outward.on_delivered([delivered("both/x", b"new", qos=0)])
     outward.flush()
     outward.close()
     assert outward.has_newer("both/x")
@@ -158,7 +158,7 @@ def test_broker_keeps_the_newest_message_of_a_topic_where_the_filter_says_so():
     outward.open(broker)
     for topic in ("out/door", "both/door", "out/x"):
         for qos in (0, 1):
-            outward.on_delivered(delivered(topic, b"%d" % qos, qos=qos, retained=False))
+            outward.on_delivered([delivered(topic, b"%d" % qos, qos=qos, retained=False)])
     outward.flush()
     for _, flags, body in broker.parser.packets():
         sent.setdefault(packets.parse_publish(flags, body)[0], []).append(flags & 1)
@@ -172,9 +172,9 @@ def test_standby_device_sends_the_latest_changes_when_it_takes_over(monkeypatch)
     values = {"old": b"1", "new": b"1"}
     outward = outward_of(values)
     outward.update_role(Claim("active", connected=True))
-    outward.on_delivered(delivered("old", b"1"))
+    outward.on_delivered([delivered("old", b"1")])
     now_s[0] += RECENT_S
-    outward.on_delivered(delivered("new", b"1"))
+    outward.on_delivered([delivered("new", b"1")])
     outward.update_role(Claim("active", connected=True))
     outward.update_role(None)
     broker = Broker()
@@ -191,7 +191,7 @@ def test_rejected_qos_0_message_is_found():
         broker = Broker()
         outward.open(broker)
         for topic in ("picture", "good"):
-            outward.on_delivered(delivered(topic, b"x", qos=0, retained=False))
+            outward.on_delivered([delivered(topic, b"x", qos=0, retained=False)])
         outward.flush()
         came = [packets.parse_publish(flags, body) for _, flags, body in broker.parser.packets()]
         for topic, _, number in came:
@@ -255,9 +255,9 @@ def test_topics_that_the_mesh_has_forgotten_do_not_wait_for_ever(monkeypatch):
     values = {f"kept/{number}": b"1" for number in range(20)}
     outward = outward_of(values)
     for topic in values:
-        outward.on_delivered(delivered(topic, b"1", qos=0))
+        outward.on_delivered([delivered(topic, b"1", qos=0)])
     for number in range(1_000):
-        outward.on_delivered(delivered(f"job/{number}", b"", qos=0))
+        outward.on_delivered([delivered(f"job/{number}", b"", qos=0)])
     assert sum(outward.has_newer(f"job/{number}") for number in range(1_000)) <= 50
     assert all(map(outward.has_newer, values))
 

@@ -136,8 +136,8 @@ def value(topic, payload, clock, *, expiry_s=0, rebuild=False):
 def test_value_that_a_new_gateway_learns_as_history_is_sent_and_one_from_its_disk_is_not():
     both = (Filter("#", 0),)
     outward = Outward(BridgeFilters(both, both), NothingRetained(), 7, lambda *_: None, Counter())
-    outward.on_delivered(value("learnt", b"1", 1, rebuild=True))
-    outward.on_delivered(replace(value("stored", b"1", 2, rebuild=True), incarnation=0))
+    outward.on_delivered([value("learnt", b"1", 1, rebuild=True)])
+    outward.on_delivered([replace(value("stored", b"1", 2, rebuild=True), incarnation=0)])
     assert outward.unsent_topics() == ["learnt"]
 
 
@@ -146,12 +146,12 @@ def test_expired_value_is_deleted_at_an_older_broker_only_if_that_still_has_it(m
     monkeypatch.setattr("time.monotonic_ns", lambda: now_ns[0])
     both = (Filter("#", 0),)  # so that no message waits in a log
     outward = Outward(BridgeFilters(both, both), NothingRetained(), 7, lambda *_: None, Counter())
-    outward.on_delivered(value("old", b"2", 2, expiry_s=9, rebuild=True))
-    outward.on_delivered(value("old", b"1", 1, rebuild=True))  # history in another order
+    outward.on_delivered([value("old", b"2", 2, expiry_s=9, rebuild=True)])
+    outward.on_delivered([value("old", b"1", 1, rebuild=True)])  # history in another order
     outward.update_role(Claim("active", connected=True))
     for topic in ("sent", "changed", "replaced"):
-        outward.on_delivered(value(topic, b"1", 3, expiry_s=9))
-    outward.on_delivered(value("replaced", b"2", 4))
+        outward.on_delivered([value(topic, b"1", 3, expiry_s=9)])
+    outward.on_delivered([value("replaced", b"2", 4)])
     now_ns[0] += 12 * 10**9
     # The active device may have stopped before it deleted them.
     outward.update_role(Claim("active", connected=True))
@@ -165,7 +165,7 @@ def test_expired_value_is_deleted_at_an_older_broker_only_if_that_still_has_it(m
     outward.update_role(None)
     assert connection.written == [], "newer values may arrive"
     assert not outward.check_expired("changed", b"2")
-    outward.on_delivered(value("changed", b"2", 5))
+    outward.on_delivered([value("changed", b"2", 5)])
     assert outward.check_expired("old", b"2") and outward.has_newer("old")
     outward.remember_acknowledged(enabled=False)
     outward.update_role(None)

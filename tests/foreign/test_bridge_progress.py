@@ -37,8 +37,7 @@ class Gateway:
             self.entries.append(entry)
 
     def send(self):
-        for entry in self.entries:
-            self.progress.on_sent(stream_of(entry, is_kept=True), entry.run, entry.clock)
+        self.progress.on_sent(self.entries, is_kept=True)
         self.entries = []
 
     def hear(self, other):
@@ -48,8 +47,12 @@ class Gateway:
         return ranges
 
     def unsent(self):
-        leave = self.progress.leave_to_another
-        return [int(each.payload) for each in self.entries if not leave(each, is_kept=True)]
+        left, unsent = self.entries, []
+        while left:
+            count = self.progress.leave_to_another(iter(left), is_kept=True)
+            unsent += [] if count else [int(left[0].payload)]
+            left = left[count or 1 :]
+        return unsent
 
 
 @pytest.fixture

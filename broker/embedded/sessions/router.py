@@ -87,6 +87,7 @@ PLACE_S = 7 * 86_400
 """How long a program that has left keeps its place in a work queue: longer than a weekend. Guess."""
 # Filters of one session that are removed between two checks of the time: 0.4 ms if each has 64 levels.
 _FILTERS_AT_ONCE = 16
+_UNICAST = Route.UNICAST  # a member of an enumeration takes 70 ns to look up
 
 
 def _expiry_s(options: ConnectOptions | None, *, clean: bool) -> int:
@@ -197,7 +198,7 @@ class Router:
                         self.shares.offer(session, flags, field, payload, properties, source)
                 elif not isinstance(session, Reader):
                     readers.append(session)
-                elif session.wants(topic, qos, via) and classify(topic).route is not Route.UNICAST:
+                elif session.wants(topic, qos, via) and classify(topic).route is not _UNICAST:
                     readers.append(session)  # calls are of no use later
                 continue
             if session.is_removed:  # its last filters are being removed
