@@ -21,7 +21,7 @@ from itertools import islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.bridge.send_queue import Ticket
+from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX, Ticket
 from flockmq.broker.log.losses import Cause
 from flockmq.broker.mesh.limits import MS
 
@@ -76,8 +76,7 @@ class Backlog:
         self._head_bytes = 0
         self.taken: deque[Ticket] = deque()
         """Those that the position has not passed."""
-        self._has_room: asyncio.Event | None = None
-        """Exists while reading waits for it."""
+        self._has_room = asyncio.Event()
         reader.takes_unlogged = self._take_unlogged
 
     async def run(self, on_read: Callable[[], None]) -> None:
@@ -85,9 +84,8 @@ class Backlog:
         self.reader.takes_logged = self._take_logged
         while True:
             while self._is_full():
-                self._has_room = asyncio.Event()
+                self._has_room.clear()
                 await self._has_room.wait()
-            self._has_room = None
             if self._gaps and (fetch := self._gaps.next_before(self._read_to)):
                 self._add(await self._gaps.read(fetch), fetch)
             elif self._read_to < self.reader.end:
@@ -123,30 +121,34 @@ class Backlog:
         taken_to = self._taken_to
         return taken_to < position and taken_to < self.reader.end
 
-    def peek(self) -> Ticket | None:
-        """Return the next message that nobody has sent; None if there is none now."""
+    def peek(self) -> list[Ticket]:
+        """Return some of the next messages that nobody has sent; none if there is none now."""
         head = self.head
         while head and (room := TAKEN_MAX - len(self.taken)) > 0:
-            position, count = head[0].entry.position, 0
-            if 0 < position < self.reader.position:  # it is lost
-                count = 1
-            elif position < self._progress.reported_to:
+            position = head[0].entry.position
+            if 0 < position < self.reader.position:
+                count = 1  # it is lost
+            elif position >= max(1, self._progress.reported_to):
+                return list(islice(head, min(room, IN_FLIGHT_MAX)))
+            else:
                 entries = map(_ENTRY, islice(head, room))
                 count = self._progress.leave_to_another(entries, is_kept=self.is_kept)
             if not count:
-                return head[0]
-            for _ in range(count):
-                self.take().is_done = True
-        return None
+                return [head[0]]
+            for ticket in islice(head, count):
+                ticket.is_done = True
+            self.take(count)
+        return []
 
-    def take(self) -> Ticket:
-        """Take the message that `peek` has returned. Its ticket must get done, or be put back."""
-        ticket = self.head.popleft()
-        self._head_bytes -= len(ticket.entry.payload)
-        self.taken.append(ticket)
-        if self._has_room is not None and not self._is_full():
+    def take(self, count: int) -> None:
+        """Take so many of the messages that `peek` has returned. Their tickets must get done, or be put back."""
+        head, taken, size_bytes = self.head, self.taken, 0
+        for _ in range(count):
+            taken.append(ticket := head.popleft())
+            size_bytes += len(ticket.entry.payload)
+        self._head_bytes -= size_bytes
+        if not self._has_room.is_set() and not self._is_full():
             self._has_room.set()
-        return ticket
 
     def note_if_too_old(self, ticket: Ticket, keep_s: float) -> bool:
         """Return whether a message has waited longer than this, and name its loss then."""

@@ -397,19 +397,22 @@ class Outward:
 
     def _add_from(self, backlog: Backlog, room: int) -> bool:
         """Queue up to so many messages of a backlog, and skip needless ones. Returns whether any was taken."""
-        active, taken_before = self._other_active, len(backlog.taken)
+        active, count = self._other_active, 0
         may_follow = backlog.is_kept or backlog.follows_kept_to
-        while (ticket := backlog.peek()) is not None:
+        for ticket in backlog.peek():
             if active and not _is_passed_over(ticket, active):
                 break
             if self._is_skipped(ticket, backlog):
-                backlog.take().is_done = True
+                ticket.is_done = True
             elif room > 0 and not (may_follow and self._follows_other(backlog, ticket)):
                 room -= 1
-                self._add_ticket(backlog.take(), backlog)
+                self._add_ticket(ticket, backlog)
             else:
                 break
-        return len(backlog.taken) > taken_before
+            count += 1
+        if count:
+            backlog.take(count)
+        return count > 0
 
     def _follows_other(self, backlog: Backlog, ticket: Ticket) -> bool:
         """Return whether the other backlog may have an older message, from before a filter got or lost `keep`."""

@@ -347,7 +347,8 @@ class SendQueue:
         message = self._in_flight.pop(packet_id, None)
         if message is not None:
             self._sent_ids.pop(packet_id, None)
-            self._hang_ups.pop(packet_id, None)
+            if self._hang_ups:
+                self._hang_ups.pop(packet_id, None)
             self._on_removed(message)
         return message
 

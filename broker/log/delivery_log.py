@@ -17,7 +17,7 @@ from flockmq.broker.log.clock import LogClock, Shift
 from flockmq.broker.log.entries import Entries
 from flockmq.broker.log.entry import Entry, decode_entries, end_of, slots_of
 from flockmq.broker.log.losses import Cause, Kind, Loss
-from flockmq.broker.log.pace import Pace
+from flockmq.broker.log.pace import FEW_BYTES, Pace
 from flockmq.broker.log.reader import NOTES, READER, Reader, StoredReader
 from flockmq.broker.log.segments import Segments
 from flockmq.broker.log.stored import StoredLog
@@ -110,7 +110,7 @@ class DeliveryLog:
     def append(self, readers: list[Reader], entry: Entry) -> None:
         """Log a message for these readers. Its position, time and slots are filled in."""
         entries = self.entries
-        entry.at_ms = now_ms = entries.clock.now_ms()
+        entry.at_ms = now_ms = entries.turn_ms or entries.clock.now_ms()
         if self.runs is not None:
             self.runs.stamp(entry)
         if not entries.has_room:
@@ -118,12 +118,14 @@ class DeliveryLog:
                 if not reader.takes_unlogged(entry):
                     self.lose(reader.kind, reader.name, 1, (now_ms, now_ms), Cause.NOT_STORED)
             return
-        entry.position, size_bytes, slots = entries.end, entry.size_bytes, 0
+        entry.position, size_bytes = entries.end, entry.size_bytes
+        slots, is_behind = 0, False
         for reader in readers:
             slots |= 1 << reader.slot
             reader.on_logged(entry, size_bytes)
+            is_behind = is_behind or reader.waiting_bytes > FEW_BYTES
         entries.add(entry, slots, size_bytes)
-        if entry.qos and entry.origin == self.device:
+        if is_behind and entry.qos and entry.origin == self.device:
             self.pace.on_published(readers, entry.topic, size_bytes)
 
     def lose(
@@ -158,6 +160,7 @@ class DeliveryLog:
         """Correct the times of this run if the wall clock was set."""
         entries, clock = self.entries, self.entries.clock
         if step_ms := clock.follow(entries.end):
+            entries.turn_ms = 0
             for reader in self.readers.values():
                 if reader.waiting and reader.position >= clock.first:
                     reader.since_ms += step_ms

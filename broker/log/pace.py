@@ -20,14 +20,14 @@ if TYPE_CHECKING:
 
     from flockmq.broker.log.reader import Reader
 
-__all__ = ["Pace"]
+__all__ = ["FEW_BYTES", "Pace"]
 
 PINNED_PARTS: Final = 4
 """A reader may pin one of so many parts of the log. With more, it could be the largest of a few in a full one."""
 GROWTH_PARTS: Final = 64
 """Beyond that, its backlog may grow by one of so many parts: a burst. Guess."""
 FEW_BYTES: Final = 128 * 1024
-"""A reader with fewer waiting keeps up, and nothing is counted for it. Below what it may pin of the smallest log."""
+"""While no more wait for its readers, a message is not counted. Far below what one may pin of the smallest log."""
 OWN_PARTS: Final = 8
 """This device may always publish one of so many parts of what a reader takes, however much others send. Guess."""
 STALLED_S: Final = 10.0
@@ -78,7 +78,7 @@ class Pace:
     def on_published(self, readers: list[Reader], topic: str, size_bytes: int) -> None:
         """Note that a message of this device at QoS 1 or 2 was logged for these readers."""
         for reader in readers:
-            if reader.waiting_bytes < FEW_BYTES or (reading := self._reading.get(reader)) is None:
+            if (reading := self._reading.get(reader)) is None:
                 continue
             bytes_max = self._bytes_max()
             # The limit lets a flood be forgotten soon after its end.

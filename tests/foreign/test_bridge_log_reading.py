@@ -171,7 +171,7 @@ def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_sent_it
             gateway.outward.update_role(Claim("active", connected=True, behind_ms=10**9))
             await gateway.work()
             assert gateway.outward.has_newer("both/lamp"), "in case that the other one dies"
-            stream = stream_of(gateway.plain.peek().entry, is_kept=False)
+            stream = stream_of(gateway.plain.peek()[0].entry, is_kept=False)
             gateway.progress.on_claim("b", {stream: [(1, 1)]}, gateway.log.entries.end)
             gateway.progress.on_filters("b", OUT, differ=False)
             await gateway.work()

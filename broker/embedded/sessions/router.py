@@ -97,6 +97,11 @@ def _expiry_s(options: ConnectOptions | None, *, clean: bool) -> int:
     return 0 if clean else NEVER_S
 
 
+def _readers_of(taps: tuple[Tap, ...], entry: Entry) -> list[Reader]:
+    """Give a message to the taps of other devices' sessions, and return the readers that they want it logged for."""
+    return [reader for tap in taps if (reader := tap.take(copy(entry))) is not None]
+
+
 class Router:
     """All sessions of one broker.
 
@@ -188,18 +193,19 @@ class Router:
             flags5, block = HAS_PROPERTIES, encode_variable(len(properties)) + properties
             if properties[0] == MESSAGE_EXPIRY:
                 expires = expires_flags(properties)
-        readers: list[Reader | Tap] = []
+        readers: list[Reader] = []
+        taps: tuple[Tap, ...] = ()
         is_for_many = len(targets) > self._copies_max
         for session, granted, options in targets:
             if not isinstance(session, Session):
-                if isinstance(session, SharedSubscription):
-                    if not is_history:
-                        flags = qos << 1 | retained | expires
-                        self.shares.offer(session, flags, field, payload, properties, source)
-                elif not isinstance(session, Reader):
-                    readers.append(session)
-                elif session.wants(topic, qos, via) and classify(topic).route is not _UNICAST:
-                    readers.append(session)  # calls are of no use later
+                if isinstance(session, Reader):
+                    if session.wants(topic, qos, via) and classify(topic).route is not _UNICAST:
+                        readers.append(session)  # calls are of no use later
+                elif not isinstance(session, SharedSubscription):
+                    taps += (session,)
+                elif not is_history:
+                    flags = qos << 1 | retained | expires
+                    self.shares.offer(session, flags, field, payload, properties, source)
                 continue
             if session.is_removed:  # its last filters are being removed
                 continue
@@ -237,28 +243,18 @@ class Router:
                 if frame is None:
                     frame = publish_frame(0, field, payload)
                 session.deliver_qos0(frame, expires)
-        if readers:
+        if readers or taps:
             origin, clock, _ = source or (self.device, self.ingress.clock(), False)
             entry = Entry(0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties)
-            self._log(readers, entry, is_of_mesh=source is not None)
-        if qos:
-            copies = len(targets) - len(readers)
+            logged = readers + _readers_of(taps, entry) if taps and qos and source else readers
+            if logged:
+                self.log.append(logged, entry)
+            if source is None:
+                self.ingress.request_flush()
+        if qos and (copies := len(targets) - len(readers) - len(taps)):
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
                 self._limit_queued_bytes()
-
-    def _log(self, takers: list[Reader | Tap], entry: Entry, *, is_of_mesh: bool) -> None:
-        """Log a message for readers, and give it to the taps of other devices' sessions."""
-        readers: list[Reader] = []
-        for taker in takers:
-            if isinstance(taker, Reader):
-                readers.append(taker)
-            elif is_of_mesh and entry.qos and (reader := taker.take(copy(entry))) is not None:
-                readers.append(reader)
-        if readers:
-            self.log.append(readers, entry)
-        if not is_of_mesh:
-            self.ingress.request_flush()
 
     def _on_notice(self, payload: bytes, sender: str) -> None:
         if payload.startswith((MOVING_PART, MOVING_LIST)):
