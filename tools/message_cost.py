@@ -27,21 +27,18 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from flockmq.broker.bridge.bridge import BridgeAt, Filter
 from flockmq.broker.links.link import Neighbour
 from flockmq.broker.mqtt.client.client import BrokerAddress
 from flockmq.broker.node import Node
-from flockmq.broker.runtime.event_loop import loop_factory
 from flockmq.broker.store.commits import Durability
 from flockmq.broker.store.store import Store
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Coroutine, Iterator
+    from collections.abc import AsyncIterator, Iterator
     from multiprocessing.connection import Connection
-
-T = TypeVar("T")
 
 ROUNDS: Final = 20
 COUNT: Final = 150
@@ -109,12 +106,6 @@ class _Subscriber:
         await self._process.wait()
 
 
-def _run(main: Coroutine[None, None, T]) -> T:
-    """Run it on the event loop that devices have."""
-    with asyncio.Runner(loop_factory=loop_factory()) as runner:
-        return runner.run(main)
-
-
 def _traffic_bytes(node: Node) -> int:
     return sum(peer.bytes_in + peer.bytes_out for peer in node.statistics().mesh.peers)
 
@@ -163,7 +154,7 @@ def _run_other(case: _Case, hub_port: int, parent: Connection) -> None:
             await asyncio.to_thread(parent.recv)
         parent.send(tuple(before.until_now()))
 
-    _run(run())
+    asyncio.run(run())
 
 
 @asynccontextmanager
@@ -286,7 +277,7 @@ def main() -> None:
     options = parser.parse_args()
     if options.measure:
         with _mosquitto() as port:
-            result = _run(MEASURES[options.measure](CASES[options.case], port))
+            result = asyncio.run(MEASURES[options.measure](CASES[options.case], port))
         sys.stdout.write(f"{json.dumps(result)}\n")
         return
     for case in [options.case] if options.case else CASES:

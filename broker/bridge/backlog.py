@@ -46,6 +46,7 @@ UNLOGGED_MAX: Final = 10_000
 UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
 """What waits in memory while the log takes nothing: the bursts of a few seconds. Guesses."""
 _ENTRY: Final = attrgetter("entry")
+_IS_RETAINED: Final = attrgetter("retained")
 
 
 class Backlog:
@@ -220,17 +221,18 @@ class Backlog:
             self.head.append(Ticket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms, fetch))
             self._head_bytes += len(entry.payload)
 
-    def _take_logged(self, entry: Entry) -> bool:
-        """Take a new entry, unless others come first. A retained one is read later, when its value is held."""
+    def _take_logged(self, entries: list[Entry]) -> bool:
+        """Take new entries, unless others come first. A retained one is read later, when its value is held."""
         is_full = len(self.head) >= TAKEN_MAX or self._head_bytes >= READ_BYTES
-        if is_full or self._read_to < self.reader.end or entry.retained:
+        if is_full or self._read_to < self.reader.end or any(map(_IS_RETAINED, entries)):
             return False
-        if self._gaps and self._gaps.next_before(entry.position):
+        if self._gaps and self._gaps.next_before(entries[-1].position):
             return False
         now_ms = time.monotonic_ns() // MS
-        self.head.append(Ticket(entry, now_ms, now_ms))
-        self._head_bytes += len(entry.payload)
-        self._read_to = entry.position + 1
+        for entry in entries:
+            self.head.append(Ticket(entry, now_ms, now_ms))
+            self._head_bytes += len(entry.payload)
+        self._read_to = entries[-1].position + 1
         return True
 
     def _take_unlogged(self, entry: Entry) -> bool:

@@ -175,7 +175,7 @@ class Bridge:
         self._log = log = owner.clients.log
         if log.runs is None:  # one for all bridges
             log.runs = Runs(device, lambda: owner.incarnation)
-            owner.watch_events(log.runs.on_event)
+            owner.watch_events(log.on_event)
         plain, kept = _readers(at.name, filters, via, owner.clients)
         self._gaps = Gaps(log, kept, self._call_source, self._keeps_readings)
         owner.watch_events(self._gaps.on_event)
@@ -524,7 +524,7 @@ def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroke
         own = [each for each in filters.outward if (each.keep_s > 0) is is_kept]
         keep_s = max((each.keep_s for each in own), default=0.0)
         reader = broker.log_reader(reader_name, [each.topic_filter for each in own], keep_s)
-        reader.wants = wants
+        reader.wants, reader.takes_groups = wants, True
         return reader
 
     return [open_reader(name, is_kept=False), open_reader(f"{name} (keep)", is_kept=True)]

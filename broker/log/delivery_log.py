@@ -7,7 +7,7 @@ sessions. `upkeep.py` frees room. On failure: no method raises. What cannot be k
 from __future__ import annotations
 
 import logging
-from itertools import chain, count
+from itertools import chain, count, product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,10 +15,18 @@ import msgspec
 
 from flockmq.broker.log.clock import LogClock, Shift
 from flockmq.broker.log.entries import Entries
-from flockmq.broker.log.entry import Entry, decode_entries, end_of, slots_of
+from flockmq.broker.log.entry import (
+    OVERHEAD_BYTES,
+    Entry,
+    decode_entries,
+    end_of,
+    size_of,
+    slots_of,
+)
 from flockmq.broker.log.losses import Cause, Kind, Loss
 from flockmq.broker.log.pace import FEW_BYTES, Pace
 from flockmq.broker.log.reader import NOTES, READER, Reader, StoredReader
+from flockmq.broker.log.segment import BLOCK_BYTES
 from flockmq.broker.log.segments import Segments
 from flockmq.broker.log.stored import StoredLog
 
@@ -27,6 +35,7 @@ if TYPE_CHECKING:
 
     from flockmq.broker.log.runs import Runs
     from flockmq.broker.log.stored import LogChanges
+    from flockmq.broker.mesh.events import Event
 
 __all__ = ["DeliveryLog"]
 
@@ -77,6 +86,11 @@ class DeliveryLog:
             reader.notes = values.get(f"{NOTES}{kind} {name}", b"")
         self.runs: Runs | None = None
         """Set on gateways."""
+        self._group: list[Entry] = []
+        """What `append` has got and not logged yet."""
+        self._readers: list[Reader] = []
+        """Whom that is for."""
+        self._group_bytes = self._group_bytes_max = 0
         self._has_lost = False
         self._count_waiting(batches)
 
@@ -108,25 +122,52 @@ class DeliveryLog:
         reader.rename(kind, name)
 
     def append(self, readers: list[Reader], entry: Entry) -> None:
-        """Log a message for these readers. Its position, time and slots are filled in."""
-        entries = self.entries
-        entry.at_ms = now_ms = entries.turn_ms or entries.clock.now_ms()
+        """Log a message for these readers. Its position, time and slots are filled in.
+
+        If all of them `takes_groups`, that happens with the next ones for the same readers: at the latest before the
+        next event of the mesh, or at the end of the turn. That takes a third of the time.
+        """
+        if readers != self._readers:
+            self._log_group()
+            self._readers = readers
+            self._group_bytes_max = BLOCK_BYTES * all(each.takes_groups for each in readers)
+        self._group.append(entry)
+        self._group_bytes += len(entry.payload) + OVERHEAD_BYTES
+        self.entries.is_changed = True
+        if self._group_bytes > self._group_bytes_max:
+            self._log_group()
+
+    def on_event(self, event: Event) -> None:
+        """Note an event of the mesh on a gateway, before its messages are routed."""
+        self._log_group()
         if self.runs is not None:
-            self.runs.stamp(entry)
+            self.runs.on_event(event)
+
+    def _log_group(self) -> None:
+        group, readers, entries = self._group, self._readers, self.entries
+        if not group:
+            return
+        self._group, self._group_bytes, now_ms = [], 0, entries.clock.now_ms()
+        for entry in group:
+            entry.at_ms = now_ms
+        if self.runs is not None:
+            self.runs.stamp(group)
         if not entries.has_room:
-            for reader in readers:
+            for entry, reader in product(group, readers):
                 if not reader.takes_unlogged(entry):
                     self.lose(reader.kind, reader.name, 1, (now_ms, now_ms), Cause.NOT_STORED)
             return
-        entry.position, size_bytes = entries.end, entry.size_bytes
-        slots, is_behind = 0, False
+        slots, size_bytes = 0, size_of(group)
         for reader in readers:
             slots |= 1 << reader.slot
-            reader.on_logged(entry, size_bytes)
+        entries.add(group, slots, size_bytes)
+        is_behind = False
+        for reader in readers:
+            reader.on_logged(group, size_bytes)
             is_behind = is_behind or reader.waiting_bytes > FEW_BYTES
-        entries.add(entry, slots, size_bytes)
-        if is_behind and entry.qos and entry.origin == self.device:
-            self.pace.on_published(readers, entry.topic, size_bytes)
+        for entry in group if is_behind else ():
+            if entry.qos and entry.origin == self.device:
+                self.pace.on_published(readers, entry.topic, entry.size_bytes)
 
     def lose(
         self, kind: Kind, name: str, messages: int, times_ms: tuple[int, int], cause: Cause
@@ -160,7 +201,6 @@ class DeliveryLog:
         """Correct the times of this run if the wall clock was set."""
         entries, clock = self.entries, self.entries.clock
         if step_ms := clock.follow(entries.end):
-            entries.turn_ms = 0
             for reader in self.readers.values():
                 if reader.waiting and reader.position >= clock.first:
                     reader.since_ms += step_ms
@@ -177,6 +217,7 @@ class DeliveryLog:
 
     def take(self) -> LogChanges:
         """Return what has to be stored with this turn, if `entries.is_changed`."""
+        self._log_group()
         if self._has_lost:
             self._has_lost = False
             self.entries.set_value(_LOSSES, _encode(self.losses))

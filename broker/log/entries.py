@@ -61,31 +61,30 @@ class Entries:
         """The position of the next entry."""
         self.is_changed = False
         """Whether `take` has something."""
-        self.turn_ms = 0
-        """The time of the entries that were just added, which the next one shares; 0 if there are none."""
         self._changes = LogChanges()
         self._new: list[Entry] = []
         self._new_bytes = 0
-        self._slots = 0, b""
-        """Those of the last entry, as a number and encoded."""
         self._batches = [_Batch(end_of(each), each) for each in batches]
         self._memory_bytes = sum(map(len, batches))
         self._changed_bytes = self._taken_bytes = self._unstored_bytes = 0
-        self.has_room = True
-        """Whether another entry may be added."""
-        self._measure()
         self._reading = asyncio.Lock()
         """Readers take turns at the disk, or they would take all threads, and syncs would wait."""
 
-    def add(self, entry: Entry, slots: int, size_bytes: int) -> None:
-        """Add the entry with the position `end`, for the slots whose bits are set."""
-        if slots != self._slots[0]:
-            self._slots = slots, slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
-        entry.slots = self._slots[1]
+    @property
+    def has_room(self) -> bool:
+        """Whether another entry may be added."""
+        return self._memory_bytes < MEMORY_BYTES_MAX and self._unstored_bytes < UNSTORED_BYTES_MAX
+
+    def add(self, new: list[Entry], slots: int, size_bytes: int) -> None:
+        """Add entries that are for the slots whose bits are set, and fill in these and their positions."""
+        encoded_slots = slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
+        position = self.end
+        for entry in new:
+            entry.position, entry.slots = position, encoded_slots
+            position += 1
+        self.end, self.is_changed = position, True
         self._changes.slots |= slots
-        self.end += 1
-        self.is_changed, self.turn_ms = True, entry.at_ms
-        self._new.append(entry)
+        self._new += new
         self._new_bytes += size_bytes
         if self._new_bytes >= BLOCK_BYTES:
             self._encode_new()
@@ -105,7 +104,6 @@ class Entries:
         self.release(self.segments.end)
         taken, self._changes, self.is_changed = self._changes, LogChanges(), False
         self._taken_bytes, self._changed_bytes, self._unstored_bytes = self._changed_bytes, 0, 0
-        self._measure()
         return taken
 
     def put_back(self, changes: LogChanges) -> None:
@@ -113,7 +111,6 @@ class Entries:
         changes.merge(self._changes)
         self._changes, self.is_changed = changes, True
         self._unstored_bytes = self._changed_bytes = self._changed_bytes + self._taken_bytes
-        self._measure()
 
     def release(self, position: int) -> None:
         """Free the memory of the entries before a position."""
@@ -122,7 +119,6 @@ class Entries:
             count = bisect_right(batches, position, key=_END)
             self._memory_bytes -= sum(len(batch.encoded) for batch in batches[:count])
             del batches[:count]
-            self._measure()
 
     async def read(self, query: Query) -> Read:
         """Return the next entries that a query asks for; none only at the end of the log."""
@@ -174,14 +170,8 @@ class Entries:
     def _encode_new(self) -> None:
         if self._new:
             encoded = encode_entries(self._new)
-            self._new, self._new_bytes, self.turn_ms = [], 0, 0
+            self._new, self._new_bytes = [], 0
             self._batches.append(_Batch(self.end, encoded))
             self._changes.batches.append(encoded)
             self._memory_bytes += len(encoded)
             self._changed_bytes += len(encoded)
-            self._measure()
-
-    def _measure(self) -> None:
-        self.has_room = (
-            self._memory_bytes < MEMORY_BYTES_MAX and self._unstored_bytes < UNSTORED_BYTES_MAX
-        )

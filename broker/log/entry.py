@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Sequence
 
 __all__ = [
+    "OVERHEAD_BYTES",
     "Entry",
     "Query",
     "Read",

@@ -84,8 +84,10 @@ class Reader:
         """Messages that it has lost since the start."""
         self.wants: Callable[[str, int, int], bool] = lambda *_: True
         """Returns whether to log a message that matches its filters, by topic, QoS and the mark of a bridge."""
-        self.takes_logged: Callable[[Entry], bool] = lambda _: False
-        """Is offered each new entry, and returns whether it needs no `read` for it. `wait` goes on then."""
+        self.takes_groups = False
+        """Whether it may learn of a new entry later in its turn; see `DeliveryLog.append`."""
+        self.takes_logged: Callable[[list[Entry]], bool] = lambda _: False
+        """Is offered new entries, and returns whether it needs no `read` for them. `wait` goes on then."""
         self.takes_unlogged: Callable[[Entry], bool] = lambda _: False
         """Is offered a message that cannot be logged, and returns whether it keeps that itself."""
         self.notes = b""
@@ -209,15 +211,15 @@ class Reader:
 
     # For the log.
 
-    def on_logged(self, entry: Entry, size_bytes: int) -> None:
-        """Count a new entry."""
+    def on_logged(self, entries: list[Entry], size_bytes: int) -> None:
+        """Count new entries."""
         if not self.waiting:
-            self.position, self.since_ms = entry.position, entry.at_ms
-        self.waiting += 1
+            self.position, self.since_ms = entries[0].position, entries[0].at_ms
+        self.waiting += len(entries)
         self.waiting_bytes += size_bytes
-        if not self.takes_logged(entry):
+        if not self.takes_logged(entries):
             self.wake()
-        self.end = entry.position + 1
+        self.end = entries[-1].position + 1
 
     def store(self) -> None:
         """Store its state with this turn."""

@@ -61,15 +61,14 @@ class Runs:
             run = ALONE if header is None else self._run_of(header, len(event.messages))
             self._arrived = event.incarnation, run
 
-    def stamp(self, entry: Entry) -> None:
-        """Fill in incarnation and run of a message that is being routed."""
-        if entry.origin == self._device:
-            entry.incarnation, entry.run = self._incarnation(), self._own_run
-        else:
-            entry.incarnation, entry.run = self._arrived
-        if entry.retained and wall_ms_of(entry.clock) > entry.at_ms + CLOCK_BACK_MS:
-            # It exceeds a value from the future, so later messages have lower clocks.
-            entry.run = ALONE
+    def stamp(self, entries: list[Entry]) -> None:
+        """Fill in incarnation and run of messages that were routed since the last event."""
+        own = self._incarnation(), self._own_run
+        for entry in entries:
+            entry.incarnation, entry.run = own if entry.origin == self._device else self._arrived
+            if entry.retained and wall_ms_of(entry.clock) > entry.at_ms + CLOCK_BACK_MS:
+                # It exceeds a value from the future, so later messages have lower clocks.
+                entry.run = ALONE
 
     def _run_of(self, header: Header, delivered: int) -> int:
         stream, is_kept = (header.origin, header.lane), header.lane & KEPT

@@ -33,7 +33,7 @@ class Gateway:
             self.runs.on_event(Deliver("x", incarnation, [None], rebuild=False, header=header))
             position = len(self.entries) + 1
             entry = Entry(position, NOW_MS, b"", "t", b"%d" % number, qos, "x", clock, retained)
-            self.runs.stamp(entry)
+            self.runs.stamp([entry])
             self.entries.append(entry)
 
     def send(self):
@@ -121,7 +121,7 @@ def test_value_that_comes_as_history_begins_no_range(pair):
     active.get(8, retained=True)
     active.runs.on_event(Deliver("x", 1, [None], rebuild=True))
     old = Entry(2, NOW_MS, b"", "t", b"2", 1, "x", NOW_MS + 2 << LOGICAL_BITS, retained=True)
-    active.runs.stamp(old)
+    active.runs.stamp([old])
     active.entries.append(old)
     active.get(9, retained=True)
     active.send()
