@@ -66,6 +66,8 @@ class Backlog:
         self.is_kept = gaps is not None
         self.follows_kept_to = 0
         """Messages of the backlog with `keep` before this position may be on its topics, so they go first."""
+        self.on_new: Callable[[], None] = lambda: None
+        """Is called when it has got messages of this turn, which are not stored yet."""
         self._gaps = gaps
         self.retained: dict[str, int] = {}
         """Topics whose retained values must be sent, and from which position on; in that order."""
@@ -233,6 +235,7 @@ class Backlog:
             self.head.append(Ticket(entry, now_ms, now_ms))
             self._head_bytes += len(entry.payload)
         self._read_to = entries[-1].position + 1
+        self.on_new()
         return True
 
     def _take_unlogged(self, entry: Entry) -> bool:
@@ -241,6 +244,7 @@ class Backlog:
         if is_full or self._read_to < self.reader.end:
             return False
         self._add([entry])
+        self.on_new()
         return True
 
     def _is_full(self) -> bool:

@@ -204,7 +204,7 @@ class Bridge:
         """Whether another device may have been active since this one was."""
         self._last_failure = "not tried yet"
         owner.subscribe(self._on_claims, prefixes=(self._claim_topics.prefix,))
-        owner.subscribe(self._on_delivered)
+        owner.subscribe(self._outward.on_delivered)
 
     async def run(self) -> None:
         """Stay attached until cancelled."""
@@ -475,11 +475,6 @@ class Bridge:
             if loop.time() >= retry_s:
                 self._outward.forget_rejected()
                 retry_s = loop.time() + REJECTED_S
-
-    def _on_delivered(self, batch: list[Delivered]) -> None:
-        self._outward.on_delivered(batch)
-        if not self._outward.stands_by:
-            self._outward.send()
 
     def _on_claims(self, batch: list[Delivered]) -> None:
         for message in batch:

@@ -172,6 +172,8 @@ class Outward:
         self.queue = SendQueue()
         self.last_rejected = ""
         """Describes the last message that the broker rejected."""
+        for backlog in backlogs:
+            backlog.on_new = self._send_if_active
         for topic in pending:
             self.send_retained(topic)
 
@@ -179,11 +181,6 @@ class Outward:
     def is_open(self) -> bool:
         """Whether it may send."""
         return self._client is not None
-
-    @property
-    def stands_by(self) -> bool:
-        """Whether another device is active."""
-        return self._other_active is not None
 
     @property
     def waiting(self) -> int:
@@ -249,11 +246,17 @@ class Outward:
             self._delete_expired()
 
     def on_delivered(self, batch: list[Delivered]) -> None:
-        """Send or queue messages that match the filters, unless the log brings them. Call `send` then."""
-        stands_by, is_logged = self.stands_by, self._filters.is_logged
-        for message in batch:
-            if message.retained or not (stands_by or is_logged(message.topic, message.qos)):
-                self._on_message(message)
+        """Send or queue the messages that match the filters, unless the log brings them."""
+        stands_by, is_logged = self._other_active is not None, self._filters.is_logged
+        others = [m for m in batch if m.retained or not (stands_by or is_logged(m.topic, m.qos))]
+        for message in others:
+            self._on_message(message)
+        if others:
+            self._send_if_active()
+
+    def _send_if_active(self) -> None:
+        if self._other_active is None:
+            self.send()
 
     def _on_message(self, message: Delivered) -> None:
         if self._filters.outward_qos(message.topic) is None:
