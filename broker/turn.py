@@ -283,6 +283,8 @@ class Turn:
         unfinished = commits.unfinished_turn = mesh.finish_bundles(now_ns, commits.turn + 1)
         committed = not mesh.must_store_before_sending or self._store()
         if self._links.send_frames(now_ns):
+            if self._broker.log.group:  # so that a bridge sends now, too
+                self._broker.log.log_group()
             self._let_receivers_run()
         committed = self._store() and committed  # a failed sync is reported only once
         congested = mesh.is_congested

@@ -5,6 +5,7 @@ a bridge sends them to a Mosquitto with a subscriber, and one or both of the nod
 
 - Up to 500 a second, each in a turn of its own: bytes written to files, bytes of the pages that this has changed,
   bytes between the nodes, and processor time, all with the last checkpoint; and the median time until one arrives.
+- The same, but each is synced before the next, as on a device by default.
 - A flood, with at most WINDOW on their way: messages a second, and processor time.
 
 `python tools/message_cost.py CHECKOUT...` compares checkouts from release 0.3.0 on. Their nodes run at the same time,
@@ -56,6 +57,7 @@ class _Case(NamedTuple):
     publisher: str
     gateways: str
     """The one with the smallest name is active."""
+    durability: Durability = Durability.PROCESS
 
 
 CASES: Final = {
@@ -135,9 +137,7 @@ async def _node(name: str, case: _Case, hub_port: int) -> AsyncIterator[Node]:
     bridge = BridgeAt("hub", "home", BrokerAddress("127.0.0.1", hub_port), (), (Filter("t/#", 1),))
     with tempfile.TemporaryDirectory() as folder:
         bridges = [bridge] * (name in case.gateways)
-        node = Node(
-            name, Store(Path(folder)), port=0, bridges=bridges, durability=Durability.PROCESS
-        )
+        node = Node(name, Store(Path(folder)), port=0, bridges=bridges, durability=case.durability)
         await node.start()
         yield node
         await node.stop()
@@ -235,7 +235,12 @@ async def _flood(case: _Case, hub_port: int) -> dict[str, float]:
     }
 
 
-MEASURES: Final = {"one by one": _one_by_one, "flood": _flood}
+async def _synced(case: _Case, hub_port: int) -> dict[str, float]:
+    figures = await _one_by_one(case._replace(durability=Durability.POWER), hub_port)
+    return {f"synced: {name}": value for name, value in figures.items()}
+
+
+MEASURES: Final = {"one by one": _one_by_one, "synced": _synced, "flood": _flood}
 
 
 def _compare(checkouts: list[str], case: str, measure: str) -> Iterator[str]:
@@ -265,7 +270,7 @@ def _compare(checkouts: list[str], case: str, measure: str) -> Iterator[str]:
     results = [json.loads(line) for line in lines]
     for name in results[0]:
         values = "".join(f"{each[name]:10.1f}" for each in results)
-        yield f"  {name:26}{values}{results[-1][name] / (results[0][name] or 1):8.2f}\n"
+        yield f"  {name:28}{values}{results[-1][name] / (results[0][name] or 1):8.2f}\n"
 
 
 def main() -> None:

@@ -360,7 +360,8 @@ class Bridge:
 
     def _on_received(self) -> None:
         """Send the next messages, for which PUBACKs have made room."""
-        self._outward.send()
+        if not self._outward.queue.is_nearly_full:
+            self._outward.send()
         if self._progress.is_due:
             self._claim()
 

@@ -48,6 +48,8 @@ __all__ = [
 
 IN_FLIGHT_MAX: Final = 20
 """Messages without a PUBACK: by default, Mosquitto accepts no more from a client."""
+GROUP_MIN: Final = 5
+"""PUBACKs that are worth a write. With fewer the writes cost more, and with more the broker waits (measured)."""
 ANY_BYTES: Final = 1 << 30
 """More than any payload."""
 SUSPECT_HANG_UPS: Final = 2
@@ -161,6 +163,11 @@ class SendQueue:
     def has_unsent(self) -> bool:
         """Whether a message was not sent on this connection yet."""
         return bool(self._waiting) or len(self._sent_ids) < len(self._in_flight)
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether so many PUBACKs are still to come that more messages should be sent only after these."""
+        return len(self._sent_ids) > IN_FLIGHT_MAX - GROUP_MIN
 
     @property
     def sends_singly(self) -> bool:

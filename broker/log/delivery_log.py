@@ -86,7 +86,7 @@ class DeliveryLog:
             reader.notes = values.get(f"{NOTES}{kind} {name}", b"")
         self.runs: Runs | None = None
         """Set on gateways."""
-        self._group: list[Entry] = []
+        self.group: list[Entry] = []
         """What `append` has got and not logged yet."""
         self._readers: list[Reader] = []
         """Whom that is for."""
@@ -128,26 +128,27 @@ class DeliveryLog:
         next event of the mesh, or at the end of the turn. That takes a third of the time.
         """
         if readers != self._readers:
-            self._log_group()
+            self.log_group()
             self._readers = readers
             self._group_bytes_max = BLOCK_BYTES * all(each.takes_groups for each in readers)
-        self._group.append(entry)
+        self.group.append(entry)
         self._group_bytes += len(entry.payload) + OVERHEAD_BYTES
         self.entries.is_changed = True
         if self._group_bytes > self._group_bytes_max:
-            self._log_group()
+            self.log_group()
 
     def on_event(self, event: Event) -> None:
         """Note an event of the mesh on a gateway, before its messages are routed."""
-        self._log_group()
+        self.log_group()
         if self.runs is not None:
             self.runs.on_event(event)
 
-    def _log_group(self) -> None:
-        group, readers, entries = self._group, self._readers, self.entries
+    def log_group(self) -> None:
+        """Log the messages that `append` has held back."""
+        group, readers, entries = self.group, self._readers, self.entries
         if not group:
             return
-        self._group, self._group_bytes, now_ms = [], 0, entries.clock.now_ms()
+        self.group, self._group_bytes, now_ms = [], 0, entries.clock.now_ms()
         for entry in group:
             entry.at_ms = now_ms
         if self.runs is not None:
@@ -217,7 +218,7 @@ class DeliveryLog:
 
     def take(self) -> LogChanges:
         """Return what has to be stored with this turn, if `entries.is_changed`."""
-        self._log_group()
+        self.log_group()
         if self._has_lost:
             self._has_lost = False
             self.entries.set_value(_LOSSES, _encode(self.losses))
