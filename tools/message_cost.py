@@ -159,9 +159,9 @@ def _run_other(case: _Case, hub_port: int, parent: Connection) -> None:
 
 @asynccontextmanager
 async def _site(
-    case: _Case, hub_port: int, spent: list[float]
+    case: _Case, hub_port: int, spent: list[_Spent]
 ) -> AsyncIterator[tuple[Node, _Subscriber]]:
-    """Start both nodes. Yields the one that publishes, and the subscriber. Then fills in what both have `spent`."""
+    """Start both nodes. Yields the one that publishes, and the subscriber. Then fills in what each has `spent`."""
     pipe, its_end = multiprocessing.Pipe()
     other = multiprocessing.get_context("spawn").Process(
         target=_run_other, args=(case, hub_port, its_end), daemon=True
@@ -178,7 +178,7 @@ async def _site(
         before = _Spent.so_far()
         yield node, subscriber
         pipe.send("end")
-    spent += map(sum, zip(before.until_now(), pipe.recv(), strict=True))
+    spent += before.until_now(), _Spent(*pipe.recv())
     await subscriber.stop()
     other.join()
 
@@ -194,7 +194,7 @@ async def _rounds() -> AsyncIterator[int]:
 
 
 async def _one_by_one(case: _Case, hub_port: int) -> dict[str, float]:
-    spent: list[float] = []
+    spent: list[_Spent] = []
     async with _site(case, hub_port, spent) as (node, subscriber):
         noise, sent_s, traffic = Random(0), [], -_traffic_bytes(node)
         async for _ in _rounds():
@@ -205,7 +205,7 @@ async def _one_by_one(case: _Case, hub_port: int) -> dict[str, float]:
                 await asyncio.sleep(PAUSE_S)
             await subscriber.has(len(sent_s))
         traffic += _traffic_bytes(node)
-    written, pages, spent_s = (each / len(sent_s) for each in spent)
+    written, pages, spent_s = (sum(each) / len(sent_s) for each in zip(*spent, strict=True))
     latency_s = median(end - start for start, end in zip(sent_s, subscriber.arrived_s, strict=True))
     return {
         "bytes written": written,
@@ -217,7 +217,7 @@ async def _one_by_one(case: _Case, hub_port: int) -> dict[str, float]:
 
 
 async def _flood(case: _Case, hub_port: int) -> dict[str, float]:
-    spent: list[float] = []
+    spent: list[_Spent] = []
     async with _site(case, hub_port, spent) as (node, subscriber):
         noise, taken_s = Random(0), 0.0
         async for done in _rounds():
@@ -231,7 +231,8 @@ async def _flood(case: _Case, hub_port: int) -> dict[str, float]:
     count = ROUNDS * FLOOD_COUNT
     return {
         "flood: messages a second": count / taken_s,
-        "flood: processor time, us": _Spent(*spent).processor_s / count * 1e6,
+        "flood: processor time, us": sum(each.processor_s for each in spent) / count * 1e6,
+        "flood: of the busier node": max(each.processor_s for each in spent) / count * 1e6,
     }
 
 

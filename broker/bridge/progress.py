@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from flockmq.broker.bridge.filters import Filter
     from flockmq.broker.log.entry import Entry
 
-__all__ = ["Progress", "stream_of"]
+__all__ = ["Progress"]
 
 UNTOLD_MAX: Final = 200
 """Messages after which the others have been told. If this gateway dies, they repeat these, and those in flight."""
@@ -42,11 +42,6 @@ _Key: TypeAlias = tuple[str, int, int, int]
 """Origin, incarnation and number of a message's stream, without `keep`; and its run."""
 
 
-def stream_of(entry: Entry, *, is_kept: bool) -> str:
-    """Return the name of the stream in which all gateways get a message in the same order."""
-    return _name_of(_key_of(entry), is_kept=is_kept)
-
-
 def _key_of(entry: Entry) -> _Key:
     is_repaired = entry.qos > 0 or is_large(entry.payload)
     number = classify(entry.topic).priority * 8 + entry.retained * 2 + is_repaired
@@ -54,6 +49,7 @@ def _key_of(entry: Entry) -> _Key:
 
 
 def _name_of(key: _Key, *, is_kept: bool) -> str:
+    """Return the name of the stream in which all gateways get its messages in the same order."""
     origin, incarnation, number, _ = key
     return f"{origin} {incarnation} {number + is_kept * 4}"
 

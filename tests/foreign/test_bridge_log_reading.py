@@ -14,7 +14,7 @@ from flockmq.broker.bridge.claims import Claim, Claims
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
 from flockmq.broker.bridge.gaps import Gaps
 from flockmq.broker.bridge.outward import Outward
-from flockmq.broker.bridge.progress import Progress, stream_of
+from flockmq.broker.bridge.progress import Progress
 from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
 from flockmq.broker.delivered import Delivered
 from flockmq.broker.log.delivery_log import DeliveryLog
@@ -171,8 +171,9 @@ def test_value_stays_newer_than_the_brokers_until_the_active_gateway_has_sent_it
             gateway.outward.update_role(Claim("active", connected=True, behind_ms=10**9))
             await gateway.work()
             assert gateway.outward.has_newer("both/lamp"), "in case that the other one dies"
-            stream = stream_of(gateway.plain.peek()[0].entry, is_kept=False)
-            gateway.progress.on_claim("b", {stream: [(1, 1)]}, gateway.log.entries.end)
+            other = Progress({})
+            other.on_sent([gateway.plain.peek()[0].entry], is_kept=False)
+            gateway.progress.on_claim("b", other.ranges(), gateway.log.entries.end)
             gateway.progress.on_filters("b", OUT, differ=False)
             await gateway.work()
             assert not gateway.outward.has_newer("both/lamp")
@@ -212,7 +213,6 @@ def test_gateway_that_keeps_up_reads_nothing_and_would_repeat_few_after_a_kill()
             reader, positions = gateway.plain.reader, set()
             for payload in numbers(100):
                 gateway.publish("plain/x", payload)
-                gateway.outward.send()
                 assert gateway.sent[-1] == payload and reader.waiting <= IN_FLIGHT_MAX
                 gateway.outward.on_acknowledged(gateway.unanswered.pop()[0])
                 positions.add(reader.position)

@@ -9,6 +9,7 @@ from flockmq.broker.bridge.echo import ECHO_MS, ECHOES_MAX, Echoes
 from flockmq.broker.bridge.filters import BridgeFilters, Filter
 from flockmq.broker.bridge.memory import pending_retained
 from flockmq.broker.bridge.send_queue import (
+    GROUP_MIN,
     IN_FLIGHT_MAX,
     REJECTED_HANG_UPS,
     SUSPECT_HANG_UPS,
@@ -18,6 +19,7 @@ from flockmq.broker.bridge.send_queue import (
     SendQueue,
 )
 from flockmq.broker.mqtt import packets
+from flockmq.broker.mqtt.client.answers import Connack
 
 TICK_MS = 100
 
@@ -372,3 +374,17 @@ def test_topics_that_could_not_be_stored_are_written_next_time(tmp_path):
     path.parent.mkdir()
     pending.write()
     assert pending_retained(path).value == ["both/x"]
+
+
+def test_next_write_waits_for_a_few_pubacks_but_only_for_those_that_will_come():
+    queue = queue_of(2 * IN_FLIGHT_MAX)
+    queue.next_packets(0)
+    for packet_id in range(1, GROUP_MIN + 1):
+        assert queue.is_nearly_full
+        queue.on_acknowledged(packet_id)
+    assert not queue.is_nearly_full
+
+    queue = queue_of(2 * IN_FLIGHT_MAX)
+    queue.on_connected(PublishEncoder(mqtt5=True, limits=Connack(receive_maximum=2)))
+    queue.next_packets(0)
+    assert not queue.is_nearly_full

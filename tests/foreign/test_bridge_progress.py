@@ -6,10 +6,10 @@ import pytest
 
 from flockmq.broker.bridge import sent_clocks
 from flockmq.broker.bridge.filters import Filter
-from flockmq.broker.bridge.progress import OTHERS_MAX, UNTOLD_MAX, Progress, stream_of
+from flockmq.broker.bridge.progress import OTHERS_MAX, UNTOLD_MAX, Progress
 from flockmq.broker.bridge.sent_clocks import WIDEST, SentClocks
 from flockmq.broker.log.entry import Entry
-from flockmq.broker.log.runs import Runs
+from flockmq.broker.log.runs import ALONE, Runs
 from flockmq.broker.mesh.clock import LOGICAL_BITS
 from flockmq.broker.mesh.events import Deliver, Gap
 from flockmq.broker.mesh.wire.bundle import Header, lane_of
@@ -174,7 +174,7 @@ def test_value_with_a_stamp_from_the_future_covers_no_later_one(pair):
 def test_false_claim_takes_nothing_from_the_future_and_is_named_with_what_it_takes(pair):
     gateway, honest = pair
     gateway.get(1, 2)
-    stream = stream_of(gateway.entries[0], is_kept=True)
+    stream = "x 1 21"
     gateway.progress.on_claim("liar", {stream: [(0, 2**63)]}, len(gateway.entries) + 1)
     gateway.progress.on_filters("liar", (), differ=False)
     gateway.get(3, 4)
@@ -197,6 +197,37 @@ def test_many_holes_are_forgotten_and_never_closed(pair):
     assert len(ranges) == WIDEST + 1
     unsent = standby.unsent()
     assert unsent[0] == 100 and {*range(100, 2_000, 2)} <= {*unsent}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_groups_of_messages_count_like_single_ones(seed):
+    """Streams that take turns, new runs, clocks that go back, and messages that only one gateway has."""
+    chance, entries, clock, run = Random(seed), [], 1_000, 1
+    origin, topic, qos = "x", "t", 1
+    for position in range(1, 500):
+        if chance.random() < 0.2:
+            origin, qos = chance.choice("xy"), chance.choice([0, 1])
+            topic = chance.choice(["t", "flock/v1/s/heartbeat/x"])
+        run = chance.choice([ALONE, position]) if chance.random() < 0.05 else run
+        clock = clock + 10 if chance.random() < 0.95 else clock - 25
+        entries.append(Entry(position, 0, b"", topic, b"", qos, origin, clock, run=run))
+    sent = [each for each in entries if each.qos or each.origin == "x"]
+    together, singly, standby = Progress({}), Progress({}), Progress({})
+    together.on_sent(sent, is_kept=True)
+    for entry in sent:
+        singly.on_sent([entry], is_kept=True)
+    for active in (together, singly):
+        active.on_claim("b", {}, 1)
+    ranges = together.tell(everything=True)
+    assert ranges == singly.tell(everything=True) and len(ranges) > 4
+
+    standby.on_claim("a", ranges, 400)
+    standby.on_filters("a", (), differ=False)
+    is_left = [standby.leave_to_another(iter([each]), is_kept=True) for each in entries]
+    assert is_left == [each in sent and each.position < 400 for each in entries]
+    counts = [standby.leave_to_another(iter(entries[at:]), is_kept=True) for at in range(499)]
+    assert max(counts) > 5
+    assert all(all(is_left[at : at + count]) for at, count in enumerate(counts))
 
 
 def test_claims_take_bounded_memory(monkeypatch):
