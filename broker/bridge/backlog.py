@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from itertools import islice
+from itertools import islice, takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
@@ -46,6 +46,7 @@ UNLOGGED_MAX: Final = 10_000
 UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
 """What waits in memory while the log takes nothing: the bursts of a few seconds. Guesses."""
 _ENTRY: Final = attrgetter("entry")
+_POSITION: Final = attrgetter("entry.position")
 _IS_RETAINED: Final = attrgetter("retained")
 
 
@@ -67,7 +68,7 @@ class Backlog:
         self.follows_kept_to = 0
         """Messages of the backlog with `keep` before this position may be on its topics, so they go first."""
         self.on_new: Callable[[], None] = lambda: None
-        """Is called when it has got messages of this turn, which are not stored yet."""
+        """Is called within the turn when it has got new entries, which are not stored yet. Must not raise."""
         self._gaps = gaps
         self.retained: dict[str, int] = {}
         """Topics whose retained values must be sent, and from which position on; in that order."""
@@ -132,7 +133,8 @@ class Backlog:
             if 0 < position < self.reader.position:
                 count = 1  # it is lost
             elif position >= max(1, self._progress.reported_to):
-                return list(islice(head, min(room, IN_FLIGHT_MAX)))
+                # Those without a position may be reported.
+                return list(takewhile(_POSITION, islice(head, min(room, IN_FLIGHT_MAX))))
             else:
                 entries = map(_ENTRY, islice(head, room))
                 count = self._progress.leave_to_another(entries, is_kept=self.is_kept)
@@ -244,7 +246,6 @@ class Backlog:
         if is_full or self._read_to < self.reader.end:
             return False
         self._add([entry])
-        self.on_new()
         return True
 
     def _is_full(self) -> bool:

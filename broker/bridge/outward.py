@@ -173,7 +173,7 @@ class Outward:
         self.last_rejected = ""
         """Describes the last message that the broker rejected."""
         for backlog in backlogs:
-            backlog.on_new = self._send_if_active
+            backlog.on_new = self._send_early
         for topic in pending:
             self.send_retained(topic)
 
@@ -248,15 +248,19 @@ class Outward:
     def on_delivered(self, batch: list[Delivered]) -> None:
         """Send or queue the messages that match the filters, unless the log brings them."""
         stands_by, is_logged = self._other_active is not None, self._filters.is_logged
-        others = [m for m in batch if m.retained or not (stands_by or is_logged(m.topic, m.qos))]
-        for message in others:
-            self._on_message(message)
-        if others:
-            self._send_if_active()
-
-    def _send_if_active(self) -> None:
-        if self._other_active is None:
+        for message in batch:
+            if message.retained or not (stands_by or is_logged(message.topic, message.qos)):
+                self._on_message(message)
+        if not stands_by:
             self.send()
+
+    def _send_early(self) -> None:
+        """Send new messages of the log before their turn is stored. A kill then repeats them, as those in flight."""
+        try:
+            if self._other_active is None:
+                self.send()
+        except Exception:
+            logger.exception("a bridge failed")  # which must not stop the turn
 
     def _on_message(self, message: Delivered) -> None:
         if self._filters.outward_qos(message.topic) is None:

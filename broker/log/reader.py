@@ -87,7 +87,8 @@ class Reader:
         self.takes_groups = False
         """Whether it may learn of a new entry later in its turn; see `DeliveryLog.append`."""
         self.takes_logged: Callable[[list[Entry]], bool] = lambda _: False
-        """Is offered new entries, and returns whether it needs no `read` for them. `wait` goes on then."""
+        """Is offered new entries, and returns whether it needs no `read` for them. `wait` goes on then. It may
+        `advance`; `end` is still before them."""
         self.takes_unlogged: Callable[[Entry], bool] = lambda _: False
         """Is offered a message that cannot be logged, and returns whether it keeps that itself."""
         self.notes = b""

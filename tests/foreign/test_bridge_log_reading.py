@@ -17,6 +17,7 @@ from flockmq.broker.bridge.outward import Outward
 from flockmq.broker.bridge.progress import Progress
 from flockmq.broker.bridge.send_queue import IN_FLIGHT_MAX
 from flockmq.broker.delivered import Delivered
+from flockmq.broker.log import entries
 from flockmq.broker.log.delivery_log import DeliveryLog
 from flockmq.broker.log.entry import Entry
 from flockmq.broker.log.losses import Cause, Kind
@@ -307,5 +308,53 @@ def test_broker_that_is_away_slows_nobody_when_messages_are_dropped():
             assert not gateway.outward.waiting
             gateway.publish("plain/x", bytes(log.bytes_max))
             assert not log.pace.topics
+
+    asyncio.run(scenario())
+
+
+def test_retained_value_is_sent_once_while_the_log_takes_nothing(monkeypatch):
+    monkeypatch.setattr(entries, "MEMORY_BYTES_MAX", 0)
+
+    async def scenario():
+        async with running() as gateway:
+            gateway.outward.open(gateway)
+            for payload in numbers(3):
+                gateway.publish("plain/lamp", payload, retained=True)
+                assert gateway.sent[-1] == payload
+                await gateway.work()
+            assert gateway.sent == numbers(3)
+
+    asyncio.run(scenario())
+
+
+def test_reported_messages_without_a_position_are_left_out_behind_a_new_one(monkeypatch):
+    async def scenario():
+        async with running() as gateway:
+            await gateway.work()
+            gateway.progress.on_claim("b", {"x 1 17": [(2, 31)]}, gateway.log.entries.end)
+            gateway.progress.on_filters("b", OUT, differ=False)
+            gateway.publish("plain/x", b"new")
+            monkeypatch.setattr(entries, "MEMORY_BYTES_MAX", 0)
+            for payload in numbers(31):
+                gateway.publish("plain/x", payload)
+            gateway.outward.open(gateway)
+            await gateway.work()
+            assert gateway.sent == [b"new", b"30"]
+
+    asyncio.run(scenario())
+
+
+def test_new_message_leaves_before_it_is_stored_and_a_fault_there_stops_no_turn(caplog):
+    async def scenario():
+        async with running() as gateway:
+            gateway.outward.open(gateway)
+            await gateway.work()
+            reader = gateway.plain.reader
+            gateway.log.append([reader], Entry(0, 0, b"", "plain/x", b"1", 1, "x", 1))
+            assert gateway.sent == [b"1"]
+            gateway.write = None
+            gateway.log.append([reader], Entry(0, 0, b"", "plain/x", b"2", 1, "x", 2))
+            assert (reader.waiting, reader.end) == (2, gateway.log.entries.end)
+            assert "a bridge failed" in caplog.text
 
     asyncio.run(scenario())
