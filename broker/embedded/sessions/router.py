@@ -97,11 +97,6 @@ def _expiry_s(options: ConnectOptions | None, *, clean: bool) -> int:
     return 0 if clean else NEVER_S
 
 
-def _readers_of(taps: tuple[Tap, ...], entry: Entry) -> list[Reader]:
-    """Give a message to the taps of other devices' sessions, and return the readers that they want it logged for."""
-    return [reader for tap in taps if (reader := tap.take(copy(entry))) is not None]
-
-
 class Router:
     """All sessions of one broker.
 
@@ -246,15 +241,26 @@ class Router:
         if readers or taps:
             origin, clock, _ = source or (self.device, self.ingress.clock(), False)
             entry = Entry(0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties)
-            logged = readers + _readers_of(taps, entry) if taps and qos and source else readers
-            if logged:
-                self.log.append(logged, entry)
-            if source is None:
-                self.ingress.request_flush()
+            self._log(readers, taps, entry, source)
         if qos and (copies := len(targets) - len(readers) - len(taps)):
             self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
             if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
                 self._limit_queued_bytes()
+
+    def _log(
+        self,
+        readers: list[Reader],
+        taps: tuple[Tap, ...],
+        entry: Entry,
+        source: MessageSource | None,
+    ) -> None:
+        """Log a message for readers, and give it to the taps of other devices' sessions."""
+        if source is None:
+            self.ingress.request_flush()
+        elif taps and entry.qos:
+            readers = [*readers, *filter(None, [tap.take(copy(entry)) for tap in taps])]
+        if readers:
+            self.log.append(readers, entry)
 
     def _on_notice(self, payload: bytes, sender: str) -> None:
         if payload.startswith((MOVING_PART, MOVING_LIST)):
