@@ -12,7 +12,7 @@ FUZZ_SECONDS ?= 300
 # More than two workers for each processor, since tests mostly wait for processes and sockets.
 PARALLEL := -n $(shell expr 2 \* $$(getconf _NPROCESSORS_ONLN) + 1) --dist worksteal
 # The quick tests wait more.
-QUICK := -n $(shell expr 3 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
+QUICK := -n $(shell expr 4 \* $$(getconf _NPROCESSORS_ONLN)) --dist worksteal
 HERE := not docker and not tflite_runtime
 BENCHMARKS := path reading chain fleet overhead heal slow idle memory watched placement durability backlog outage moving clients broker mqtt5 tags attacks infer models together results learn
 
