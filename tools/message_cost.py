@@ -5,7 +5,7 @@ a bridge sends them to a Mosquitto with a subscriber, and one or both of the nod
 
 - Up to 500 a second, each in a turn of its own: bytes written to files, bytes of the pages that this has changed,
   bytes between the nodes, and processor time, all with the last checkpoint; and the median time until one arrives.
-- The same, but each is synced before the next, as on a device by default.
+- The same, but each is synced before the next, as on a device by default; with the bytes that the disk gets.
 - A flood, with at most WINDOW on their way: messages a second, and processor time.
 
 `python tools/message_cost.py CHECKOUT...` compares checkouts from release 0.3.0 on. Their nodes run at the same time,
@@ -108,6 +108,13 @@ class _Subscriber:
         await self._process.wait()
 
 
+def _disk_bytes() -> int:
+    """Return what the disk with the temporary files has got from all programs; 0 if they are on none."""
+    device = Path(tempfile.gettempdir()).stat().st_dev
+    counts = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat")
+    return int(counts.read_text().split()[6]) * 512 if counts.exists() else 0
+
+
 def _traffic_bytes(node: Node) -> int:
     return sum(peer.bytes_in + peer.bytes_out for peer in node.statistics().mesh.peers)
 
@@ -197,19 +204,25 @@ async def _one_by_one(case: _Case, hub_port: int) -> dict[str, float]:
     spent: list[_Spent] = []
     async with _site(case, hub_port, spent) as (node, subscriber):
         noise, sent_s, traffic = Random(0), [], -_traffic_bytes(node)
+        disk_bytes = 0
         async for _ in _rounds():
+            disk_bytes -= _disk_bytes()
             for number in range(COUNT):
                 message = _message(noise, number)
                 sent_s.append(time.time())
                 await node.publish(*message, qos=1)
                 await asyncio.sleep(PAUSE_S)
             await subscriber.has(len(sent_s))
+            disk_bytes += _disk_bytes()
         traffic += _traffic_bytes(node)
     written, pages, spent_s = (sum(each) / len(sent_s) for each in zip(*spent, strict=True))
     latency_s = median(end - start for start, end in zip(sent_s, subscriber.arrived_s, strict=True))
+    is_synced = case.durability is Durability.POWER
+    # After a sync the kernel counts more pages than are written. Without syncs the disk is written at any time.
+    stored = {"at the disk": disk_bytes / len(sent_s)} if is_synced else {"in changed pages": pages}
     return {
         "bytes written": written,
-        "in changed pages": pages,
+        **stored,
         "between the nodes": traffic / len(sent_s),
         "processor time, us": spent_s * 1e6,
         "latency, us": latency_s * 1e6,
