@@ -225,6 +225,16 @@ def test_shipped_code_does_not_print():
     )
 
 
+def test_shipped_code_loses_no_cancellation():
+    """In Python 3.11, `wait_for` does if its result comes at the same time. A stop then waits for ever."""
+
+    def violations(path):
+        if "asyncio.wait_for" in path.read_text():
+            yield "use asyncio.timeout in place of asyncio.wait_for"
+
+    _check(SHIPPED, violations)
+
+
 def test_each_lint_exemption_names_its_rule_and_reason():
     exemption = re.compile(r"# (?:ruff: )?(?:no" + r"qa|type: ig" + r"nore)\b(.*)")
 

@@ -67,7 +67,8 @@ class DeviceHistory(Part):
         """Load the events from before."""
         assert self.recorder is not None, "only called with one"
         try:
-            events = await asyncio.wait_for(self.recorder.start(), LOAD_S)
+            async with asyncio.timeout(LOAD_S):
+                events = await self.recorder.start()
         except TimeoutError:
             logger.warning("%s: the disk is too slow to load the events", self._world.device)
             events = []

@@ -154,7 +154,8 @@ class Elsewhere:
             if self._filters == () and not self._joins:
                 return
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_changed.wait(), LOOK_S)
+                async with asyncio.timeout(LOOK_S):
+                    await self._has_changed.wait()
 
     def _update(self) -> None:
         """Publish what clients want, if it has changed."""

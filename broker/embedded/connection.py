@@ -250,7 +250,8 @@ class Connection(ByteStream):
         before = self._router.sessions.get(name)
         if before is not None and before.output is not None:
             with suppress(TimeoutError):  # it may wait for a peer that takes nothing any more
-                await asyncio.wait_for(before.output.finish(), self._limits.refused_stall_s)
+                async with asyncio.timeout(self._limits.refused_stall_s):
+                    await before.output.finish()
         moves = None if is_link else self._router.moves
         address = "" if is_local(transport) else peer_address(transport)
         is_here = True

@@ -112,7 +112,8 @@ class Lender:
         session, output = held.session, held.session.output
         assert output is not None, "the caller has looked"
         with suppress(TimeoutError):
-            await asyncio.wait_for(output.finish(), DRAIN_S)
+            async with asyncio.timeout(DRAIN_S):
+                await output.finish()
         if session.output is output and address == held.address:
             held.is_given_away = True
             return True

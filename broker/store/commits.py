@@ -221,7 +221,8 @@ class Commits:
         """Sync everything every SYNC_S, with a checkpoint if one is due, which may be earlier; cancel to stop."""
         while True:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._checkpoint_due.wait(), SYNC_S)
+                async with asyncio.timeout(SYNC_S):
+                    await self._checkpoint_due.wait()
             syncs_failed = self.syncs_failed
             try:
                 # After a failure, only a checkpoint finds out whether the disk can be written again.

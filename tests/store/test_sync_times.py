@@ -9,8 +9,8 @@ from flockmq.broker.embedded.sessions.session_journal import SessionChanges
 from flockmq.broker.errors import StoreFailed
 from flockmq.broker.mesh.events import Changes, OwnBundle
 from flockmq.broker.store.commits import STREAM_SYNCS, Commits, Durability
-from flockmq.broker.store.store import Store
-from tests.waiting import until
+from flockmq.broker.store.store import JOURNAL_BYTES_MIN, Store
+from tests.waiting import DEADLINE_S, until
 
 
 def own(number):
@@ -98,3 +98,23 @@ def test_closed_store_leaves_no_descriptor_open(tmp_path):
         return descriptors()
 
     assert asyncio.run(scenario()) == asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("steps", range(4))
+def test_node_can_stop_just_when_a_checkpoint_is_due(tmp_path, steps):
+    async def scenario():
+        store = Store(tmp_path)
+        store.boot()
+        commits = Commits(store, Durability.PROCESS, lambda: None, lambda _: None)
+        keeping = asyncio.create_task(commits.keep())
+        await asyncio.sleep(0)
+        large = OwnBundle(3, (1, 1), b"h", bytes(JOURNAL_BYTES_MIN))
+        assert commits.commit(Changes(own=[large])) and store.crowded
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        keeping.cancel()
+        await asyncio.wait([keeping], timeout=DEADLINE_S)
+        assert keeping.cancelled()
+        await commits.close()
+
+    asyncio.run(scenario())
