@@ -2,7 +2,7 @@
 
 Everything that arrives during a turn is flushed together, in the order that the mesh's guarantees depend on: finish
 bundles, send, store, deliver, acknowledge (`Turn`). `TurnSchedule` alone decides when: after something has changed, at
-once or after a brief pause, and otherwise when a timer of the mesh is due.
+once or after a brief pause, and otherwise when a timer of the mesh is due. Bridges send as links do, before the store.
 
 Assumes: everything that changes something calls `TurnSchedule.request`. On failure: when the disk cannot be written,
 everything but acknowledging goes on, and the next turn tries again (`store/commits.py`). An exception in a subscriber
