@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq.broker.mesh.events import RelayedBundle
 from flockmq.broker.mesh.limits import LOG_BUNDLES_MAX, LOG_BYTES_MAX
+from flockmq.broker.store.rows import insert_rows
 
 if TYPE_CHECKING:
     import sqlite3
@@ -49,7 +50,7 @@ CREATE TABLE IF NOT EXISTS relayed (
     def add(self, database: sqlite3.Connection, bundles: list[RelayedBundle]) -> None:
         """Append bundles, and delete the oldest ones beyond the limits."""
         size_bytes, count = self._size or self._measure(database)
-        database.executemany("INSERT INTO relayed (head, body, expires) VALUES (?, ?, ?)", bundles)
+        insert_rows(database, "INSERT INTO relayed (head, body, expires) VALUES (?, ?, ?)", bundles)
         size_bytes += sum(len(bundle.head) + len(bundle.body) for bundle in bundles)
         count += len(bundles)
         while size_bytes > RELAYED_BYTES_MAX or count > RELAYED_BUNDLES_MAX:

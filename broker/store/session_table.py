@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from flockmq.broker.embedded.sessions.session_journal import StoredMessage, StoredSession
 from flockmq.broker.mqtt.packets import string_field
+from flockmq.broker.store.rows import insert_rows
 
 if TYPE_CHECKING:
     import sqlite3
@@ -131,5 +132,7 @@ CREATE TABLE IF NOT EXISTS session_incoming (
                 for table in _TABLES:
                     statement = f"DELETE FROM {table} WHERE client_id = ?"  # noqa: S608 - constant names
                     database.executemany(statement, rows)
+            elif verb == "queue":
+                insert_rows(database, _STATEMENTS[verb], rows)
             else:
                 database.executemany(_STATEMENTS[verb], rows)
