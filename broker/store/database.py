@@ -127,6 +127,8 @@ class Database:
             self._mesh_table.set_incarnation(connection, restored.incarnation)
             if not self._relay_log_on_disk:
                 self._relay_table.clear(connection)
+        # Or `insert_rows` would write a temporary file. Not before, since loading sorts all messages.
+        connection.execute("PRAGMA temp_store = MEMORY")
         return restored, sessions
 
     def close(self) -> None:
