@@ -5,7 +5,8 @@ a bridge sends them to a Mosquitto with a subscriber, and one or both of the nod
 
 - Up to 500 a second, each in a turn of its own: bytes written to files, bytes of the pages that this has changed,
   bytes between the nodes, and processor time, all with the last checkpoint; and the median time until one arrives.
-- The same, but each is synced before the next, as on a device by default; with the bytes that the disk gets.
+- The same, but each is synced before the next, as on a device by default; with what the disk gets, but for the
+  last checkpoint.
 - A flood, with at most WINDOW on their way: messages a second, and processor time.
 
 `python tools/message_cost.py CHECKOUT...` compares checkouts from release 0.3.0 on. Their nodes run at the same time,
@@ -219,7 +220,9 @@ async def _one_by_one(case: _Case, hub_port: int) -> dict[str, float]:
     latency_s = median(end - start for start, end in zip(sent_s, subscriber.arrived_s, strict=True))
     is_synced = case.durability is Durability.POWER
     # After a sync the kernel counts more pages than are written. Without syncs the disk is written at any time.
-    stored = {"at the disk": disk_bytes / len(sent_s)} if is_synced else {"in changed pages": pages}
+    stored = {} if is_synced else {"in changed pages": pages}
+    if is_synced and disk_bytes:
+        stored = {"at the disk": disk_bytes / len(sent_s)}
     return {
         "bytes written": written,
         **stored,
