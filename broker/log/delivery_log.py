@@ -124,8 +124,8 @@ class DeliveryLog:
     def append(self, readers: list[Reader], entry: Entry) -> None:
         """Log a message for these readers. Its position, time and slots are filled in.
 
-        If all of them `takes_groups`, that happens with the next ones for the same readers: at the latest before the
-        next event of the mesh, or at the end of the turn. That takes a third of the time.
+        If each has `takes_groups`, that happens together with the next ones for the same readers, which costs less: at
+        the latest before the next event of the mesh, or at the end of the turn.
         """
         if readers != self._readers:
             self.log_group()
