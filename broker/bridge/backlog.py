@@ -133,7 +133,7 @@ class Backlog:
             if 0 < position < self.reader.position:
                 count = 1  # it is lost
             elif position >= max(1, self._progress.reported_to):
-                # Those without a position may be reported.
+                # Only up to one without a position, which another gateway may have sent.
                 return list(takewhile(_POSITION, islice(head, min(room, IN_FLIGHT_MAX))))
             else:
                 entries = map(_ENTRY, islice(head, room))
@@ -181,11 +181,11 @@ class Backlog:
         while taken and taken[0].is_done:
             done.append(taken.popleft())
         if done:
-            self._pass(done)
+            self._move_past(done)
         if reader.waiting and not self.head and not self.taken and self._read_to >= reader.end:
             reader.lose_rest(self._read_to)
 
-    def _pass(self, done: list[Ticket]) -> None:
+    def _move_past(self, done: list[Ticket]) -> None:
         reader, before_bytes = self.reader, self.reader.waiting_bytes
         reader.advance([ticket.entry for ticket in done if ticket.entry.position])
         if self._gaps:
@@ -194,6 +194,7 @@ class Backlog:
                     self._gaps.on_done(ticket.fetch, ticket.entry)
         if sent := [ticket.entry for ticket in done if ticket.is_sent]:
             self._progress.on_sent(sent, is_kept=self.is_kept)
+            # Only then does the reader count as reading: messages are also dropped while the broker is away.
             self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
 
     def hold_retained(self, topic: str) -> None:

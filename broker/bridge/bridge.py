@@ -64,7 +64,6 @@ if TYPE_CHECKING:
     from pathlib import Path
     from random import Random
 
-    from flockmq.broker.bridge.send_queue import Outgoing
     from flockmq.broker.delivered import Delivered
     from flockmq.broker.embedded.broker import EmbeddedBroker
     from flockmq.broker.log.reader import Reader
@@ -501,10 +500,8 @@ class Bridge:
                 return f"{device} has other filters for this bridge, so messages may be late or lost; give all the same"
         return ""
 
-    def _on_sent(self, messages: list[Outgoing]) -> None:
-        if self._inward.expects_echoes:
-            for message in messages:
-                self._inward.on_sent(message.topic, message.payload)
+    def _on_sent(self, topic: str, payload: bytes) -> None:
+        self._inward.on_sent(topic, payload)
 
 
 def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker) -> list[Reader]:

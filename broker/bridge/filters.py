@@ -10,8 +10,6 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
-import msgspec
-
 from flockmq.broker.embedded.shares.shared_subscriptions import matched_filter
 from flockmq.broker.mesh.limits import RETAINED_ENTRIES_MAX
 from flockmq.broker.mqtt.topic_filters import overlap
@@ -20,7 +18,7 @@ from flockmq.broker.topic_names import topic_matcher, unfit_character
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["BridgeFilters", "Crossing", "Filter", "Filters", "never_crosses", "without_covered"]
+__all__ = ["BridgeFilters", "Filter", "Filters", "never_crosses", "without_covered"]
 
 TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
 """Topics in the cache. While the broker is away, all retained ones are looked up each second, and a topic that is not
@@ -43,7 +41,7 @@ Filters: TypeAlias = tuple[frozenset[Filter], frozenset[Filter]]
 """Those of `in`, and of `out`."""
 
 
-class Crossing(msgspec.Struct, frozen=True, gc=False):
+class _Crossing(NamedTuple):
     """How a topic crosses."""
 
     qos: int | None
@@ -78,16 +76,19 @@ class BridgeFilters:
         self._is_internal = is_internal
         self._enters = [topic_matcher(matched_filter(each.topic_filter)) for each in inward]
         self._leaves = [(topic_matcher(each.topic_filter), each) for each in outward]
-        self.crossing = lru_cache(TOPICS_MAX)(self._match)
-        """Returns how a topic crosses."""
+        self._look_up = lru_cache(TOPICS_MAX)(self._match)
 
     def outward_qos(self, topic: str) -> int | None:
         """Return the highest QoS at which a topic is sent to the broker, or None if it is not sent."""
-        return self.crossing(topic).qos
+        return self._look_up(topic).qos
+
+    def is_retained_there(self, topic: str) -> bool:
+        """Return whether the broker keeps the newest message on a topic, though the mesh does not."""
+        return self._look_up(topic).retain
 
     def keep_s(self, topic: str) -> float:
         """Return how long messages of any QoS on a topic wait for the broker; 0 if no filter says so."""
-        return self.crossing(topic).keep_s
+        return self._look_up(topic).keep_s
 
     def keeps_some(self, topic_filter: str) -> bool:
         """Return whether a filter with `keep` matches any topic that this one does."""
@@ -97,32 +98,32 @@ class BridgeFilters:
 
     def is_logged(self, topic: str, qos: int) -> bool:
         """Return whether a message waits in the delivery log until the broker has it."""
-        crossing = self.crossing(topic)
+        crossing = self._look_up(topic)
         return bool(crossing.keep_s or (qos and crossing.qos))
 
     def is_logged_in(self, topic: str, qos: int, *, is_kept: bool) -> bool:
         """Return whether a message waits in the backlog with `keep`, or else in the one without."""
-        crossing = self.crossing(topic)
+        crossing = self._look_up(topic)
         return is_kept if crossing.keep_s else bool(qos and crossing.qos and not is_kept)
 
     def is_two_way(self, topic: str) -> bool:
         """Return whether a topic crosses in both directions."""
-        crossing = self.crossing(topic)
+        crossing = self._look_up(topic)
         return crossing.enters and crossing.qos is not None
 
     def enters(self, topic: str) -> bool:
         """Return whether messages of the broker on a topic enter the mesh."""
-        return self.crossing(topic).enters
+        return self._look_up(topic).enters
 
-    def _match(self, topic: str) -> Crossing:
+    def _match(self, topic: str) -> _Crossing:
         if never_crosses(topic) or self._is_internal(topic):
-            return Crossing(None, retain=False, enters=False)
+            return _Crossing(None, retain=False, enters=False)
         found = [each for matches, each in self._leaves if matches(topic)]
         enters = any(matches(topic) for matches in self._enters)
         # One that enters, too, would come back as a retained value of the mesh.
         retain = not enters and any(each.retain for each in found)
         keep_s = max((each.keep_s for each in found), default=0.0)
-        return Crossing(max((each.qos for each in found), default=None), retain, enters, keep_s)
+        return _Crossing(max((each.qos for each in found), default=None), retain, enters, keep_s)
 
 
 def without_covered(filters: Iterable[Filter]) -> list[Filter]:

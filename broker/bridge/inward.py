@@ -236,14 +236,9 @@ class Inward:
         if self._acknowledging is not None:
             self._acknowledging.cancel()
 
-    @property
-    def expects_echoes(self) -> bool:
-        """Whether the broker may return any message that is sent to it."""
-        return not self._omits_own and bool(self._filters.inward)
-
     def on_sent(self, topic: str, payload: bytes) -> None:
         """Expect an echo of a message that is sent to the broker, if it returns them."""
-        if self.expects_echoes and self._filters.is_two_way(topic):
+        if not self._omits_own and self._filters.is_two_way(topic):
             self._echoes.note(topic, payload, time.monotonic_ns())
 
     @property

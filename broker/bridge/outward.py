@@ -119,7 +119,7 @@ class Outward:
         filters: What is sent.
         owner: The node.
         via: The bridge's mark in messages of the mesh.
-        on_sent: Called with the messages that are sent, since the broker may send them back.
+        on_sent: Called with topic and payload of each message that is sent, since the broker may send it back.
         counters: Counts dropped messages.
         pending: Topics whose retained values the broker had not received when the device stopped.
         backlogs: What waits in the delivery log; the one without `keep` first.
@@ -130,7 +130,7 @@ class Outward:
         filters: BridgeFilters,
         owner: OutwardOwner,
         via: int,
-        on_sent: Callable[[list[Outgoing]], None],
+        on_sent: Callable[[str, bytes], None],
         counters: Counter[str],
         pending: Iterable[str] = (),
         backlogs: Sequence[Backlog] = (),
@@ -259,8 +259,8 @@ class Outward:
         try:
             if self._other_active is None:
                 self.send()
-        except Exception:
-            logger.exception("a bridge failed")  # which must not stop the turn
+        except Exception:  # a defect here must not stop the turn before its commit
+            logger.exception("a bridge failed")
 
     def _on_message(self, message: Delivered) -> None:
         if self._filters.outward_qos(message.topic) is None:
@@ -371,7 +371,8 @@ class Outward:
         sent, data, too_long = self.queue.next_packets(_now_ms())
         for message in too_long:
             self._log_reason(message, PACKET_TOO_LARGE)
-        self._on_sent(sent)
+        for message in sent:
+            self._on_sent(message.topic, message.payload)
         if data:
             client.write(data)
             if not client.connack.maximum_qos and (self._pinging is None or self._pinging.done()):
@@ -449,7 +450,7 @@ class Outward:
         """Return whether a message of the log is not for the broker any more, and count it if it is lost."""
         entry, filters, active = ticket.entry, self._filters, self._other_active
         topic = entry.topic
-        if filters.crossing(topic).qos is None:  # the filters have changed
+        if filters.outward_qos(topic) is None:  # the filters have changed
             return True
         if active and self._is_left_to(active, ticket, backlog):
             return True
@@ -571,7 +572,7 @@ class Outward:
         if properties and (lifetime_ms := expiry_ms(properties)):
             expires_ms = (from_ms or _now_ms()) + lifetime_ms
         may_retain = not retained and self._other_active is None
-        is_retained_there = may_retain and self._filters.crossing(topic).retain
+        is_retained_there = may_retain and self._filters.is_retained_there(topic)
         return Outgoing(topic, payload, retained, properties, expires_ms, is_retained_there, ticket)
 
     def _note_expiry(self, message: Delivered) -> None:
@@ -614,7 +615,7 @@ class Outward:
             self.queue.note_rejected(message.topic, ANY_BYTES)
             self._log_reason(message, PACKET_TOO_LARGE)
         else:
-            self._on_sent([message])
+            self._on_sent(message.topic, message.payload)
             client.write(packet)
 
     def _log_rejected(self, message: Outgoing) -> None:

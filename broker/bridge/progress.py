@@ -93,9 +93,9 @@ class Progress:
     def on_sent(self, entries: list[Entry], *, is_kept: bool) -> None:
         """Note that the broker has these messages, and all before each in its run."""
         self._untold += len(entries)
-        for key, neighbours in groupby(entries, _key_of):
+        for key, group in groupby(entries, _key_of):
             stream, run = _name_of(key, is_kept=is_kept), key[-1]
-            clocks = [entry.clock for entry in neighbours]
+            clocks = [entry.clock for entry in group]
             if run != ALONE and clocks == sorted(clocks):
                 self._add(stream, run, clocks[0], clocks[-1])
             else:
@@ -134,7 +134,7 @@ class Progress:
         other.filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
 
     def leave_to_another(self, entries: Iterator[Entry], *, is_kept: bool) -> int:
-        """Count and return how many messages, from the first one on, another gateway has reported in one range."""
+        """Return how many of the first messages another gateway has reported in one range; `left_to` counts them."""
         entry = next(entries)
         key = _key_of(entry)
         stream = _name_of(key, is_kept=is_kept)
