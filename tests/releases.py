@@ -12,7 +12,7 @@ from bench.common.archives import unpack
 from tests.program import started
 
 ROOT = Path(__file__).parents[1]
-COMMITS = {"0.1.0": "072a2fe", "0.2.0": "b13fdecb", "0.3.0": "04adbcca"}
+COMMITS = {"0.1.0": "072a2fe", "0.2.0": "b13fdecb", "0.3.0": "04adbcca", "0.4.0": "29c0f1a6"}
 
 NAMES = "deploy/earlier_names"
 """With this folder, release 0.3.0 has the names of the earlier ones."""

@@ -12,7 +12,7 @@ if ! [ -e "$environment/ready" ]; then
             -c "$environment/constraints.txt" "$@"
     }
     install hatchling pip
-    for release in 0.1.0=072a2fe 0.2.0=b13fdecb 0.3.0=04adbcca; do
+    for release in 0.1.0=072a2fe 0.2.0=b13fdecb 0.3.0=04adbcca 0.4.0=29c0f1a6; do
         mkdir "$environment/source"
         git archive "${release#*=}" | tar -x -C "$environment/source"
         (cd "$environment/source" && "$environment/bin/hatchling" build -t wheel -d "$environment/${release%=*}")
