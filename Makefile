@@ -80,6 +80,7 @@ fuzz: develop
 check: develop
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(BIN)/lint-imports --no-logo
 	$(BIN)/mypy
 
 # Lint and types run beside the tests, and are printed after them. The first time, one process compiles the tests, or each
@@ -128,5 +129,5 @@ sweep: develop
 
 clean:
 	rm -rf $(VENV) .venv-tflite .venv-triton .venv-upgrade
-	rm -rf .compiled .mypy_cache .ruff_cache .pytest_cache .hypothesis .fuzz *.egg-info
+	rm -rf .compiled .mypy_cache .ruff_cache .import_linter_cache .pytest_cache .hypothesis .fuzz *.egg-info
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

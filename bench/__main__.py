@@ -17,7 +17,7 @@ from rich.console import Console
 
 from bench.common.processes import BenchFailed
 from bench.common.result import BenchResult, show
-from flockmq.broker.runtime.event_loop import loop_factory
+from flockmq_broker.base.runtime.event_loop import loop_factory
 
 NAMES: Final = (
     "clients",

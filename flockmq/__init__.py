@@ -19,11 +19,13 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
+from flockmq.earlier_names import install_aliases
+
 if TYPE_CHECKING:
-    from flockmq.agent.config.config import Config
-    from flockmq.agent.config.config import load as load_config
-    from flockmq.agent.device import Device
-    from flockmq.agent.errors import (
+    from flockmq.calls import Calls
+    from flockmq.fleet import BlockingStream, Fleet, connect
+    from flockmq.node import Node
+    from flockmq_agent.contract.errors import (
         AgentError,
         ConfigError,
         NoAnswer,
@@ -31,14 +33,17 @@ if TYPE_CHECKING:
         NotTaught,
         SensorError,
     )
-    from flockmq.agent.interfaces.sensor import Observation, Sensor, Sighting
-    from flockmq.agent.observer import Observer
-    from flockmq.agent.shared_inference.shared_models import Answered
-    from flockmq.agent.world.changes import Change, ChangeKind, ChangeStream
-    from flockmq.agent.world.newest_readings import NewestReadings
-    from flockmq.agent.world.snapshot import Heard, Seen, Snapshot
-    from flockmq.broker.calls.calls import Handler, Request
-    from flockmq.broker.errors import (
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.device_config import load as load_config
+    from flockmq_agent.core.interfaces.observer import Observer
+    from flockmq_agent.core.interfaces.sensor import Observation, Sensor, Sighting
+    from flockmq_agent.core.program_api.messages import Message, MessageStream, QoS, Will
+    from flockmq_agent.device import Device
+    from flockmq_agent.inference.offload.fleet_models import Answered
+    from flockmq_agent.world.changes import Change, ChangeKind, ChangeStream
+    from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
+    from flockmq_agent.world.values.newest_readings import NewestReadings
+    from flockmq_broker.base.errors import (
         CallError,
         CallFailed,
         CallTimeout,
@@ -53,12 +58,9 @@ if TYPE_CHECKING:
         TooLong,
         Unreachable,
     )
-    from flockmq.broker.links.link import Neighbour
-    from flockmq.broker.payload import Payload
-    from flockmq.calls import Calls
-    from flockmq.fleet import BlockingStream, Fleet, connect
-    from flockmq.messages import Message, MessageStream, QoS, Will
-    from flockmq.node import Node
+    from flockmq_broker.base.values.payload import Payload
+    from flockmq_broker.server.links.link import Neighbour
+    from flockmq_broker.services.rpc.calls import Handler, Request
 
 __all__ = [
     "AgentError",
@@ -111,12 +113,12 @@ __all__ = [
 ]
 
 _MODULES: Final = {
-    "flockmq.agent.config.config": ("Config",),
-    "flockmq.agent.observer": ("Observer",),
-    "flockmq.agent.shared_inference.shared_models": ("Answered",),
-    "flockmq.agent.world.newest_readings": ("NewestReadings",),
-    "flockmq.agent.device": ("Device",),
-    "flockmq.agent.errors": (
+    "flockmq_agent.core.config.device_config": ("Config",),
+    "flockmq_agent.core.interfaces.observer": ("Observer",),
+    "flockmq_agent.inference.offload.fleet_models": ("Answered",),
+    "flockmq_agent.world.values.newest_readings": ("NewestReadings",),
+    "flockmq_agent.device": ("Device",),
+    "flockmq_agent.contract.errors": (
         "AgentError",
         "ConfigError",
         "NoAnswer",
@@ -124,11 +126,11 @@ _MODULES: Final = {
         "NotTaught",
         "SensorError",
     ),
-    "flockmq.agent.interfaces.sensor": ("Observation", "Sensor", "Sighting"),
-    "flockmq.agent.world.changes": ("Change", "ChangeKind", "ChangeStream"),
-    "flockmq.agent.world.snapshot": ("Heard", "Seen", "Snapshot"),
-    "flockmq.broker.calls.calls": ("Handler", "Request"),
-    "flockmq.broker.errors": (
+    "flockmq_agent.core.interfaces.sensor": ("Observation", "Sensor", "Sighting"),
+    "flockmq_agent.world.changes": ("Change", "ChangeKind", "ChangeStream"),
+    "flockmq_agent.world.snapshot": ("Heard", "Seen", "Snapshot"),
+    "flockmq_broker.services.rpc.calls": ("Handler", "Request"),
+    "flockmq_broker.base.errors": (
         "CallError",
         "CallFailed",
         "CallTimeout",
@@ -143,11 +145,11 @@ _MODULES: Final = {
         "TooLong",
         "Unreachable",
     ),
-    "flockmq.broker.links.link": ("Neighbour",),
-    "flockmq.broker.payload": ("Payload",),
+    "flockmq_broker.server.links.link": ("Neighbour",),
+    "flockmq_broker.base.values.payload": ("Payload",),
     "flockmq.calls": ("Calls",),
     "flockmq.fleet": ("BlockingStream", "Fleet", "connect"),
-    "flockmq.messages": ("Message", "MessageStream", "QoS", "Will"),
+    "flockmq_agent.core.program_api.messages": ("Message", "MessageStream", "QoS", "Will"),
     "flockmq.node": ("Node",),
 }
 """Where each name is defined."""
@@ -162,7 +164,7 @@ if not TYPE_CHECKING:  # a checker would accept any name
         if name not in __all__:
             raise AttributeError(f"module 'flockmq' has no attribute {name!r}")
         if name == "load_config":
-            value = import_module("flockmq.agent.config.config").load
+            value = import_module("flockmq_agent.core.config.device_config").load
         else:
             module = next(module for module, names in _MODULES.items() if name in names)
             value = getattr(import_module(module), name)
@@ -172,3 +174,6 @@ if not TYPE_CHECKING:  # a checker would accept any name
 
 def __dir__() -> list[str]:
     return __all__
+
+
+install_aliases()

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq.arguments import check_name
-from flockmq.broker import node as broker_node
-from flockmq.broker.calls import calls as broker_calls
+from flockmq_agent.core.program_api.arguments import check_name
+from flockmq_broker.node import node as broker_node
+from flockmq_broker.services.rpc import calls as broker_calls
 
 if TYPE_CHECKING:
-    from flockmq.agent.device import Device
     from flockmq.node import Node
+    from flockmq_agent.device import Device
 
 __all__ = ["Calls"]
 

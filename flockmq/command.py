@@ -13,7 +13,7 @@ own value (`tune_gc`)."""
 def main() -> None:
     """Run the command. Not looking for garbage during imports and at the end saves 30 ms (measured)."""
     gc.set_threshold(OBJECTS_MAX)
-    from flockmq.agent.cli.start import main as run  # noqa: PLC0415 - its imports take most of the time
+    from flockmq_agent.cli.start import main as run  # noqa: PLC0415 - its imports take most of the time
 
     try:
         run()

@@ -1,8 +1,11 @@
-"""Lets programs import flockmq's modules by the names that they had in the releases 0.1.0 and 0.2.0.
+"""Import aliases for the module paths that earlier releases documented.
 
-There, `flockmq.agent` and `flockmq.broker` were the packages `agent` and `broker`. An old name is another name for the
-same module, so `agent.device` and `flockmq.agent.device` are one object. A program's own `agent.py` or `broker/` comes
-first. flockmq itself uses the new names only.
+`flockmq_agent` and `flockmq_broker` were called `agent` and `broker` in releases 0.1.0 and 0.2.0, and `flockmq.agent`
+and `flockmq.broker` in 0.3.0 and 0.4.0. An alias is the same module object as its target, so `agent.device`,
+`flockmq.agent.device` and `flockmq_agent.device` are identical. A program's own `agent.py` or `broker/` takes precedence.
+
+flockmq itself uses only the current names. Type checkers cannot follow these aliases, so `flockmq/agent/` has stubs for
+the modules that users' sensors and features import.
 """
 
 from __future__ import annotations
@@ -10,116 +13,189 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, cast
+from importlib.util import module_from_spec
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from importlib.abc import Loader
-    from types import CodeType, ModuleType
+    from collections.abc import Sequence
+    from types import CodeType
 
-__all__ = ["current_name", "names_of", "share_modules"]
+__all__ = ["current_name", "install_aliases", "replace_shim"]
 
-_MOVED: Final = {
-    "agent.forecast": "flockmq.agent.junctions.forecast",
-    "agent.infer.model_features": "flockmq.agent.interfaces.features",
-    "agent.sensors.camera": "flockmq.agent.sensors.camera",
-    "agent.sensors.sensor": "flockmq.agent.interfaces.sensor",
-    "agent.sensors.trace": "flockmq.agent.junctions.trace",
-    "agent.snapshot": "flockmq.agent.world.snapshot",
-    "agent.together": "flockmq.agent.shared_inference",
-    "agent.traffic": "flockmq.agent.junctions",
-    "broker.commits": "flockmq.broker.store.commits",
-    "broker.hub": "flockmq.broker.bridge.hubs.hub",
-    "broker.link": "flockmq.broker.links.link",
-    "broker.secret_file": "flockmq.broker.identity.secret_file",
-    "broker.trust": "flockmq.broker.identity.trust",
-    "broker.users": "flockmq.broker.identity.users",
+_ALIASES: Final = {
+    # Modules that the manual, the reference or the examples named.
+    "agent.cli.__main__": "flockmq_agent.cli.__main__",
+    "agent.config.config": "flockmq_agent.core.config.device_config",
+    "agent.device": "flockmq_agent.device",
+    "agent.errors": "flockmq_agent.contract.errors",
+    "agent.infer.backend": "flockmq_agent.core.interfaces.backend",
+    "agent.infer.model_features": "flockmq_agent.core.interfaces.features",
+    "agent.interfaces.features": "flockmq_agent.core.interfaces.features",
+    "agent.interfaces.sensor": "flockmq_agent.core.interfaces.sensor",
+    "agent.learn.label_space": "flockmq_agent.inference.learning.label_space",
+    "agent.messages": "flockmq_agent.contract.messages",
+    "agent.sensors.capture": "flockmq_agent.sensors.camera.capture.reader",
+    "agent.sensors.detections": "flockmq_agent.sensors.camera.detection.detections",
+    "agent.sensors.lens": "flockmq_agent.sensors.camera.tracking.lens",
+    "agent.sensors.opencv": "flockmq_agent.sensors.camera.capture.opencv",
+    "agent.sensors.source": "flockmq_agent.sensors.camera.capture.source",
+    "agent.sensors.tracks": "flockmq_agent.sensors.camera.tracking.tracker",
+    "agent.shared_inference.messages": "flockmq_agent.inference.offload.wire.messages",
+    "agent.snapshot": "flockmq_agent.world.snapshot",
+    "agent.together.messages": "flockmq_agent.inference.offload.wire.messages",
+    "broker.commits": "flockmq_broker.storage.store.commits",
+    "broker.delivered": "flockmq_broker.topics.delivered",
+    "broker.errors": "flockmq_broker.base.errors",
+    "broker.hub": "flockmq_broker.bridge.hubs.hub",
+    "broker.link": "flockmq_broker.server.links.link",
+    "broker.node": "flockmq_broker.node.node",
+    "broker.secret_file": "flockmq_broker.base.files.secret_file",
+    "broker.signing.model_envelope": "flockmq_broker.security.signing.model_envelope",
+    "broker.topics": "flockmq_broker.topics.contract",
+    "broker.trust": "flockmq_broker.security.trust",
+    "broker.users": "flockmq_broker.security.users.users_file",
+    # Factories that device.toml may name.
+    "agent.forecast": "flockmq_agent.apps.traffic.forecast",
+    "agent.infer.fields": "flockmq_agent.inference.local.field_inputs",
+    "agent.junctions.trace": "flockmq_agent.apps.traffic.sensor",
+    "agent.sensors.camera": "flockmq_agent.sensors.camera.sensor",
+    "agent.sensors.mqtt": "flockmq_agent.sensors.mqtt.sensor",
+    "agent.sensors.trace": "flockmq_agent.apps.traffic.sensor",
+    "agent.traffic.trace": "flockmq_agent.apps.traffic.sensor",
     "examples.occupancy_features": "flockmq.examples.occupancy_features",
     "examples.parking_sensor": "flockmq.examples.parking_sensor",
+    # Modules that defined a public name, which editors import from there.
+    "agent.observer": "flockmq_agent.core.interfaces.observer",
+    "agent.shared_inference.shared_models": "flockmq_agent.inference.offload.fleet_models",
+    "agent.world.changes": "flockmq_agent.world.changes",
+    "agent.world.newest_readings": "flockmq_agent.world.values.newest_readings",
+    "agent.world.snapshot": "flockmq_agent.world.snapshot",
+    "agent.world.world": "flockmq_agent.world.reducer",
+    "broker.calls.calls": "flockmq_broker.services.rpc.calls",
+    "broker.links.link": "flockmq_broker.server.links.link",
+    "broker.payload": "flockmq_broker.base.values.payload",
+    "flockmq.messages": "flockmq_agent.core.program_api.messages",
 }
-"""Modules and folders that moved within their package or that device.toml may name. Others are below `flockmq`."""
-_EXAMPLES: Final = "examples"
-"""A folder of release 0.1.0 that is no longer there."""
+"""The current module for each earlier one. `flockmq.agent.X` is looked up as `agent.X`, and likewise for `broker`."""
+
+_FOLDERS: Final = {
+    "agent.crdt": "flockmq_agent.world.crdt",
+    "agent.infer.runtimes": "flockmq_agent.inference.engine.runtimes",
+    "agent.junctions": "flockmq_agent.apps.traffic",
+    "agent.payloads": "flockmq_agent.contract.payloads",
+    "agent.traffic": "flockmq_agent.apps.traffic",
+    "broker.mesh": "flockmq_broker.mesh",
+}
+"""Packages that moved as a whole: their modules keep their file names, unless `_ALIASES` says otherwise."""
+
+_SPLIT: Final = {
+    "agent.cli": ("flockmq_agent.cli.start",),
+    "agent.config": ("flockmq_agent.core.config.device_config",),
+    "agent.sensors.sensor": (
+        "flockmq_agent.core.interfaces.sensor",
+        "flockmq_agent.sensors.capabilities.offloading",
+    ),
+    "agent.world": ("flockmq_agent.world.reducer",),
+    "broker.bridge": ("flockmq_broker.bridge.connection",),
+    "broker.calls": ("flockmq_broker.services.rpc.calls",),
+    "broker.store": ("flockmq_broker.storage.store.state_store",),
+}
+"""Modules of release 0.1.0 that were split later, with the modules that define their names today."""
 
 
 def current_name(module: str) -> str:
-    """Return today's name of a module that device.toml names."""
-    folder, below = module, ""
-    while folder and folder not in _MOVED:
-        folder, _, last = folder.rpartition(".")
-        below = f".{last}{below}"
-    return _MOVED[folder] + below if folder else module
+    """Return the current name of a module, such as one that device.toml names. Other names are returned unchanged."""
+    earlier = _table_key(module)
+    folder, _, file = earlier.rpartition(".")
+    if earlier not in _ALIASES and folder in _FOLDERS:
+        return f"{_FOLDERS[folder]}.{file}"
+    return _ALIASES.get(earlier, module)
 
 
-def share_modules(package: str) -> list[str]:
-    """Make flockmq's modules importable below `package`, and return its `__path__`.
-
-    That has the program's own folders of this name without `__init__.py`, which Python finds after flockmq's package.
-    """
-    _FINDER.packages.add(package)
+def install_aliases() -> None:
+    """Make the earlier names importable. They are tried last, after every real module."""
     if _FINDER not in sys.meta_path:
-        sys.meta_path.insert(0, _FINDER)  # before the one that would load a module a second time
-    folders = [Path(entry or ".").absolute() / package for entry in sys.path]
-    return [str(each) for each in folders if each.is_dir() and not (each / "__init__.py").exists()]
+        sys.meta_path.append(_FINDER)
 
 
-def names_of(module: str) -> Callable[[str], Any]:
-    """Return a `__getattr__` for a package that was a module: it finds the names that this module had."""
+def replace_shim(name: str) -> None:
+    """Turn the installed module `agent` or `broker` into the program's own module of that name, or else into aliases.
 
-    def find(name: str) -> Any:
-        if name.startswith("__"):
-            raise AttributeError(name)
-        return getattr(import_module(module), name)
+    The program's own module may come later in `sys.path` than the shim; the folder of device.toml does.
+    """
+    shim = sys.modules[name]
+    own_folders: list[str] = []
+    for entry in sys.path:
+        spec = PathFinder.find_spec(name, [entry])
+        if spec is None or spec.origin == shim.__file__:
+            continue
+        if spec.loader is None:  # a folder without __init__.py: its modules and the aliases coexist
+            own_folders += spec.submodule_search_locations or ()
+            continue
+        sys.modules[name] = module_from_spec(spec)
+        spec.loader.exec_module(sys.modules[name])
+        return
+    shim.__path__ = own_folders
+    _FINDER.roots |= {name, "examples"}
 
-    return find
+
+def _table_key(module: str) -> str:
+    is_nested = module.startswith(("flockmq.agent", "flockmq.broker"))
+    return module.removeprefix("flockmq.") if is_nested else module
 
 
-class _Finder:
-    """Imports today's module where a program asks for an earlier name.
+def _is_package(earlier: str) -> bool:
+    """Return whether an earlier name has submodules, or is made of several modules."""
+    return any(f"{name}.".startswith(f"{earlier}.") for name in (*_FOLDERS, *_SPLIT)) or any(
+        name.startswith(f"{earlier}.") for name in _ALIASES
+    )
 
-    Derives from no class of `importlib.abc`, which takes 30 ms to load (measured).
+
+class _Package(ModuleType):
+    """An earlier package. It is never the current package, whose submodules Python would then load a second time."""
+
+    def __getattr__(self, name: str) -> Any:
+        if not name.startswith("__"):
+            for source in map(import_module, _SPLIT.get(_table_key(self.__name__), ())):
+                if hasattr(source, name):
+                    return getattr(source, name)
+        raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
+
+
+class _AliasFinder:
+    """The import system's finder and loader for earlier names.
+
+    It derives from no class of `importlib.abc`, which takes 30 ms to import (measured).
     """
 
     def __init__(self) -> None:
-        self.packages: set[str] = set()
-        self._specs: dict[str, ModuleSpec | None] = {}
+        self.roots = {"flockmq"}
+        """Top-level names under which aliases are offered."""
 
     def find_spec(
-        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
+        self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        package, _, below = name.partition(".")
-        if name == _EXAMPLES and PathFinder.find_spec(name, path, target) is None:
-            self.packages.add(name)
-            folder = ModuleSpec(name, None, is_package=True)
-            folder.submodule_search_locations = []
-            return folder
-        if not below or package not in self.packages:
+        if name.partition(".")[0] not in self.roots:
             return None
-        if "." not in below and PathFinder.find_spec(name, path, target) is not None:
-            return None  # the program's own
-        return ModuleSpec(name, cast("Loader", self))
+        is_package = _is_package(_table_key(name))
+        if not is_package and current_name(name) == name:
+            return None
+        loader: Any = self
+        return ModuleSpec(name, loader, is_package=is_package)
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        module = import_module(_todays_name(spec.name))
-        self._specs[spec.name] = module.__spec__
-        return module
+        return _Package(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        """Give the module its own description back: the import system has just replaced it."""
-        assert module.__spec__ is not None
-        module.__spec__ = self._specs.pop(module.__spec__.name)
+        """Replace the placeholder of an alias by its target; the import system returns what is in `sys.modules`."""
+        if not hasattr(module, "__path__"):
+            sys.modules[module.__name__] = import_module(current_name(module.__name__))
 
     def get_code(self, name: str) -> CodeType:
-        """Return what `python -m` runs for an earlier name."""
-        today = _todays_name(name)
-        run = f"import runpy; runpy.run_module({today!r}, run_name='__main__', alter_sys=True)"
+        """Return the code that `python -m` runs for an earlier name."""
+        run = f"import runpy; runpy.run_module({current_name(name)!r}, run_name='__main__', alter_sys=True)"
         return compile(run, name, "exec")
 
 
-def _todays_name(name: str) -> str:
-    today = current_name(name)
-    return today if today != name else f"flockmq.{name}"
-
-
-_FINDER: Final = _Finder()
+_FINDER: Final = _AliasFinder()

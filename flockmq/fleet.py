@@ -7,13 +7,13 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
 from weakref import finalize
 
-from flockmq.agent.errors import ConfigError
-from flockmq.agent.world.newest_readings import NewestReadings
-from flockmq.arguments import check_text
-from flockmq.broker.runtime.seconds import timeout_ms
 from flockmq.loop_thread import LoopThread
 from flockmq.member import join
-from flockmq.work_stream import WorkStream
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.program_api.arguments import check_text
+from flockmq_agent.core.program_api.work_stream import WorkStream
+from flockmq_agent.world.values.newest_readings import NewestReadings
+from flockmq_broker.base.values.seconds import timeout_ms
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
     from numpy.typing import ArrayLike
 
-    from flockmq.agent.shared_inference.shared_models import Answered
-    from flockmq.agent.world.changes import Change, ChangeKind
-    from flockmq.agent.world.snapshot import Snapshot
-    from flockmq.broker.payload import Payload
     from flockmq.member import Member
-    from flockmq.messages import Message, QoS
+    from flockmq_agent.core.program_api.messages import Message, QoS
+    from flockmq_agent.inference.offload.fleet_models import Answered
+    from flockmq_agent.world.changes import Change, ChangeKind
+    from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_broker.base.values.payload import Payload
 
 __all__ = ["BlockingStream", "Fleet", "connect"]
 

@@ -14,23 +14,23 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import orjson
 
-from flockmq.agent.cli.device_client import ConnectionEnded, DeviceClient
-from flockmq.agent.cli.fleet_tls import FleetTls
-from flockmq.agent.config.addresses import AddressInvalid, parse_address
-from flockmq.agent.config.typed_values import expanded
-from flockmq.agent.errors import ConfigError, NoDevice
-from flockmq.agent.local_topics import WORLD_TOPIC
-from flockmq.agent.publishing.local_device import LocalDevice
-from flockmq.agent.world.changes import WorldChanges
-from flockmq.agent.world.world import World
-from flockmq.broker.calls.calls import Calls
-from flockmq.broker.delivered import Delivered
-from flockmq.broker.embedded.admission.places import COMMANDS_PREFIX
-from flockmq.broker.identity.credentials import system_moment
-from flockmq.broker.identity.trust import Trust
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.topic_names import resources_topic, sensor_topic
 from flockmq.node import Node
+from flockmq_agent.cli.connection.device_client import ConnectionEnded, DeviceClient
+from flockmq_agent.cli.connection.fleet_tls import FleetTls
+from flockmq_agent.contract.errors import ConfigError, NoDevice
+from flockmq_agent.contract.local_topics import WORLD_TOPIC
+from flockmq_agent.contract.text.typed_values import expanded
+from flockmq_agent.core.config.addresses import AddressInvalid, parse_address
+from flockmq_agent.core.parts.local_device import LocalDevice
+from flockmq_agent.world.changes import WorldChanges
+from flockmq_agent.world.reducer import World
+from flockmq_broker.security.trust import Trust
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
+from flockmq_broker.services.credentials import system_moment
+from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.topics.delivered import Delivered
+from flockmq_broker.topics.topic_names import resources_topic, sensor_topic
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -38,12 +38,12 @@ if TYPE_CHECKING:
 
     from numpy.typing import ArrayLike
 
-    from flockmq.agent.shared_inference.shared_models import Answered, SharedModels
-    from flockmq.agent.world.changes import ChangeKind, ChangeStream
-    from flockmq.agent.world.snapshot import Snapshot
-    from flockmq.broker import node as broker_node
-    from flockmq.broker.payload import Payload
-    from flockmq.messages import MessageStream, QoS
+    from flockmq_agent.core.program_api.messages import MessageStream, QoS
+    from flockmq_agent.inference.offload.fleet_models import Answered, SharedModels
+    from flockmq_agent.world.changes import ChangeKind, ChangeStream
+    from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_broker.base.values.payload import Payload
+    from flockmq_broker.node import node as broker_node
 
 __all__ = ["Member", "join"]
 
@@ -85,10 +85,10 @@ class Member:
     @cached_property
     def _models(self) -> SharedModels:
         """The models that devices share."""
-        from flockmq.agent.shared_inference.helpers import Helpers, Penalties  # noqa: PLC0415 - numpy: 12 MB
-        from flockmq.agent.shared_inference.published_models import PublishedModels  # noqa: PLC0415 - the same
-        from flockmq.agent.shared_inference.runner import Runner  # noqa: PLC0415 - the same
-        from flockmq.agent.shared_inference.shared_models import SharedModels  # noqa: PLC0415 - the same
+        from flockmq_agent.inference.offload.fleet_models import SharedModels  # noqa: PLC0415 - the same
+        from flockmq_agent.inference.offload.published_models import PublishedModels  # noqa: PLC0415 - the same
+        from flockmq_agent.inference.offload.runner import Runner  # noqa: PLC0415 - the same
+        from flockmq_agent.inference.offload.scheduling.remote_workers import Helpers, Penalties  # noqa: PLC0415 - numpy: 12 MB
 
         runner = Runner(self._here, self.calls, self.world, Helpers(Penalties()), [])
         return SharedModels(PublishedModels(self._here), runner)

@@ -11,37 +11,42 @@ from typing import TYPE_CHECKING, ClassVar, Final, cast
 
 import orjson
 
-from flockmq.agent.config.addresses import is_loopback
-from flockmq.agent.errors import ConfigError
-from flockmq.agent.local_topics import WORLD_TOPIC
-from flockmq.arguments import check_name, check_neighbour, check_port, check_text
-from flockmq.broker import node as broker_node
-from flockmq.broker.calls.calls import Calls
-from flockmq.broker.embedded.sessions.trie import LINKS
-from flockmq.broker.errors import StoreFailed
-from flockmq.broker.identity.credentials import Credentials
-from flockmq.broker.identity.device_identity import identity_of
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.mqtt import bodies as mqtt
-from flockmq.broker.mqtt.topic_filters import first_level
-from flockmq.broker.payload import payload_bytes
-from flockmq.broker.runtime.seconds import timeout_ms
-from flockmq.broker.runtime.startable import Startable, warn_not_started
-from flockmq.broker.runtime.tasks import start_task
-from flockmq.broker.store.commits import Durability
-from flockmq.broker.store.store import Store
-from flockmq.broker.topic_names import check_topic_name
-from flockmq.broker.topics import CALL_DEADLINE_MS
-from flockmq.link_watch import LinkWatch
-from flockmq.messages import Will
-from flockmq.streams import Streams
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.local_topics import WORLD_TOPIC
+from flockmq_agent.core.config.addresses import is_loopback
+from flockmq_agent.core.program_api.arguments import (
+    check_name,
+    check_neighbour,
+    check_port,
+    check_text,
+)
+from flockmq_agent.core.program_api.link_watch import LinkWatch
+from flockmq_agent.core.program_api.messages import Will
+from flockmq_agent.core.program_api.streams import Streams
+from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.base.runtime.startable import Startable, warn_not_started
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.values.payload import payload_bytes
+from flockmq_broker.base.values.seconds import timeout_ms
+from flockmq_broker.mqtt import client_packets as mqtt
+from flockmq_broker.mqtt.topic_filters import first_level
+from flockmq_broker.node import node as broker_node
+from flockmq_broker.server.clients.sessions.trie import LINKS
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.services.credentials import Credentials
+from flockmq_broker.services.device_identity import identity_of
+from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.storage.store.state_store import Store
+from flockmq_broker.topics.contract import CALL_DEADLINE_MS
+from flockmq_broker.topics.topic_names import check_topic_name
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from flockmq.broker.embedded.sessions.held_will import HeldWill
-    from flockmq.broker.payload import Payload
-    from flockmq.messages import MessageStream, QoS
+    from flockmq_agent.core.program_api.messages import MessageStream, QoS
+    from flockmq_broker.base.values.payload import Payload
+    from flockmq_broker.server.clients.wills.will import HeldWill
 
 __all__ = ["Node"]
 
@@ -50,7 +55,8 @@ _PROGRAM: Final = "@program"
 _SILENCE_S: Final = 10
 """Neighbours publish the will when the node has been away for one and a half times as long: it may restart. Guess."""
 _WILL_BYTES_MAX: Final = 16 * 1024
-"""Payload of the will. Neighbours keep no copy of much longer ones (`will_copies.py`), so nobody would publish them."""
+"""Payload of the will. Neighbours keep no copy of much longer ones (`wills/replicas.py`), so nobody would publish
+them."""
 
 
 _OFFERED: Final = frozenset(

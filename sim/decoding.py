@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.mesh.spread import intake
-from flockmq.broker.mesh.wire import frame
+from flockmq_broker.mesh.spread import intake
+from flockmq_broker.mesh.wire import frame
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

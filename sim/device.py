@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 from sim.disk import Disk
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Gap, ProtocolViolation, Undelivered
-    from flockmq.broker.mesh.mesh import Mesh
+    from flockmq_broker.mesh.events import Gap, ProtocolViolation, Undelivered
+    from flockmq_broker.mesh.state_machine import Mesh
     from sim.path import Path
     from sim.watcher import Death
 

@@ -9,14 +9,14 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from flockmq.broker.mesh.events import Changes, Restored
-from flockmq.broker.mesh.limits import INCARNATION_STEP
+from flockmq_broker.mesh.events import Changes, Restored
+from flockmq_broker.mesh.limits import INCARNATION_STEP
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.clock import ClockOffset
-    from flockmq.broker.mesh.events import OwnBundle
-    from flockmq.broker.mesh.retained.retained_map import Entry, Proof
-    from flockmq.broker.mesh.wire.bundle import Position
+    from flockmq_broker.mesh.clock import ClockOffset
+    from flockmq_broker.mesh.events import OwnBundle
+    from flockmq_broker.mesh.retained.retained_map import Entry, Proof
+    from flockmq_broker.mesh.wire.bundle import Position
 
 __all__ = ["Disk"]
 

@@ -9,14 +9,14 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mesh.wire.bundle import decode_body, decode_header
-from flockmq.broker.mesh.wire.pieces import PIECES_TOPIC, join, read_piece
+from flockmq_broker.mesh.wire.bundle import decode_body, decode_header
+from flockmq_broker.mesh.wire.pieces import PIECES_TOPIC, join, read_piece
 from sim.watcher import Death, Watcher
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Changes, Deliver
-    from flockmq.broker.mesh.wire.bundle import Message, Position
-    from flockmq.broker.mesh.wire.pieces import Piece
+    from flockmq_broker.mesh.events import Changes, Deliver
+    from flockmq_broker.mesh.wire.bundle import Message, Position
+    from flockmq_broker.mesh.wire.pieces import Piece
 
 __all__ = ["Ledger", "Published"]
 

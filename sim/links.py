@@ -10,7 +10,7 @@ import abc
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-from flockmq.broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import MS
 from sim.path import Path
 from sim.randomness import stream
 from sim.virtual_time import VirtualTime
@@ -18,7 +18,7 @@ from sim.virtual_time import VirtualTime
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq.broker.mesh.mesh import Mesh
+    from flockmq_broker.mesh.state_machine import Mesh
     from sim.device import Device
     from sim.path import Conditions
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.mesh.events import CloseLink, Deliver, Gap, ProtocolViolation, Undelivered
-from flockmq.broker.mesh.limits import MS
-from flockmq.broker.mesh.mesh import Mesh
+from flockmq_broker.mesh.events import CloseLink, Deliver, Gap, ProtocolViolation, Undelivered
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.state_machine import Mesh
 from sim.device import NEVER_NS, Device
 from sim.disk import Disk
 from sim.links import Links
@@ -21,7 +21,7 @@ from sim.watcher import Death, Watcher
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from flockmq.broker.mesh.wire.tags import Authenticator
+    from flockmq_broker.mesh.wire.tags import Authenticator
     from sim.links import Edge
 
 __all__ = ["WALL_MS", "Network"]

@@ -13,13 +13,13 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.topic_names import topic_matcher
+from flockmq_broker.topics.topic_names import topic_matcher
 from sim.sites import Backbone, Clock, Member, Site, version_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq.agent.sites.outbox import Message
+    from flockmq_agent.fleet.sites.gateway.outbox import Message
 
 __all__ = ["SITES", "Owner"]
 

@@ -13,7 +13,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import MS
 
 if TYPE_CHECKING:
     from random import Random

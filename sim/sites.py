@@ -1,4 +1,4 @@
-"""Simulates sites that meet at a broker, on virtual time: real gateways (`agent/sites/gateway.py`), simulated mesh.
+"""Simulates sites that meet at a broker, on virtual time: real gateways (`agent/flockmq_agent/fleet/sites/gateway/protocol.py`), simulated mesh.
 
 Within a site, a message takes MESH_MS, and retained values are the same everywhere. A broken path to the broker is
 noticed after SILENT_MS, as by the pings of a real connection.
@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 
-from flockmq.agent.sites.gateway import (
+from flockmq_agent.fleet.sites.gateway.outbox import Message
+from flockmq_agent.fleet.sites.gateway.protocol import (
     Claim,
     Command,
     Gateway,
@@ -24,11 +25,10 @@ from flockmq.agent.sites.gateway import (
     Synchronise,
     Unsubscribe,
 )
-from flockmq.agent.sites.latest import Latest
-from flockmq.agent.sites.messages import Summary, Wanted
-from flockmq.agent.sites.outbox import Message
-from flockmq.broker.mesh.limits import MS
-from flockmq.broker.topic_names import topic_matcher
+from flockmq_agent.fleet.sites.gateway.state_cache import Latest
+from flockmq_agent.fleet.sites.messages import Summary, Wanted
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.topics.topic_names import topic_matcher
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

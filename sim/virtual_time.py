@@ -10,7 +10,7 @@ import heapq
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import MS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

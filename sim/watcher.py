@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Changes, Deliver, Gap
+    from flockmq_broker.mesh.events import Changes, Deliver, Gap
     from sim.ledger import Published
 
 __all__ = ["Death", "Watcher"]

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from flockmq.broker.identity import passwords
-from tests.program import run_cli
-from tests.templates import Templates
+from flockmq_broker.security.users import passwords
+from tests.support.fork_servers import Templates
+from tests.support.program import run_cli
 
 settings.register_profile(
     "flockmq",
@@ -30,7 +30,7 @@ providers._get_local_constants = lambda: providers._local_constants
 QUICK_SEEDS, USUAL_SEEDS = 1, 2
 """As many of a test's seeds do `make test` and `make test-all` take."""
 
-LOGGERS = ("flockmq", "flockmq.agent.infer.inference_client", "amqtt")
+LOGGERS = ("flockmq", "flockmq.agent.inference.engine.inference_client", "amqtt")
 """The loggers whose levels programs set while tests run them in this process."""
 
 MEMORY = Path("/dev/shm")

@@ -13,4 +13,4 @@ if ! docker image inspect "$image" >/dev/null 2>&1; then
     done
     tar -C "$root" -c . | docker import --platform linux/arm64 - "$image"
 fi
-FLOCKMQ_PI_IMAGE=$image .venv/bin/pytest -m docker "$@" tests/docker/test_pi_install.py
+FLOCKMQ_PI_IMAGE=$image .venv/bin/pytest -m docker "$@" tests/release/docker/test_pi_install.py

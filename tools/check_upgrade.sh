@@ -27,4 +27,4 @@ rm -rf "$environment/today"
     -w "$environment/today" "$environment"/today/*.tar.gz
 unset PYTHONPATH  # the environment would use it, too
 export FLOCKMQ_UPGRADE="$environment"
-exec .venv/bin/python -m pytest "$@" tests/test_upgrade.py
+exec .venv/bin/python -m pytest "$@" tests/release/test_upgrade.py

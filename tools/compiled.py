@@ -22,26 +22,27 @@ from setuptools import Distribution
 
 __all__ = ["CompiledHook"]
 
+BROKER: Final = "broker/flockmq_broker"
 MESSAGE_PATH: Final = (
-    "flockmq/broker/embedded/connection.py",
-    "flockmq/broker/embedded/queues/in_flight.py",
-    "flockmq/broker/embedded/queues/queued_message.py",
-    "flockmq/broker/embedded/queues/replies.py",
-    "flockmq/broker/embedded/sessions/client_publisher.py",
-    "flockmq/broker/embedded/sessions/router.py",
-    "flockmq/broker/embedded/sessions/session.py",
-    "flockmq/broker/embedded/sessions/session_journal.py",
-    "flockmq/broker/embedded/sessions/trie.py",
-    "flockmq/broker/embedded/sessions/writes.py",
-    "flockmq/broker/embedded/statistics.py",
-    "flockmq/broker/embedded/streams/byte_stream.py",
-    "flockmq/broker/embedded/streams/time_slices.py",
-    "flockmq/broker/mesh/**/*.py",
-    "flockmq/broker/mqtt/packets.py",
-    "flockmq/broker/mqtt/properties.py",
-    "flockmq/broker/publisher.py",
-    "flockmq/broker/store/commits.py",
-    "flockmq/broker/turn.py",
+    "mesh/**/*.py",
+    "mqtt/packets.py",
+    "mqtt/properties.py",
+    "node/publisher.py",
+    "node/turn.py",
+    "server/clients/connection.py",
+    "server/clients/queues/in_flight.py",
+    "server/clients/queues/queued_message.py",
+    "server/clients/queues/replies.py",
+    "server/clients/sessions/client_publisher.py",
+    "server/clients/sessions/router.py",
+    "server/clients/sessions/session.py",
+    "server/clients/sessions/trie.py",
+    "server/clients/sessions/writes.py",
+    "server/statistics.py",
+    "server/transport/byte_stream.py",
+    "server/transport/time_slices.py",
+    "storage/store/commits.py",
+    "storage/store/session_journal.py",
 )
 GROUP: Final = 3
 """Modules in one C file. Each file takes the compiler a second for mypyc's runtime; with more modules it needs more
@@ -72,7 +73,7 @@ class CompiledHook(BuildHookInterface[Any]):
 
 
 def _modules(root: Path) -> list[str]:
-    found = sorted(path for pattern in MESSAGE_PATH for path in root.glob(pattern))
+    found = sorted(path for pattern in MESSAGE_PATH for path in (root / BROKER).glob(pattern))
     return [
         str(path.relative_to(root))
         for path in found
@@ -90,7 +91,7 @@ def _compile(modules: list[str], into: Path) -> None:
             opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),  # as mypy's own wheels name it
             debug_level="0",
             separate=[
-                (modules[start : start + GROUP], f"flockmq.broker.compiled{start // GROUP}")
+                (modules[start : start + GROUP], f"flockmq_broker.compiled{start // GROUP}")
                 for start in range(0, len(modules), GROUP)
             ],
             target_dir=scratch,

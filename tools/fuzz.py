@@ -13,11 +13,11 @@ from random import Random
 
 import atheris
 
-with atheris.instrument_imports(include=["flockmq.broker.mesh"]):
-    from flockmq.broker.mesh.limits import MS
-    from flockmq.broker.mesh.mesh import Mesh
-    from flockmq.broker.mesh.wire import frame
-    from flockmq.broker.mesh.wire.control import Hello, encode_control
+with atheris.instrument_imports(include=["flockmq_broker.mesh"]):
+    from flockmq_broker.mesh.limits import MS
+    from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.mesh.wire import frame
+    from flockmq_broker.mesh.wire.control import Hello, encode_control
 
 NOW_NS = 10**12
 RAW = 255

@@ -17,16 +17,16 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.properties import (
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.properties import (
     CONTENT_TYPE,
     CORRELATION_DATA,
     MESSAGE_EXPIRY,
     TOPIC_ALIAS,
     encode_properties,
 )
-from flockmq.broker.node import Node
-from flockmq.broker.store.store import Store
+from flockmq_broker.node.node import Node
+from flockmq_broker.storage.store.state_store import Store
 
 PACKETS: Final = 100_000
 ROUND: Final = 1_000

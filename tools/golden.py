@@ -15,11 +15,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from flockmq.broker.bridge.hubs.session import FRAME, HubSession, announcement
-from flockmq.broker.identity.certificates import key_number
-from flockmq.broker.mesh.retained.retained_map import Entry, RetainedMap
-from flockmq.broker.mesh.wire import frame
-from flockmq.broker.mesh.wire.bundle import (
+from flockmq_broker.bridge.hubs.session import FRAME, HubSession, announcement
+from flockmq_broker.mesh.retained.retained_map import Entry, RetainedMap
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import (
     Header,
     Message,
     decode_body,
@@ -27,7 +26,7 @@ from flockmq.broker.mesh.wire.bundle import (
     lane_of,
     message_of,
 )
-from flockmq.broker.mesh.wire.control import (
+from flockmq_broker.mesh.wire.control import (
     Ack,
     BundleRequest,
     CertificateRequest,
@@ -47,11 +46,12 @@ from flockmq.broker.mesh.wire.control import (
     encode_control,
     pack_sums,
 )
-from flockmq.broker.mesh.wire.hashes import entry_hash, text_hash
-from flockmq.broker.mesh.wire.packing import DICTIONARY, pack, unpack
-from flockmq.broker.mesh.wire.tags import with_tag
-from flockmq.broker.signing.bundle_tags import mac_tag, signed_bytes
-from flockmq.broker.signing.mac_key import MacKey
+from flockmq_broker.mesh.wire.hashes import entry_hash, text_hash
+from flockmq_broker.mesh.wire.packing import DICTIONARY, pack, unpack
+from flockmq_broker.mesh.wire.tags import with_tag
+from flockmq_broker.security.identity.certificates import key_number
+from flockmq_broker.security.signing.bundle_tags import mac_tag, signed_bytes
+from flockmq_broker.security.signing.mac_key import MacKey
 
 DIRECTORY = Path(__file__).parents[1] / "tests/data/frames"
 CLOCK = 1_700_000_000_000 << 16 | 1

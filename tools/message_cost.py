@@ -31,12 +31,12 @@ from random import Random
 from statistics import median
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq.broker.bridge.bridge import BridgeAt, Filter
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.mqtt.client.client import BrokerAddress
-from flockmq.broker.node import Node
-from flockmq.broker.store.commits import Durability
-from flockmq.broker.store.store import Store
+from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
+from flockmq_broker.bridge.connection import BridgeAt, Filter
+from flockmq_broker.node.node import Node
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.storage.store.state_store import Store
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator
@@ -271,7 +271,7 @@ def _compare(checkouts: list[str], case: str, measure: str) -> Iterator[str]:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 bufsize=0,
-                env=os.environ | {"PYTHONPATH": checkout},
+                env=os.environ | {"PYTHONPATH": f"{checkout}:{checkout}/agent:{checkout}/broker"},
             )
             stack.enter_context(process)
             assert process.stdin is not None, "it is a pipe"

@@ -1,11 +1,11 @@
-"""Writes the table of rights in docs/security.md from `broker/rights.py`: `python -m tools.rights`."""
+"""Writes the table of rights in docs/security.md from `broker/flockmq_broker/security/acl/rights.py`: `python -m tools.rights`."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Final
 
-from flockmq.broker.rights import RIGHTS, Right
+from flockmq_broker.security.acl.rights import RIGHTS, Right
 
 __all__ = ["PAGE", "table", "with_table"]
 

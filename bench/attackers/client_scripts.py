@@ -21,8 +21,8 @@ from bench.attackers.script_runner import (
     shake_hands,
     write,
 )
-from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.limits import CONNECT_BYTES_MAX, MESSAGE_BYTES_MAX, TOPIC_LEVELS_MAX
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.limits import CONNECT_BYTES_MAX, MESSAGE_BYTES_MAX, TOPIC_LEVELS_MAX
 
 if TYPE_CHECKING:
     import socket

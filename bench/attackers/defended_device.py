@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import FORGED, SITE, updates, version_of
 from bench.common.waiting import until
-from flockmq.agent.world.world import World
-from flockmq.broker.errors import Refused
-from flockmq.broker.topics import classify, parse
+from flockmq_agent.world.reducer import World
+from flockmq_broker.base.errors import Refused
+from flockmq_broker.topics.contract import classify, parse
 
 if TYPE_CHECKING:
-    from flockmq.broker.node import Delivered
+    from flockmq_broker.node.node import Delivered
 
 __all__ = ["WRONGLY_ACCEPTED", "DefendedDevice"]
 

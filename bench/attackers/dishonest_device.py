@@ -16,25 +16,25 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-import flockmq.broker.node as node_module
+import flockmq_broker.node.node as node_module
 from bench.attackers.script_runner import ProcessorLimit
 from bench.common.node_role import NodeRole
 from bench.common.obstacle_updates import FORGED, SITE, updates
-from flockmq.broker.mesh.events import MeshFull
-from flockmq.broker.mesh.wire import frame
-from flockmq.broker.mesh.wire.bundle import Message, encode_body, lane_of
-from flockmq.broker.mesh.wire.frame import NO_EXPIRY, FrameInvalid
-from flockmq.broker.mesh.wire.packing import unpack
-from flockmq.broker.mesh.wire.tags import with_tag
-from flockmq.broker.runtime.wall_clock import wall_ms
-from flockmq.broker.topic_names import model_topic
-from flockmq.broker.topics import place
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import Message, encode_body, lane_of
+from flockmq_broker.mesh.wire.frame import NO_EXPIRY, FrameInvalid
+from flockmq_broker.mesh.wire.packing import unpack
+from flockmq_broker.mesh.wire.tags import with_tag
+from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.topic_names import model_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq.broker.embedded.ingress import Pipe
-    from flockmq.broker.mesh.wire.bundle import Header
+    from flockmq_broker.mesh.wire.bundle import Header
+    from flockmq_broker.server.ingress import Pipe
 
 __all__ = ["DishonestDevice"]
 

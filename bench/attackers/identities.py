@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from flockmq.agent.demo.fleet.identities import identity_of
-from flockmq.broker.identity.authority import Authority
-from flockmq.broker.identity.credentials import system_moment
-from flockmq.broker.identity.identity import Role
-from flockmq.broker.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS
-from flockmq.broker.identity.trust import Trust
-from flockmq.broker.runtime.wall_clock import wall_ms
+from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.authority.certificate_authority import Authority
+from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS
+from flockmq_broker.security.identity.member import Role
+from flockmq_broker.security.trust import Trust
+from flockmq_broker.services.credentials import system_moment
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -24,7 +24,7 @@ from bench.bare.frames import FrameReader, encode_frame
 from bench.bare.synced_file import SyncedFile
 from bench.bare.variants import VARIANTS, Variant
 from bench.common.role import BenchRole
-from flockmq.broker.mqtt import packets
+from flockmq_broker.mqtt import packets
 
 __all__ = ["BareBroker"]
 

@@ -19,10 +19,10 @@ from bench.common.obstacle_updates import OBSERVER, TTL_MS
 from bench.common.role import BenchRole
 from bench.systems.publisher_and_reducer import BATCH, WINDOW, PublisherRole, ReducerRole
 from bench.systems.row import Row
-from flockmq.broker.delivered import Delivered
-from flockmq.broker.mesh.clock import LOGICAL_BITS
-from flockmq.broker.mesh.wire.message import Message, decode_messages, encode_messages
-from flockmq.broker.topics import place
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.wire.message import Message, decode_messages, encode_messages
+from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.delivered import Delivered
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -6,14 +6,14 @@ import os
 import sys
 from typing import TYPE_CHECKING, Final, cast
 
-from flockmq.broker.errors import StoreFailed
-from flockmq.broker.store.background_sync import BackgroundSync
+from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.storage.store.background_sync import BackgroundSync
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bench.bare.variants import Variant
-    from flockmq.broker.store.store import Store
+    from flockmq_broker.storage.store.state_store import Store
 
 __all__ = ["SyncedFile"]
 

@@ -11,9 +11,9 @@ windows, and their medians), the memory of `b` compared with what its limits all
 A first run without an attack shows the noise. The memory that `b` gains in that run, as the log of its traffic fills,
 is added to what each attack may use.
 
-The memory bounds follow from `broker/embedded/limits.py` and `broker/mesh/limits.py`. Each attack has its own fleet, so
-that no attack affects the next. If only the outcome matters, attacks by connections share one. Lost updates are a
-problem.
+The memory bounds follow from `broker/flockmq_broker/server/limits.py` and `broker/flockmq_broker/mesh/limits.py`. Each
+attack has its own fleet, so that no attack affects the next. If only the outcome matters, attacks by connections share
+one. Lost updates are a problem.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from bench.attackers.identities import make_identities
 from bench.common.figures import median, percentile
 from bench.common.processes import Processes
 from bench.common.result import BenchResult
-from flockmq.agent.demo.fleet.identities import identity_of
-from flockmq.agent.demo.fleet.procfs import cpu_s, rss_mb
+from flockmq_agent.apps.demo.fleet.identities import identity_of
+from flockmq_agent.apps.demo.measure.procfs import cpu_s, rss_mb
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING, Final
 from bench.common.memory import own_mb
 from bench.common.result import BenchResult
 from bench.common.waiting import until
-from flockmq.broker.embedded.limits import Limits
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.mqtt import packets
-from flockmq.broker.node import Node
-from flockmq.broker.store.commits import Durability
-from flockmq.broker.store.store import JOURNAL, Store
+from flockmq_broker.mqtt import packets
+from flockmq_broker.node.node import Node
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.storage.store.state_store import JOURNAL, Store
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -21,7 +21,7 @@ from bench.common.memory import memory_of
 from bench.common.processes import BenchFailed, Processes, free_port
 from bench.common.result import BenchResult
 from bench.models.detector_file import detector_file
-from flockmq.agent.demo.fleet.procfs import family
+from flockmq_agent.apps.demo.measure.procfs import family
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -44,7 +44,7 @@ port = {port}
 _CAMERA: Final = """
 [[sensor]]
 name = "door-{number}"
-factory = "flockmq.agent.sensors.camera:make"
+factory = "flockmq_agent.sensors.camera.sensor:make"
 options = {{ source = "{film}", model = "{model}", format = "yolox" }}
 """
 

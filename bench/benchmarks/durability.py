@@ -20,10 +20,10 @@ from bench.common.obstacle_updates import updates
 from bench.common.processes import Processes
 from bench.common.result import BenchResult
 from bench.systems.publisher_and_reducer import BATCH, WINDOW
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.node import Node
-from flockmq.broker.store.commits import Durability
-from flockmq.broker.store.store import Store
+from flockmq_broker.node.node import Node
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.storage.store.state_store import Store
 
 if TYPE_CHECKING:
     from bench.common.processes import RoleProcess

@@ -9,7 +9,7 @@ others are complete devices too, but share a process: fifty processes would need
 measure its shortage.
 
 What costs most in the large fleet are the reports of the other devices: each finds the processor's caches cold. So
-heartbeats are rarer there (`agent/world/liveness.py`).
+heartbeats are rarer there (`agent/flockmq_agent/world/liveness.py`).
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from bench.common.cores import reserve_core
 from bench.common.memory import memory_of
 from bench.common.processes import Processes, RoleProcess, free_port
 from bench.common.result import BenchResult
-from flockmq.agent.demo.fleet.identities import identity_of, make_fleet
-from flockmq.agent.demo.fleet.procfs import cpu_s
+from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq_agent.apps.demo.measure.procfs import cpu_s
 
 __all__ = ["run"]
 

@@ -34,17 +34,17 @@ from bench.inference.deciding_device import JUNCTION
 from bench.inference.model_swaps import measure_swaps
 from bench.models.bad_models import offer_all
 from bench.models.tflite_file import convolutions
-from flockmq.agent.infer.inference_client import InferenceClient
-from flockmq.agent.infer.picture import Pixels
-from flockmq.agent.infer.runtimes.tflite import PROBE_MODEL
-from flockmq.agent.interfaces.sensor import SENSOR_NAME, Observation
-from flockmq.agent.junctions.features import INPUT_SHAPE
-from flockmq.agent.junctions.forecast import make
-from flockmq.agent.messages import Heartbeat, JunctionReading, encode
-from flockmq.agent.world.world import World
-from flockmq.broker.mesh.clock import LOGICAL_BITS
-from flockmq.broker.node import Delivered
-from flockmq.broker.topic_names import heartbeat_topic, sensor_topic
+from flockmq_agent.apps.traffic.features import INPUT_SHAPE
+from flockmq_agent.apps.traffic.forecast import make
+from flockmq_agent.contract.messages import Heartbeat, JunctionReading, encode
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation
+from flockmq_agent.inference.engine.inference_client import InferenceClient
+from flockmq_agent.inference.engine.runtimes.tflite import PROBE_MODEL
+from flockmq_agent.inference.engine.tensors.image_input import Pixels
+from flockmq_agent.world.reducer import World
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.node.node import Delivered
+from flockmq_broker.topics.topic_names import heartbeat_topic, sensor_topic
 
 if TYPE_CHECKING:
     from collections.abc import Callable

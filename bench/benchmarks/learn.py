@@ -24,18 +24,18 @@ import numpy as np
 from bench.common.result import BenchResult
 from bench.learning.recordings import HZ, WINDOW, Watch, features, recordings
 from bench.learning.spread import seconds_until_all_know
-from flockmq.agent.learn.examples import StoredLesson
-from flockmq.agent.learn.label_space import VALUES_MAX, LabelSpace
-from flockmq.agent.learn.own_lessons import OwnLesson, OwnLessons
-from flockmq.agent.learn.votes import MAKER, OWN, Votes
-from flockmq.agent.messages import encode
-from flockmq.agent.payloads.lesson import LabelMean, Lesson
+from flockmq_agent.contract.messages import encode
+from flockmq_agent.contract.payloads.lesson import LabelMean, Lesson
+from flockmq_agent.inference.learning.examples import StoredLesson
+from flockmq_agent.inference.learning.label_space import VALUES_MAX, LabelSpace
+from flockmq_agent.inference.learning.local_lessons import OwnLesson, OwnLessons
+from flockmq_agent.inference.learning.votes import MAKER, OWN, Votes
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from bench.learning.recordings import Array
-    from flockmq.agent.learn.label_space import Vector
+    from flockmq_agent.inference.learning.label_space import Vector
 
 __all__ = ["run"]
 

@@ -21,10 +21,10 @@ from bench.common.memory import Memory, memory_of
 from bench.common.processes import BenchFailed, Processes, free_port
 from bench.common.result import BenchResult
 from bench.models.tflite_file import dense
-from flockmq.agent.demo.fleet.procfs import family
-from flockmq.agent.models.package.manifest import Rollout
-from flockmq.agent.models.package.package import write_package
-from flockmq.agent.models.package.packing import VersionDescription, pack
+from flockmq_agent.apps.demo.measure.procfs import family
+from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.packages.package import write_package
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -25,9 +25,9 @@ from bench.common.node_role import NodeRole
 from bench.common.processes import BenchFailed, Processes, RoleProcess
 from bench.common.result import BenchResult
 from bench.common.waiting import until
-from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.bodies import REFUSED_UNAVAILABLE
-from flockmq.broker.store.store import JOURNAL
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.client_packets import REFUSED_UNAVAILABLE
+from flockmq_broker.storage.store.state_store import JOURNAL
 
 __all__ = ["Device", "run"]
 

@@ -20,7 +20,7 @@ from bench.brokers.release import start_broker, start_release
 from bench.common.figures import median, ratio
 from bench.common.processes import Processes
 from bench.common.result import BenchResult
-from flockmq.agent.demo.fleet.procfs import rss_mb
+from flockmq_agent.apps.demo.measure.procfs import rss_mb
 
 __all__ = ["run"]
 

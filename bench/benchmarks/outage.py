@@ -21,12 +21,12 @@ from bench.common.node_role import NodeRole
 from bench.common.processes import BenchFailed, Processes, RoleProcess, free_port
 from bench.common.result import BenchResult
 from bench.common.waiting import until
-from flockmq.broker.bridge.bridge import BridgeAt, Filter
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.mqtt import packets
-from flockmq.broker.mqtt.client.client import BrokerAddress
-from flockmq.broker.node import Node
-from flockmq.broker.store.store import Store
+from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
+from flockmq_broker.bridge.connection import BridgeAt, Filter
+from flockmq_broker.mqtt import packets
+from flockmq_broker.node.node import Node
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.storage.store.state_store import Store
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -23,10 +23,10 @@ from bench.common.processes import BenchFailed
 from bench.common.result import BenchResult
 from bench.common.waiting import until
 from bench.learning.spread import INPUTS, MODEL, SITE, packed
-from flockmq.agent import messages
-from flockmq.agent.infer.fields import ValueFields
-from flockmq.agent.world.world import World
-from flockmq.broker.delivered import Delivered
+from flockmq_agent.contract import messages
+from flockmq_agent.inference.local.field_inputs import ValueFields
+from flockmq_agent.world.reducer import World
+from flockmq_broker.topics.delivered import Delivered
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
@@ -103,7 +103,10 @@ async def _count(folder: Path, readings: int) -> list[list[CodeType]]:
     manifest, sensor = packed(folder), _CountingSensor()
     inputs = {"x": [f"sensor/pump/motor/{field}" for field in READING][:INPUTS]}
     model: dict[str, Any] = {"name": MODEL, "directory": str(folder / "models"), "unsigned": True}
-    model |= {"features": "flockmq.agent.infer.fields:make", "options": {"inputs": inputs}}
+    model |= {
+        "features": "flockmq_agent.inference.local.field_inputs:make",
+        "options": {"inputs": inputs},
+    }
     async with flockmq.Device(config("pump"), sensor=sensor) as pump:
         near = [{"name": "pump", "host": "127.0.0.1", "port": pump.node.port}]
         async with flockmq.Device(config("hall", model=model, neighbour=near)) as hall:

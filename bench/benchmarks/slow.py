@@ -23,7 +23,7 @@ from bench.common.processes import Processes
 from bench.common.result import BenchResult
 from bench.common.waiting import sleep_until
 from bench.fleets.device_fleet import Fleet
-from flockmq.agent.demo.fleet.procfs import rss_mb
+from flockmq_agent.apps.demo.measure.procfs import rss_mb
 
 if TYPE_CHECKING:
     from bench.common.processes import RoleProcess

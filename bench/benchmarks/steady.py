@@ -20,7 +20,7 @@ from bench.common.result import BenchResult
 from bench.common.tcp_proxy import TcpProxy
 from bench.common.watcher import Watcher, guess
 from bench.fleets.motion_sensor import visits
-from flockmq.agent.demo.fleet.identities import identity_of, make_fleet
+from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
 
 __all__ = ["SteadyPlan", "run"]
 

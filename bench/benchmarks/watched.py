@@ -1,4 +1,4 @@
-"""`watched`: measures what open pages (`agent/http/page`) cost a device, and how smoothly a browser shows them.
+"""`watched`: measures what open pages (`agent/flockmq_agent/http/page`) cost a device, and how smoothly a browser shows them.
 
 The device is started as `flockmq run` does. Its neighbour is this process, which publishes for 99 devices: heartbeat,
 reading, inference, resources and an obstacle of each, every second. The processor time is read from outside, in turns
@@ -25,9 +25,9 @@ import aiohttp
 
 from bench.common.processes import Processes, free_port
 from bench.common.result import BenchResult
-from flockmq.agent.cli.text import count_of
-from flockmq.agent.demo.fleet.procfs import cpu_s
-from flockmq.agent.messages import (
+from flockmq_agent.apps.demo.measure.procfs import cpu_s
+from flockmq_agent.cli.output.text import count_of
+from flockmq_agent.contract.messages import (
     Heartbeat,
     Inference,
     Link,
@@ -37,10 +37,10 @@ from flockmq.agent.messages import (
     Status,
     encode,
 )
-from flockmq.broker import topic_names
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.node import Node
-from flockmq.broker.store.store import Store
+from flockmq_broker.node.node import Node
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.storage.store.state_store import Store
+from flockmq_broker.topics import topic_names
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator

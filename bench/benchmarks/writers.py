@@ -20,8 +20,8 @@ from bench.brokers.raw_client import RawClient
 from bench.common.memory import own_mb
 from bench.common.processes import BenchFailed, Processes, free_port
 from bench.common.result import BenchResult
-from flockmq.broker.mqtt.packets import encode_publish
-from flockmq.broker.runtime.wall_clock import wall_ms
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.mqtt.packets import encode_publish
 
 if TYPE_CHECKING:
     from collections.abc import Callable

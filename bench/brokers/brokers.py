@@ -11,8 +11,8 @@ from amqtt.broker import Broker
 from bench.common.compiled import missing
 from bench.common.processes import free_port, program
 from bench.common.role import BenchRole
-from flockmq.broker.node import Node
-from flockmq.broker.store.store import Store
+from flockmq_broker.node.node import Node
+from flockmq_broker.storage.store.state_store import Store
 
 if TYPE_CHECKING:
     from bench.common.processes import Processes

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Self
 
 from bench.common.figures import median
-from flockmq.agent.demo.fleet.procfs import cpu_s
+from flockmq_agent.apps.demo.measure.procfs import cpu_s
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import numpy as np
 
 from bench.common.processes import BenchFailed
-from flockmq.broker.mqtt import packets, properties
+from flockmq_broker.mqtt import packets, properties
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray

@@ -9,7 +9,7 @@ import socket
 from typing import Final
 
 from bench.common.processes import BenchFailed
-from flockmq.broker.mqtt import packets
+from flockmq_broker.mqtt import packets
 
 __all__ = ["PACED_READ_BYTES", "READ_BYTES", "STALLED_S", "RawClient"]
 

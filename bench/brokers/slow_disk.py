@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.store import background_sync
-from flockmq.broker.store.background_sync import KernelSync
 from flockmq.command import main
+from flockmq_broker.storage.store import background_sync
+from flockmq_broker.storage.store.background_sync import KernelSync
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -7,7 +7,7 @@ from typing import Final
 
 from bench.city.junction import reading_at
 from bench.city.layout import reading_topic
-from flockmq.agent.sites.messages import Wanted
+from flockmq_agent.fleet.sites.messages import Wanted
 from sim.sites import Backbone, Clock, Member, Site
 
 __all__ = ["sent_bytes"]

@@ -15,17 +15,17 @@ from bench.city.junction import Junction, publish, reading_at
 from bench.city.layout import Layout, links_between, reading_topic
 from bench.city.mesh_site import BYTES_S_MAX, MeshMember, NetworkTime, serve
 from bench.city.network import CityNetwork
-from flockmq.agent.sites.elsewhere import READINGS_SERVICE, SERVICE
-from flockmq.agent.sites.messages import Wanted
-from flockmq.broker.mesh.limits import MS
-from flockmq.broker.topic_names import wanted_topic
+from flockmq_agent.fleet.sites.messages import Wanted
+from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.topics.topic_names import wanted_topic
 from sim.sites import Backbone, Member, Site
 from sim.watcher import Watcher
 
 if TYPE_CHECKING:
     from bench.city.layout import Place
-    from flockmq.agent.sites.outbox import Message
-    from flockmq.broker.mesh.events import Deliver, Undelivered
+    from flockmq_agent.fleet.sites.gateway.outbox import Message
+    from flockmq_broker.mesh.events import Deliver, Undelivered
 
 __all__ = ["City", "CityPlan", "Traffic"]
 

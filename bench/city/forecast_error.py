@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 
 from bench.city.junction import traces
-from flockmq.agent.infer.kinds import Kind
-from flockmq.agent.infer.outputs import published_outputs
-from flockmq.agent.infer.runtimes.tflite import find_runtime
-from flockmq.agent.interfaces.sensor import SENSOR_NAME, Observation
-from flockmq.agent.junctions import forecast
-from flockmq.agent.junctions.features import INPUT_SHAPE
-from flockmq.agent.junctions.trace import shipped_traces
-from flockmq.agent.models.package.package_folder import PackageFolder
-from flockmq.agent.payloads.junction import JunctionReading
-from flockmq.agent.world.snapshot import Heard
+from flockmq_agent.apps.traffic import forecast
+from flockmq_agent.apps.traffic.features import INPUT_SHAPE
+from flockmq_agent.apps.traffic.sensor import shipped_traces
+from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq_agent.inference.engine.tensors.outputs import published_outputs
+from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.world.snapshot import Heard
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -12,15 +12,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from flockmq.agent.interfaces.sensor import SENSOR_NAME, Sighting
-from flockmq.agent.junctions.trace import APPROACHES, Line, shipped_traces
-from flockmq.agent.messages import Count, Heartbeat, Inference, Link, encode
-from flockmq.agent.payloads.junction import JunctionReading
-from flockmq.agent.payloads.resources import Resources
-from flockmq.agent.sensors.obstacles import ObstacleTracker
-from flockmq.agent.world.liveness import heartbeat_seconds
-from flockmq.broker import topic_names
-from flockmq.broker.topics import Route, parse, place
+from flockmq_agent.apps.traffic.sensor import APPROACHES, Line, shipped_traces
+from flockmq_agent.contract.messages import Count, Heartbeat, Inference, Link, encode
+from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.contract.payloads.resources import Resources
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Sighting
+from flockmq_agent.sensors.obstacle_events import ObstacleTracker
+from flockmq_agent.world.liveness import heartbeat_seconds
+from flockmq_broker.topics import topic_names
+from flockmq_broker.topics.contract import Route, parse, place
 from sim.network import WALL_MS
 
 if TYPE_CHECKING:

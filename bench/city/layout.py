@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from flockmq.agent.interfaces.sensor import SENSOR_NAME
-from flockmq.broker.discovery.topology import Candidate, Topology
-from flockmq.broker.topic_names import sensor_topic
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
+from flockmq_broker.server.links.topology import Candidate, Topology
+from flockmq_broker.topics.topic_names import sensor_topic
 from sim.randomness import stream
 
 if TYPE_CHECKING:

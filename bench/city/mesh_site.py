@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from bench.city.junction import publish
-from flockmq.agent.sites.elsewhere import READINGS_SERVICE, SERVICE
-from flockmq.agent.sites.messages import Summary, Wanted, decode_wanted
-from flockmq.agent.sites.outbox import Message
-from flockmq.broker.bridge.claim_topics import ClaimTopics
-from flockmq.broker.calls.bodies import divide
-from flockmq.broker.calls.direct import encode_message
-from flockmq.broker.mesh.limits import MS
-from flockmq.broker.mesh.wire.bundle import FLAG_RETAINED
-from flockmq.broker.mesh.wire.frame import DIRECT, encode_link_message
-from flockmq.broker.topic_names import call_topic, reply_topic, topic_matcher, wanted_topic
-from flockmq.broker.topics import parse
+from flockmq_agent.fleet.sites.gateway.outbox import Message
+from flockmq_agent.fleet.sites.messages import Summary, Wanted, decode_wanted
+from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
+from flockmq_broker.base.multipart import divide
+from flockmq_broker.bridge.election.claim_topics import ClaimTopics
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED
+from flockmq_broker.mesh.wire.frame import DIRECT, encode_link_message
+from flockmq_broker.services.rpc.direct import encode_message
+from flockmq_broker.topics.contract import parse
+from flockmq_broker.topics.topic_names import call_topic, reply_topic, topic_matcher, wanted_topic
 from sim.randomness import stream
 from sim.sites import Member
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from bench.city.network import CityNetwork
-    from flockmq.broker.mesh.events import Deliver
+    from flockmq_broker.mesh.events import Deliver
     from sim.sites import Backbone, Site
 
 __all__ = ["BYTES_S_MAX", "MeshMember", "NetworkTime", "serve"]

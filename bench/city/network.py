@@ -5,17 +5,17 @@ from __future__ import annotations
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.links.telemetry_frames import WAIT_S
-from flockmq.broker.mesh.events import Undelivered
-from flockmq.broker.mesh.limits import MS
-from flockmq.broker.mesh.wire.frame import is_telemetry
-from flockmq.broker.signing.bundle_tags import MAC
+from flockmq_broker.mesh.events import Undelivered
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.wire.frame import is_telemetry
+from flockmq_broker.security.signing.bundle_tags import MAC
+from flockmq_broker.server.links.telemetry_frames import WAIT_S
 from sim.network import Network
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from flockmq.broker.mesh.wire.bundle import Header, Message
+    from flockmq_broker.mesh.wire.bundle import Header, Message
     from sim.device import Device
     from sim.path import Path
 

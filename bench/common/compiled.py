@@ -19,10 +19,11 @@ COMPILED: Final = ROOT / ".compiled"
 def missing() -> str | None:
     """Return why the compiled version cannot take part, or None if it can."""
     suffix = sysconfig.get_config_var("EXT_SUFFIX")
-    if not any(COMPILED.glob(f"flockmq/broker/mesh/*{suffix}")):
+    if not any(COMPILED.glob(f"flockmq_broker/mesh/*{suffix}")):
         return "not built for this Python: run make compiled"
-    for source in (path for name in ("agent", "broker") for path in (ROOT / name).rglob("*.py")):
-        copy = COMPILED / "flockmq" / source.relative_to(ROOT)
-        if not copy.exists() or not filecmp.cmp(source, copy, shallow=False):
-            return "built from other sources: run make compiled"
+    for folder in (ROOT / "agent", ROOT / "broker"):
+        for source in folder.rglob("*.py"):
+            copy = COMPILED / source.relative_to(folder)
+            if not copy.exists() or not filecmp.cmp(source, copy, shallow=False):
+                return "built from other sources: run make compiled"
     return None

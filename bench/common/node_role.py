@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 from bench.common.role import BenchRole
-from flockmq.broker.identity.credentials import system_moment
-from flockmq.broker.identity.trust import TlsAt, Trust
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.node import Node
-from flockmq.broker.signing.strength import Strength
-from flockmq.broker.store.store import Store
+from flockmq_broker.node.node import Node
+from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.trust import TlsAt, Trust
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.services.credentials import system_moment
+from flockmq_broker.storage.store.state_store import Store
 
 __all__ = ["NodeRole"]
 

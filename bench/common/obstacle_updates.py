@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from flockmq.agent.messages import Obstacle, encode
-from flockmq.agent.world.world import World
-from flockmq.broker.mesh.clock import LOGICAL_BITS
-from flockmq.broker.node import Delivered
-from flockmq.broker.topic_names import obstacle_topic
+from flockmq_agent.contract.messages import Obstacle, encode
+from flockmq_agent.world.reducer import World
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.node.node import Delivered
+from flockmq_broker.topics.topic_names import obstacle_topic
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from bench.common.compiled import COMPILED, ROOT
-from flockmq.agent.demo.fleet.procfs import cpu_s, family
+from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -14,8 +14,8 @@ import os
 import sys
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.runtime.collector import tune_gc
-from flockmq.broker.runtime.event_loop import loop_factory
+from flockmq_broker.base.runtime.event_loop import loop_factory
+from flockmq_broker.base.runtime.garbage_collector import tune_gc
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

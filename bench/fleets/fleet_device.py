@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.common.figures import percentile
 from bench.common.node_role import NodeRole
 from bench.common.waiting import sleep_until, until
-from flockmq.broker.links.link import Neighbour
+from flockmq_broker.server.links.link import Neighbour
 
 if TYPE_CHECKING:
-    from flockmq.broker.node import Delivered
+    from flockmq_broker.node.node import Delivered
 
 __all__ = ["FleetDevice"]
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from bench.common.role import BenchRole
 from bench.common.waiting import until
-from flockmq.agent.config.config import load
-from flockmq.agent.device import Device
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.device import Device
 
 __all__ = ["IdleDevices"]
 

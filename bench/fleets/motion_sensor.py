@@ -7,7 +7,7 @@ import random
 import time
 from typing import TYPE_CHECKING, Any
 
-from flockmq.agent.interfaces.sensor import Observation, Sighting
+from flockmq_agent.core.interfaces.sensor import Observation, Sighting
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping

@@ -12,9 +12,9 @@ import time
 from random import Random
 
 from bench.common.role import BenchRole
-from flockmq.broker.mesh.mesh import Mesh
-from flockmq.broker.mqtt import packets
-from flockmq.broker.topic_names import frame_topic
+from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mqtt import packets
+from flockmq_broker.topics.topic_names import frame_topic
 
 __all__ = ["NonreadingNeighbour"]
 

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 from bench.common.role import BenchRole
 from bench.common.waiting import until
-from flockmq.agent.config.config import load
-from flockmq.agent.device import Device
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.device import Device
 
 if TYPE_CHECKING:
-    from flockmq.broker.node import Delivered
+    from flockmq_broker.node.node import Delivered
 
 __all__ = ["SensingDevice"]
 

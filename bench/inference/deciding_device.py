@@ -15,19 +15,19 @@ from bench.common.obstacle_updates import SITE
 from bench.common.processes import BenchFailed
 from bench.common.waiting import until
 from bench.inference.model_swaps import PATIENT
-from flockmq.agent.infer.inference_client import InferenceClient
-from flockmq.agent.infer.kinds import Kind
-from flockmq.agent.infer.loop import Decision, Filled, InferenceLoop
-from flockmq.agent.interfaces.sensor import Observation
-from flockmq.agent.junctions.forecast import make
-from flockmq.agent.messages import JunctionReading
-from flockmq.agent.models.package.package_folder import PackageFolder
-from flockmq.agent.models.transfer.content import sha256_of
-from flockmq.agent.world.world import World
+from flockmq_agent.apps.traffic.forecast import make
+from flockmq_agent.contract.messages import JunctionReading
+from flockmq_agent.core.interfaces.sensor import Observation
+from flockmq_agent.inference.engine.inference_client import InferenceClient
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.loop import Decision, Filled, InferenceLoop
+from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.world.reducer import World
 
 if TYPE_CHECKING:
-    from flockmq.agent.infer.backend import FloatArray
-    from flockmq.broker.node import Delivered
+    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_broker.node.node import Delivered
 
 __all__ = ["DecidingDevice"]
 

@@ -16,27 +16,27 @@ import aiomqtt
 import numpy as np
 
 from bench.common.role import BenchRole
-from flockmq.agent.config.config import BrokerConfig, Config, ModelConfig, SensorConfig
-from flockmq.agent.device import Device
-from flockmq.agent.infer.kinds import Kind
-from flockmq.agent.infer.runtimes.tflite import find_runtime
-from flockmq.agent.interfaces.sensor import SENSOR_NAME, Observation
-from flockmq.agent.junctions import trace
-from flockmq.agent.junctions.features import INPUT_SHAPE
-from flockmq.agent.junctions.forecast import Judge, make
-from flockmq.agent.messages import Inference, JunctionReading, decode, encode
-from flockmq.agent.models.package.manifest import encode_manifest, manifest_from_draft
-from flockmq.agent.models.package.package_folder import PackageFolder
-from flockmq.agent.observer import Observer
-from flockmq.agent.world.world import World
-from flockmq.broker import topic_names, topics
-from flockmq.broker.identity.limits import DAY_MS
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.node import Delivered
-from flockmq.broker.signing.model_envelope import write_envelope
+from flockmq_agent.apps.traffic import sensor as trace
+from flockmq_agent.apps.traffic.features import INPUT_SHAPE
+from flockmq_agent.apps.traffic.forecast import Judge, make
+from flockmq_agent.contract.messages import Inference, JunctionReading, decode, encode
+from flockmq_agent.core.config.device_config import BrokerConfig, Config, ModelConfig, SensorConfig
+from flockmq_agent.core.interfaces.observer import Observer
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation
+from flockmq_agent.device import Device
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
+from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.world.reducer import World
+from flockmq_broker.node.node import Delivered
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.signing.model_envelope import write_envelope
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.topics import contract, topic_names
 
 if TYPE_CHECKING:
-    from flockmq.agent.infer.backend import FloatArray
+    from flockmq_agent.core.interfaces.backend import FloatArray
 
 __all__ = ["MODEL", "SITE", "AskingJunction", "Centre", "DecidingJunction", "Figures"]
 
@@ -218,7 +218,7 @@ class Centre(BenchRole):
     def _decide(self, topic: str, payload: bytes) -> tuple[str, bytes] | None:
         now_ns = time.monotonic_ns()
         self._clock += 1
-        junction = topics.parse(topic)["device"]
+        junction = contract.parse(topic)["device"]
         message = Delivered(
             junction, 1, self._clock, 0, topic, payload, retained=False, rebuild=False
         )

@@ -13,19 +13,19 @@ from typing import TYPE_CHECKING, Final
 from bench.common.figures import percentile, ratio
 from bench.common.waiting import until
 from bench.models.tflite_file import convolutions
-from flockmq.agent.infer.failover_client import FailoverClient, ModelFile
-from flockmq.agent.infer.kinds import Kind
-from flockmq.agent.infer.limits import LoopLimits
-from flockmq.agent.infer.loop import Decision, Filled, InferenceLoop
-from flockmq.agent.models.adopt.trial import run_trial
-from flockmq.agent.models.package.manifest import Rollout, manifest_from_draft
-from flockmq.agent.models.package.packing import VersionDescription, pack
-from flockmq.broker.identity.limits import DAY_MS
+from flockmq_agent.inference.engine.failover_client import FailoverClient, ModelFile
+from flockmq_agent.inference.engine.limits import LoopLimits
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.loop import Decision, Filled, InferenceLoop
+from flockmq_agent.inference.models.manifest import Rollout, manifest_from_draft
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_agent.inference.models.rollout.trial import run_trial
+from flockmq_broker.security.identity.limits import DAY_MS
 
 if TYPE_CHECKING:
     from bench.common.result import BenchResult
-    from flockmq.agent.infer.backend import FloatArray
-    from flockmq.agent.models.package.manifest import Manifest
+    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.inference.models.manifest import Manifest
 
 __all__ = ["PATIENT", "measure_swaps"]
 

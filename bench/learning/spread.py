@@ -16,20 +16,20 @@ from typing import TYPE_CHECKING, Final
 
 from bench.common.waiting import until
 from bench.models.onnx_file import random_dense
-from flockmq.agent.config.config import (
+from flockmq_agent.core.config.device_config import (
     BrokerConfig,
     Config,
     LearnConfig,
     ModelConfig,
     NeighbourConfig,
 )
-from flockmq.agent.device import Device
-from flockmq.agent.models.package.manifest import Rollout, encode_manifest, manifest_from_draft
-from flockmq.agent.models.package.package import write_package
-from flockmq.agent.models.package.packing import VersionDescription, pack
-from flockmq.broker.identity.limits import DAY_MS
-from flockmq.broker.runtime.wall_clock import wall_ms
-from flockmq.broker.signing.model_envelope import write_envelope
+from flockmq_agent.device import Device
+from flockmq_agent.inference.models.manifest import Rollout, encode_manifest, manifest_from_draft
+from flockmq_agent.inference.models.packages.package import write_package
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.signing.model_envelope import write_envelope
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -83,7 +83,7 @@ def _config(folder: Path, name: str, near: Sequence[Device]) -> Config:
         ),
         model=ModelConfig(
             name=MODEL,
-            features="flockmq.agent.infer.fields:make",
+            features="flockmq_agent.inference.local.field_inputs:make",
             directory=str(folder / "models"),
             unsigned=True,
             options={"inputs": {"x": [f"sensor/{name}/motor/window"]}},

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from bench.common.waiting import until
 from bench.models.model_device import ModelDevice
-from flockmq.agent.infer.worker.process_end import LATE
-from flockmq.agent.messages import Inference, ModelStatus, PayloadInvalid, decode
-from flockmq.broker.topics import classify
+from flockmq_agent.contract.messages import Inference, ModelStatus, PayloadInvalid, decode
+from flockmq_agent.inference.engine.worker.process_exit import LATE
+from flockmq_broker.topics.contract import classify
 
 if TYPE_CHECKING:
-    from flockmq.broker.node import Delivered
+    from flockmq_broker.node.node import Delivered
 
 __all__ = ["BadModelDevice"]
 

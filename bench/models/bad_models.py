@@ -7,7 +7,8 @@ be harmless: a file that loads in a separate worker and gives what the manifest'
 next one is used.
 
 The device survives a file if it reports that it rejects it, and continues with exactly the outputs of the good version.
-The device has no neighbours, so no trial waits for its turn (`agent/models/adopt/trial_runner.py`).
+The device has no neighbours, so no trial waits for its turn
+(`agent/flockmq_agent/inference/models/rollout/trial_runner.py`).
 """
 
 from __future__ import annotations
@@ -27,18 +28,18 @@ from bench.models.model_device import GREY, MODEL
 from bench.models.onnx_file import HEAD, pooled, random_dense
 from bench.models.tflite_file import dense
 from bench.models.versions import VersionSigner
-from flockmq.agent.demo.fleet.identities import identity_of, make_fleet
-from flockmq.agent.infer.backend import InferenceError
-from flockmq.agent.infer.inference_client import InferenceClient
-from flockmq.agent.infer.kinds import Kind
-from flockmq.agent.infer.limits import InferenceLimits
-from flockmq.agent.infer.runtimes.tflite import FILE_IDENTIFIER, find_runtime
-from flockmq.agent.models.adopt.trial import sample_features
-from flockmq.agent.models.package.manifest import Draft, Variant
-from flockmq.agent.models.package.package import write_package
-from flockmq.agent.models.package.package_folder import PackageFolder
-from flockmq.agent.models.package.packing import VersionDescription, pack
-from flockmq.agent.models.transfer.content import content_of, sha256_of
+from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.inference_client import InferenceClient
+from flockmq_agent.inference.engine.limits import InferenceLimits
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.tflite import FILE_IDENTIFIER, find_runtime
+from flockmq_agent.inference.models.content import content_of, sha256_of
+from flockmq_agent.inference.models.manifest import Draft, Variant
+from flockmq_agent.inference.models.packages.package import write_package
+from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_agent.inference.models.rollout.trial import sample_features
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -107,7 +108,7 @@ def bad_file(number: int, good: bytes) -> tuple[str, bytes]:
 
 async def offer_all(processes: Processes, files: int, result: BenchResult) -> None:
     """Offer this many bad files to a device, and add the outcome to `result`."""
-    logging.getLogger("flockmq.agent.infer.inference_client").setLevel(
+    logging.getLogger("flockmq.agent.inference.engine.inference_client").setLevel(
         logging.ERROR
     )  # it logs each file
     folder, fleet = processes.directory("versions"), processes.directory("fleet")

@@ -16,18 +16,18 @@ import msgspec
 from bench.common.node_role import NodeRole
 from bench.common.waiting import until
 from bench.models.model_device import SITE
-from flockmq.agent.models.content_store import ContentStore
-from flockmq.agent.models.package.manifest import Delta
-from flockmq.agent.models.transfer.chunks import ChunkInvalid, decode_chunk
-from flockmq.agent.models.transfer.content import Content
-from flockmq.agent.models.transfer.delta_fetcher import DeltaFetcher
-from flockmq.agent.models.transfer.transfers import Transfers
-from flockmq.broker.calls.calls import Calls
-from flockmq.broker.links.link import Neighbour
-from flockmq.broker.topics import classify
+from flockmq_agent.inference.models.content import Content
+from flockmq_agent.inference.models.manifest import Delta
+from flockmq_agent.inference.models.transfer.chunks import ChunkInvalid, decode_chunk
+from flockmq_agent.inference.models.transfer.content_store import ContentStore
+from flockmq_agent.inference.models.transfer.delta_fetcher import DeltaFetcher
+from flockmq_agent.inference.models.transfer.transfers import Transfers
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.topics.contract import classify
 
 if TYPE_CHECKING:
-    from flockmq.broker.node import Delivered
+    from flockmq_broker.node.node import Delivered
 
 __all__ = ["FetchingDevice"]
 

@@ -17,19 +17,25 @@ from zlib import crc32
 from bench.common.processes import BenchFailed
 from bench.common.role import BenchRole
 from bench.common.waiting import until
-from flockmq.agent.config.config import BrokerConfig, Config, ModelConfig, SensorConfig, TlsConfig
-from flockmq.agent.demo.fleet.procfs import cpu_s, family
-from flockmq.agent.device import Device
-from flockmq.agent.interfaces.sensor import Observation, Sighting
-from flockmq.agent.messages import JunctionReading
-from flockmq.agent.observer import Observer
-from flockmq.broker.links.link import Neighbour
+from flockmq_agent.apps.demo.measure.procfs import cpu_s, family
+from flockmq_agent.contract.messages import JunctionReading
+from flockmq_agent.core.config.device_config import (
+    BrokerConfig,
+    Config,
+    ModelConfig,
+    SensorConfig,
+    TlsConfig,
+)
+from flockmq_agent.core.interfaces.observer import Observer
+from flockmq_agent.core.interfaces.sensor import Observation, Sighting
+from flockmq_agent.device import Device
+from flockmq_broker.server.links.link import Neighbour
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
-    from flockmq.agent.infer.backend import FloatArray
-    from flockmq.agent.world.snapshot import Snapshot
+    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.world.snapshot import Snapshot
 
 __all__ = ["GREY", "MODEL", "SITE", "ModelDevice", "features", "sensor"]
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from bench.common.figures import median, percentile
 from bench.fleets.requests import ask_all, link_devices
 from bench.models.versions import SignableVersion, VersionSigner, make_versions
-from flockmq.agent.demo.fleet.identities import identity_of, make_fleet
+from flockmq_agent.apps.demo.fleet.identities import identity_of, make_fleet
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from bench.models.model_device import MODEL, SITE
-from flockmq.agent.demo.fleet.identities import DESK, identity_of
-from flockmq.agent.models.package.manifest import (
+from flockmq_agent.apps.demo.fleet.identities import DESK, identity_of
+from flockmq_agent.inference.models.manifest import (
     Draft,
     Rollout,
     encode_manifest,
     manifest_from_draft,
 )
-from flockmq.agent.models.package.package import write_package
-from flockmq.agent.models.package.packing import VersionDescription, pack
-from flockmq.broker.identity.limits import DAY_MS
-from flockmq.broker.runtime.wall_clock import wall_ms
-from flockmq.broker.signing.model_key import ModelKey
+from flockmq_agent.inference.models.packages.package import write_package
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.signing.model_key import ModelKey
 
 if TYPE_CHECKING:
     from collections.abc import Callable

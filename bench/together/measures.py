@@ -13,18 +13,18 @@ from bench.common.figures import percentile, ratio
 from bench.common.tcp_proxy import TcpProxy
 from bench.models.tflite_file import dense
 from bench.together.sharing_device import SITE
-from flockmq.agent.models.package.manifest import Rollout, encode_manifest, manifest_from_draft
-from flockmq.agent.models.package.package import write_package
-from flockmq.agent.models.package.package_folder import PackageFolder
-from flockmq.agent.models.package.packing import VersionDescription, pack
-from flockmq.broker.identity.limits import DAY_MS
-from flockmq.broker.runtime.wall_clock import wall_ms
-from flockmq.broker.signing.model_envelope import write_envelope
+from flockmq_agent.inference.models.manifest import Rollout, encode_manifest, manifest_from_draft
+from flockmq_agent.inference.models.packages.package import write_package
+from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.signing.model_envelope import write_envelope
 
 if TYPE_CHECKING:
     from bench.common.processes import Processes, RoleProcess
     from bench.common.result import BenchResult
-    from flockmq.agent.models.package.manifest import Draft
+    from flockmq_agent.inference.models.manifest import Draft
 
 __all__ = ["balance", "guests", "killed", "programs", "round_trip", "stages", "student", "votes"]
 
@@ -258,7 +258,7 @@ async def student(processes: Processes, result: BenchResult, *, count: int) -> N
         at="helper",
         model=STUDENT,
         ask=asks,
-        features="flockmq.agent.junctions.forecast:make",
+        features="flockmq_agent.apps.traffic.forecast:make",
     )
     await fleet.publish(_shipped())
     await fleet.publish(_shipped(STUDENT, "1"), through=caller)

@@ -22,28 +22,28 @@ from bench.common.role import BenchRole
 from bench.common.waiting import sleep_until, until
 from bench.together.traffic import windows
 from bench.together.unique_inputs import UniqueInputs
-from flockmq.agent.config.config import BrokerConfig, Config, HttpConfig, ModelConfig
-from flockmq.agent.config.sharing import AskConfig, ShareConfig
-from flockmq.agent.device import Device
-from flockmq.agent.infer.backend import InferenceError
-from flockmq.agent.infer.records import InferenceResult
-from flockmq.agent.interfaces.features import InputOrigin
-from flockmq.agent.messages import Obstacle, encode
-from flockmq.agent.shared_inference.runner import Job
-from flockmq.agent.shared_inference.serving.served_model import Refusal
-from flockmq.agent.shared_inference.tensors import Form, Packed, pack
-from flockmq.broker import topic_names, topics
-from flockmq.broker.links.link import Neighbour
+from flockmq_agent.contract.messages import Obstacle, encode
+from flockmq_agent.core.config.device_config import BrokerConfig, Config, HttpConfig, ModelConfig
+from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.core.interfaces.features import InputOrigin
+from flockmq_agent.device import Device
+from flockmq_agent.inference.engine.results import InferenceResult
+from flockmq_agent.inference.offload.runner import Job
+from flockmq_agent.inference.offload.serving.served_model import Refusal
+from flockmq_agent.inference.offload.wire.tensors import Form, Packed, pack
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.topics import contract, topic_names
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq.agent.infer.backend import FloatArray
-    from flockmq.agent.models.package.manifest import Manifest
-    from flockmq.agent.shared_inference.helpers import Helper
-    from flockmq.agent.shared_inference.runner import Result
-    from flockmq.agent.world.snapshot import Snapshot
-    from flockmq.broker.delivered import Delivered
+    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.offload.runner import Result
+    from flockmq_agent.inference.offload.scheduling.remote_workers import Helper
+    from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_broker.topics.delivered import Delivered
 
 __all__ = ["SITE", "SharingDevice", "features"]
 
@@ -300,8 +300,8 @@ class SharingDevice(BenchRole):
 
     def _on_messages(self, batch: list[Delivered]) -> None:
         for message in batch:
-            if topics.classify(message.topic).name == "obstacle":
-                published_ns = int(topics.parse(message.topic)["id"])
+            if contract.classify(message.topic).name == "obstacle":
+                published_ns = int(contract.parse(message.topic)["id"])
                 self._obstacles_ms.append((time.monotonic_ns() - published_ns) / 1e6)
             elif "/inference/" in message.topic and message.origin == self._device.node.device:
                 self._decided.append(msgspec.json.decode(message.payload)["latency_ms"])

@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from flockmq.agent.junctions.features import (
+from flockmq_agent.apps.traffic.features import (
     HISTORY_S,
     HORIZON_S,
     INPUT_SHAPE,
     FeatureWindow,
     JunctionSecond,
 )
-from flockmq.agent.junctions.trace import shipped_traces
+from flockmq_agent.apps.traffic.sensor import shipped_traces
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from flockmq.agent.infer.backend import FloatArray
+    from flockmq_agent.core.interfaces.backend import FloatArray
 
 __all__ = ["windows"]
 

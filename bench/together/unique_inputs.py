@@ -8,7 +8,7 @@ from zlib import crc32
 import numpy as np
 
 if TYPE_CHECKING:
-    from flockmq.agent.infer.backend import FloatArray
+    from flockmq_agent.core.interfaces.backend import FloatArray
 
 __all__ = ["UniqueInputs"]
 

@@ -1,5 +1,5 @@
-"""The name of `flockmq.agent` in the releases 0.1.0 and 0.2.0, for programs written then."""
+"""The name of `flockmq_agent` in releases 0.1.0 and 0.2.0, for programs written against them."""
 
-from flockmq.earlier_names import share_modules
+from flockmq.earlier_names import replace_shim
 
-__path__ = share_modules(__name__)
+replace_shim(__name__)

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from flockmq import Observation, Snapshot
-from flockmq.agent.infer.backend import FloatArray
+from flockmq_agent.core.interfaces.backend import FloatArray
 
 PLACES = 4 * 16
 

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any
 
 from flockmq import Observation, Sighting
-from flockmq.agent.messages import Reading
+from flockmq_agent.contract.messages import Reading
 
 PLACES = 16
 

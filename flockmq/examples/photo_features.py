@@ -16,7 +16,7 @@ import cv2
 import numpy as np
 
 from flockmq import Observation, Snapshot
-from flockmq.agent.infer.backend import FloatArray
+from flockmq_agent.core.interfaces.backend import FloatArray
 
 MEAN, DEVIATION = (123.675, 116.28, 103.53), (58.395, 57.12, 57.375)
 """Of red, green and blue in ImageNet. The page of your model says if it was trained with others."""

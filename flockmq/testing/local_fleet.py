@@ -17,33 +17,33 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec.structs import replace
 
-from flockmq.agent.config.config import Config, DiscoveryConfig, TopologyConfig, load
-from flockmq.agent.errors import ConfigError
-from flockmq.arguments import check_name
-from flockmq.broker.errors import NotStarted, StoreFailed
-from flockmq.broker.links.links import LINKS_MAX
-from flockmq.broker.mesh.wire.bundle import START
-from flockmq.broker.runtime.startable import Startable
-from flockmq.broker.runtime.tasks import start_task
-from flockmq.broker.store.commits import Durability
 from flockmq.node import Node
 from flockmq.testing.network import LATENCY_S, Network
 from flockmq.testing.virtual_time import VirtualLoop
 from flockmq.testing.waiting import until
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.device_config import Config, DiscoveryConfig, TopologyConfig, load
+from flockmq_agent.core.program_api.arguments import check_name
+from flockmq_broker.base.errors import NotStarted, StoreFailed
+from flockmq_broker.base.runtime.startable import Startable
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.wire.bundle import START
+from flockmq_broker.server.links.manager import LINKS_MAX
+from flockmq_broker.storage.store.commits import Durability
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 
-    from flockmq.agent.device import Device
-    from flockmq.agent.interfaces.sensor import Sensor
-    from flockmq.broker import node as broker_node
-    from flockmq.broker.statistics import Progress
-    from flockmq.messages import Will
+    from flockmq_agent.core.interfaces.sensor import Sensor
+    from flockmq_agent.core.program_api.messages import Will
+    from flockmq_agent.device import Device
+    from flockmq_broker.node import node as broker_node
+    from flockmq_broker.node.statistics import Progress
 
 __all__ = ["LocalFleet"]
 
 REDIAL_S: Final = 0.4
-"""How soon a link that has closed is made again: as by a real device (`broker/links/dialler.py`)."""
+"""How soon a link that has closed is made again: as by a real device (`flockmq_broker/server/links/dialler.py`)."""
 COPIES_MAX: Final = 1_000
 """Attempts to copy a state folder. A checkpoint, which changes it, takes as long as a few."""
 
@@ -146,7 +146,7 @@ class LocalFleet(Startable):
                 machines' brokers: identity, neighbours, discovery, hubs and bridges.
             sensor: As for `Device`.
         """
-        from flockmq.agent.device import Device  # noqa: PLC0415 - it takes a while, and many tests need only nodes
+        from flockmq_agent.device import Device  # noqa: PLC0415 - it takes a while, and many tests need only nodes
 
         self._check_runs()
         given = config if isinstance(config, Config) else load(config)

@@ -11,13 +11,13 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.embedded.limits import LINK_AHEAD_BYTES
+from flockmq_broker.server.limits import LINK_AHEAD_BYTES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from flockmq.broker.links.rhythm import Rhythm
-    from flockmq.broker.node import Node
+    from flockmq_broker.node.node import Node
+    from flockmq_broker.server.links.padding import Rhythm
 
 __all__ = ["LATENCY_S", "Network"]
 

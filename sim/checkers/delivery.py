@@ -22,7 +22,7 @@ from sim.checkers.checker import Checker
 from sim.watcher import Death
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Deliver
+    from flockmq_broker.mesh.events import Deliver
     from sim.checkers.evictions import Evictions
     from sim.ledger import Ledger
 

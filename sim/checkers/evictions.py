@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from sim.watcher import Watcher
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Changes
+    from flockmq_broker.mesh.events import Changes
     from sim.network import Network
 
 __all__ = ["Evictions"]

@@ -21,7 +21,7 @@ from sim.checkers.checker import Checker
 from sim.reach import connected_devices
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Deliver, Gap
+    from flockmq_broker.mesh.events import Deliver, Gap
     from sim.checkers.delivery import Delivery
     from sim.ledger import Ledger, Published
     from sim.network import Network

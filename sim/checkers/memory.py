@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from flockmq.broker.mesh import limits
+from flockmq_broker.mesh import limits
 from sim.checkers.checker import Checker
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from flockmq.broker.mesh.mesh import Mesh
+    from flockmq_broker.mesh.state_machine import Mesh
     from sim.network import Network
 
 __all__ = ["Memory"]

@@ -12,7 +12,7 @@ from sim.checkers.checker import Checker
 from sim.watcher import Death
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Deliver
+    from flockmq_broker.mesh.events import Deliver
     from sim.ledger import Ledger
 
 __all__ = ["Order"]

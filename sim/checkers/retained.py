@@ -12,8 +12,8 @@ from sim.checkers.checker import Checker
 from sim.watcher import Death
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Changes, Deliver
-    from flockmq.broker.mesh.retained.retained_map import Entry
+    from flockmq_broker.mesh.events import Changes, Deliver
+    from flockmq_broker.mesh.retained.retained_map import Entry
     from sim.checkers.evictions import Evictions
     from sim.ledger import Published
     from sim.network import Network

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from sim.watcher import Watcher
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.events import Deliver
+    from flockmq_broker.mesh.events import Deliver
     from sim.checkers.delivery import Delivery
     from sim.ledger import Ledger
 

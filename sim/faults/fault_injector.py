@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import MS
 from sim.path import Conditions
 from sim.randomness import stream
 from sim.watcher import Death

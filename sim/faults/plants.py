@@ -8,25 +8,25 @@ from __future__ import annotations
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from flockmq.broker.mesh.mesh import Mesh
-from flockmq.broker.mesh.peer import outbox
-from flockmq.broker.mesh.peer.control_handler import ControlHandler
-from flockmq.broker.mesh.repair.gap_search import Search
-from flockmq.broker.mesh.repair.repair import Repair
-from flockmq.broker.mesh.repair.vector import Vector
-from flockmq.broker.mesh.retained import reconcile
-from flockmq.broker.mesh.retained.retained_map import RetainedMap
-from flockmq.broker.mesh.spread import log
-from flockmq.broker.mesh.spread.intake import Intake
-from flockmq.broker.mesh.spread.streams import KeptStream, SequenceWindow
-from flockmq.broker.mesh.spread.unicast import Unicast
+from flockmq_broker.mesh.peer import outbox
+from flockmq_broker.mesh.peer.control_handler import ControlHandler
+from flockmq_broker.mesh.repair.gap_search import Search
+from flockmq_broker.mesh.repair.repair import Repair
+from flockmq_broker.mesh.repair.vector import Vector
+from flockmq_broker.mesh.retained import reconcile
+from flockmq_broker.mesh.retained.retained_map import RetainedMap
+from flockmq_broker.mesh.spread import log
+from flockmq_broker.mesh.spread.intake import Intake
+from flockmq_broker.mesh.spread.streams import KeptStream, SequenceWindow
+from flockmq_broker.mesh.spread.unicast import Unicast
+from flockmq_broker.mesh.state_machine import Mesh
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from flockmq.broker.mesh.events import Changes
-    from flockmq.broker.mesh.retained.retained_map import Entry
-    from flockmq.broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.events import Changes
+    from flockmq_broker.mesh.retained.retained_map import Entry
+    from flockmq_broker.mesh.spread.log import Stored
 
 __all__ = ["PLANTS", "Plant", "planted"]
 

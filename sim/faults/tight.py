@@ -10,7 +10,7 @@ import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
-from flockmq.broker.mesh import limits
+from flockmq_broker.mesh import limits
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -57,7 +57,7 @@ def tightened(*, wanted: bool, devices: int) -> Iterator[None]:
     before = [
         (module, name, getattr(module, name))
         for path, module in sorted(sys.modules.items())
-        if path.startswith("flockmq.broker.mesh")
+        if path.startswith("flockmq_broker.mesh")
         for name in SMALL
         if hasattr(module, name)
     ]

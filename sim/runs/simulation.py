@@ -11,7 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.mesh.limits import MS
+from flockmq_broker.mesh.limits import MS
 from sim.checkers.delivery import Delivery
 from sim.checkers.evictions import Evictions
 from sim.checkers.loss import Loss

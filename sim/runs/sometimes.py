@@ -13,7 +13,7 @@ from sim.watcher import Death, Watcher
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from flockmq.broker.mesh.events import Gap
+    from flockmq_broker.mesh.events import Gap
     from sim.network import Network
 
 __all__ = ["MUST_HAPPEN", "Sometimes", "never_happened"]

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.mesh.events import MeshFull
-from flockmq.broker.mesh.limits import MS
+from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.limits import MS
 from sim.ledger import Published
 from sim.randomness import stream
 

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.limits import BEHIND_BYTES
-from flockmq.broker.mesh.peer.outbox import Outbox
+from flockmq_broker.mesh.limits import BEHIND_BYTES
+from flockmq_broker.mesh.peer.outbox import Outbox
 from sim.faults.plants import Plant
 from sim.path import Conditions
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.spread.log import Stored
     from sim.scene import Scene
 
 RULE = "a bundle is kept or fresh, and a queued fresh one is replaced only by one that covers it"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.spread.log import Stored
-from flockmq.broker.mesh.wire.frame import NO_EXPIRY
+from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.wire.frame import NO_EXPIRY
 from sim.faults.plants import Plant
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.retained.retained_map import Entry, RetainedMap
+from flockmq_broker.mesh.retained.retained_map import Entry, RetainedMap
 from sim.faults.plants import Plant
 
 if TYPE_CHECKING:

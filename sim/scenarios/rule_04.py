@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.spread.intake import Intake
+from flockmq_broker.mesh.spread.intake import Intake
 from sim.faults.plants import Plant
 
 if TYPE_CHECKING:
-    from flockmq.broker.mesh.wire.bundle import Message
+    from flockmq_broker.mesh.wire.bundle import Message
     from sim.scene import Scene
 
 RULE = "a superseded message completes its place in the stream and is not delivered"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.peer.control_handler import ControlHandler
+from flockmq_broker.mesh.peer.control_handler import ControlHandler
 from sim.disk import Disk
 from sim.faults.plants import Plant
 from sim.watcher import Death

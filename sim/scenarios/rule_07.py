@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.limits import MS
-from flockmq.broker.mesh.spread.tree import Tree
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.spread.tree import Tree
 from sim.faults.plants import Plant
 
 if TYPE_CHECKING:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.events import MeshFull
-from flockmq.broker.mesh.limits import MS
-from flockmq.broker.mesh.peer.outbox import Credit
+from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.peer.outbox import Credit
 from sim.faults.plants import Plant
 from sim.path import Conditions
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.clock import LOGICAL_BITS
-from flockmq.broker.mesh.retained import horizon
-from flockmq.broker.mesh.retained.horizon import Horizon
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.retained import horizon
+from flockmq_broker.mesh.retained.horizon import Horizon
 from sim.faults.plants import Plant, planted
 
 if TYPE_CHECKING:

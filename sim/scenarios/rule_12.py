@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from flockmq.broker.mesh.events import MeshFull
-from flockmq.broker.mesh.retained.retained_map import RetainedMap
+from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.retained.retained_map import RetainedMap
 from sim.faults.plants import Plant
 from sim.faults.tight import SMALL, tightened
 

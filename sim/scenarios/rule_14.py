@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from flockmq.broker.topic_names import status_topic
-from flockmq.broker.topics import place
+from flockmq_broker.topics.contract import place
+from flockmq_broker.topics.topic_names import status_topic
 from sim.scenarios.rule_03 import BUG
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from flockmq.broker.mesh.clock import HybridClock, wall_ms_of
-from flockmq.broker.mesh.limits import MS
+from flockmq_broker.mesh.clock import HybridClock, wall_ms_of
+from flockmq_broker.mesh.limits import MS
 from sim.faults.plants import Plant
 from sim.network import WALL_MS
 from sim.randomness import stream

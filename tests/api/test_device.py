@@ -7,7 +7,7 @@ import pytest
 
 import flockmq
 from flockmq.testing import LocalFleet, run
-from tests.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S
 
 
 class Gate:

@@ -7,7 +7,6 @@ import subprocess
 import sys
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
-from pathlib import Path
 from unittest.mock import patch
 
 import msgspec
@@ -15,18 +14,19 @@ import pytest
 
 import flockmq
 from flockmq import member
-from flockmq.agent.config.sensors import SensorConfig
-from flockmq.agent.config.sharing import ShareConfig
-from flockmq.broker.topic_names import model_topic
 from flockmq.loop_thread import LoopThread
-from tests.identity.fleet import Fleet
-from tests.models.follow import SITE, good, payload
-from tests.ports import closed_port, free_ports
-from tests.program import device_toml
-from tests.shared_inference.fleet import MODEL, devices
-from tests.waiting import DEADLINE_S, until
+from flockmq_agent.core.config.tables.offload import ShareConfig
+from flockmq_agent.core.config.tables.sensors import SensorConfig
+from flockmq_broker.topics.topic_names import model_topic
+from tests.agent.inference.models.follow import SITE, good, payload
+from tests.agent.inference.offload.fleet import MODEL, devices
+from tests.broker.security.identity.fleet import Fleet
+from tests.support.paths import ROOT
+from tests.support.ports import closed_port, free_ports
+from tests.support.program import device_toml
+from tests.support.waiting import DEADLINE_S, until
 
-PAGE = Path(__file__).parents[2] / "docs" / "python.md"
+PAGE = ROOT / "docs" / "python.md"
 ONE_READING = """
 import asyncio, time
 from flockmq import Observation

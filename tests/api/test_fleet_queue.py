@@ -10,8 +10,8 @@ from random import Random
 
 import pytest
 
-from flockmq.broker.embedded.shares.notice import ShareNotice
 from flockmq.testing import LocalFleet, run, until
+from flockmq_broker.server.clients.shared_subscriptions.notice import ShareNotice
 
 TASKS = "$share/robots/tasks/+"
 RUNS = int(os.environ.get("QUEUE_RUNS", "20"))

@@ -2,21 +2,20 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
+from tests.support.paths import ROOT
 
 OLD_NAMES = """
 import agent.device, agent.messages, broker.errors, flockmq
 from agent.traffic import trace
-import flockmq.agent.junctions.trace
-assert agent.device is flockmq.agent.device
+import flockmq_agent.apps.traffic.sensor
+assert agent.device is flockmq_agent.device
 assert agent.device.Device is flockmq.Device
-assert agent.messages.__name__ == "flockmq.agent.messages"
-assert agent.messages.__spec__.name == "flockmq.agent.messages"
-assert trace is flockmq.agent.junctions.trace
+assert agent.messages.__name__ == "flockmq_agent.contract.messages"
+assert agent.messages.__spec__.name == "flockmq_agent.contract.messages"
+assert trace is flockmq_agent.apps.traffic.sensor
 assert broker.errors.Refused is flockmq.Refused
 """
 
@@ -25,16 +24,16 @@ import agent, broker.mine
 import flockmq
 assert agent.mine and broker.mine.mine
 assert flockmq.Node and flockmq.Device and flockmq.load_config
-from flockmq.agent.config.factories import call_factory
-from flockmq.agent.interfaces.sensor import Sensor
+from flockmq_agent.core.config.factories import call_factory
+from flockmq_agent.core.interfaces.sensor import Sensor
 assert call_factory("agent.traffic.trace:make", "j-1-1", {}, Sensor).ttl_ms
 """
 
 
 OWN_EXAMPLE = """
-from flockmq.agent.config.factories import call_factory
-from flockmq.agent.interfaces.features import Features
-from flockmq.agent.interfaces.sensor import Sensor
+from flockmq_agent.core.config.factories import call_factory
+from flockmq_agent.core.interfaces.features import Features
+from flockmq_agent.core.interfaces.sensor import Sensor
 assert call_factory("examples.parking_sensor:make", "a", {}, Sensor).ttl_ms == 7
 assert call_factory("examples.occupancy_features:make", "a", {}, Features)
 """

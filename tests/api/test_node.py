@@ -9,10 +9,10 @@ import time
 import pytest
 
 import flockmq
-from flockmq import messages as module
 from flockmq.testing import LocalFleet, run
-from tests.identity.fleet import Fleet
-from tests.program import DEADLINE_S, device_toml
+from flockmq_agent.core.program_api import messages as module
+from tests.broker.security.identity.fleet import Fleet
+from tests.support.program import DEADLINE_S, device_toml
 
 
 async def payloads(stream, count):

@@ -13,10 +13,10 @@ import pytest
 import flockmq
 from flockmq.examples import lidar, robot_tests, task_robot, web_service
 from flockmq.testing import run, until
-from tests.ports import free_ports
-from tests.waiting import DEADLINE_S
+from tests.support.paths import ROOT
+from tests.support.ports import free_ports
+from tests.support.waiting import DEADLINE_S
 
-ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "python.md").read_text()
 
 

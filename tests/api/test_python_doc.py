@@ -2,14 +2,14 @@
 
 import re
 import subprocess
-from pathlib import Path
 
 import pytest
 
 import flockmq
-from tests.releases import COMMITS, ROOT
+from tests.support.paths import ROOT
+from tests.support.releases import COMMITS, ROOT
 
-PAGE = (Path(__file__).parents[2] / "docs" / "python.md").read_text()
+PAGE = (ROOT / "docs" / "python.md").read_text()
 EXAMPLE = r"```python\n([^`]*)```\n\n```text\n(.*?)```"
 EXAMPLES = re.findall(EXAMPLE, PAGE, re.DOTALL)
 
@@ -36,7 +36,7 @@ def test_examples_print_what_the_page_says(code, expected, tmp_path, monkeypatch
 
 @pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
 def test_examples_of_earlier_releases_print_the_same(release, tmp_path, monkeypatch):
-    """Release 0.1.0 had no such page; tests/test_release.py runs a program of its time."""
+    """Release 0.1.0 had no such page; tests/release/test_compatibility.py runs a program of its time."""
     command = ["git", "show", f"{COMMITS[release]}:docs/python.md"]
     page = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
     if not page:

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 import flockmq
-from tests.waiting import until
+from tests.support.waiting import until
 
 TOPIC = "home/garden"
 WILL = flockmq.Will(TOPIC, "offline", qos=1, retained=True)

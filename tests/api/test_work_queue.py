@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 import flockmq
-from flockmq.broker.embedded.shares import shared_subscription
 from flockmq.testing import LocalFleet, run, until
-from tests.embedded.harness import client
-from tests.program import DEADLINE_S
+from flockmq_broker.server.clients.shared_subscriptions import subscription as shared_subscription
+from tests.broker.server.clients.harness import client
+from tests.support.program import DEADLINE_S
 
 JOBS = "$share/workers/jobs/#"
 

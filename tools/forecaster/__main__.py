@@ -11,11 +11,11 @@ from pathlib import Path
 import numpy as np
 import torch
 
-from flockmq.agent.infer.kinds import Kind
-from flockmq.agent.models.cutting.stages import StagePlan, cut
-from flockmq.agent.models.package.manifest import Needs, Rollout
-from flockmq.agent.models.package.package import read_package, write_package
-from flockmq.agent.models.package.packing import VersionDescription, pack
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.cutting.stages import StagePlan, cut
+from flockmq_agent.inference.models.manifest import Needs, Rollout
+from flockmq_agent.inference.models.packages.package import read_package, write_package
+from flockmq_agent.inference.models.packing.builder import VersionDescription, pack
 from tools.forecaster.building import build_int8
 from tools.forecaster.cities import (
     HELD_OUT_SECONDS,
@@ -32,7 +32,7 @@ from tools.forecaster.network import Forecaster, alone_rows
 from tools.forecaster.report import held_out_table, trace_table
 from tools.forecaster.training import Recipe, draw, train
 
-DATA = Path(__file__).parents[2] / "agent" / "data"
+DATA = Path(__file__).parents[2] / "agent/flockmq_agent/apps/traffic"
 SEED = 1
 CALIBRATION_WINDOWS = 2000
 
@@ -74,7 +74,7 @@ def measure(work: Path) -> None:
     forecasts["alone"] = runner((work / "alone.tflite").read_bytes(), alone=True)
     cities = [simulate(seed, HELD_OUT_SECONDS, work) for seed in HELD_OUT_SEEDS]
     print(held_out_table(forecasts, cities))
-    print(trace_table(forecasts, read_trace(DATA / "traffic")))
+    print(trace_table(forecasts, read_trace(DATA / "recordings")))
 
 
 def _calibration(model: Forecaster, series: Series) -> np.ndarray:

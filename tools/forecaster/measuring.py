@@ -9,8 +9,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 import numpy.typing as npt
 
-from flockmq.agent.infer.runtimes.tflite import find_runtime
-from flockmq.agent.junctions.features import (
+from flockmq_agent.apps.traffic.features import (
     APPROACHES,
     BLOCK_CHANNELS,
     HISTORY_S,
@@ -19,6 +18,7 @@ from flockmq.agent.junctions.features import (
     PHASES,
     VEHICLES_SCALE,
 )
+from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
 from tools.forecaster.cities import City
 from tools.forecaster.network import alone_rows
 

@@ -5,16 +5,15 @@ import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from broker.commits import Durability
-from broker.link import Neighbour
-from examples.parking_sensor import make as make_sensor
-
 from agent.messages import Obstacle, encode
 from agent.world import Applied, Outcome, World
 from broker.calls import Calls
+from broker.commits import Durability
 from broker.errors import CallFailed, FlockmqError, Refused
+from broker.link import Neighbour
 from broker.node import Delivered, Node
 from broker.store import Store
+from examples.parking_sensor import make as make_sensor
 
 
 class Message:

@@ -1,8 +1,0 @@
-"""Reads and checks device.toml, and reports mistakes with their place."""
-
-from typing import TYPE_CHECKING
-
-from flockmq.earlier_names import names_of
-
-if not TYPE_CHECKING:  # a checker would accept any name
-    __getattr__ = names_of("flockmq.agent.config.config")  # a module in release 0.1.0

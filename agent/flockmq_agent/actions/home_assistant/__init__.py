@@ -1,0 +1,1 @@
+"""MQTT discovery for Home Assistant, which then shows a device without any set-up."""

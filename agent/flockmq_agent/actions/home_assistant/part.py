@@ -1,0 +1,367 @@
+"""Describes this device to Home Assistant, which then shows it without any set-up there.
+
+Entities read topics of the contract. Only the obstacles in sight, the rules whose alerts are on and the silent readings
+need topics of their own, since a template sees one message at a time. These and the description are retained, so Home
+Assistant knows the present state after a restart. They stay when the device stops, so that it is shown as unavailable.
+
+No name or text can change a template: most are fixed, and `values.py` escapes the names of fields.
+Source: https://www.home-assistant.io/integrations/mqtt/#mqtt-discovery
+"""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+import orjson
+
+from flockmq.version import version
+from flockmq_agent.actions.home_assistant.entities import DeviceEntities
+from flockmq_agent.actions.home_assistant.topics.part import device_id, topics_below
+from flockmq_agent.core.config.addresses import is_loopback
+from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES, silent_sensors
+from flockmq_agent.core.parts.base import Part, Silent
+from flockmq_broker.base.errors import Refused
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.core.config.device_config import HttpConfig
+    from flockmq_agent.core.parts.base import Listeners, Runs
+    from flockmq_agent.core.parts.supervisor import Home
+
+__all__ = ["HomeAssistant"]
+
+INTERVAL_S: Final = 1.0
+"""How often obstacles are compared with those published last. Also limits what a busy road writes to disks."""
+REPEAT_S: Final = 60.0
+"""How often values are published again that are no longer retained: another device may have deleted them while this one
+was away, or there may be no room for them."""
+DETAILED_MAX: Final = 64
+"""Obstacles with details. Home Assistant does not record attributes of more than 16 KiB."""
+
+FORMER_MAX: Final = 64
+"""Removed sensors, rules and so on whose entities are deleted; Home Assistant may have been away at the time. Guess."""
+
+_READING: Final = "reading_"
+"""Begins the keys of the values in readings."""
+_SENSOR: Final = "sensor_"
+"""Begins the keys of sensors' entities."""
+_RULE: Final = "rule_"
+"""Begins the keys of rules' entities."""
+_HOURLY: Final = "hourly_"
+"""Begins the keys of hourly counts."""
+_PICTURE: Final = "picture_"
+"""Begins the keys of cameras' pictures."""
+_MODEL_FILE: Final = Path("/proc/device-tree/model")
+_AVAILABILITY: Final = "{{ 'online' if value_json.state == 'up' else 'offline' }}"
+
+
+class _Described(msgspec.Struct):
+    """A description that was published before."""
+
+    components: dict[str, dict[str, Any]] = {}
+
+
+class HomeAssistant(Part):
+    """Publishes what Home Assistant needs to know about a device with `[home_assistant]`."""
+
+    def __init__(self, home: Home) -> None:
+        self._here = home.here
+        self._world = home.world
+        self._has_sensors = bool(home.sensors)
+        self._silent: Sequence[str] = ()
+        """The names of the readings that are silent."""
+        config = home.config
+        assert config.home_assistant is not None, "there is [home_assistant]"
+        self._prefix = config.home_assistant.prefix
+        self._model = config.model.name if config.model is not None else None
+        self._rules = [rule.name for rule in config.rule]
+        self._hourly = [each.name for each in config.hourly]
+        self._sensors = [sensor.name for sensor in config.sensors if sensor.name]
+        self._cameras = [
+            sensor.name or UNNAMED
+            for sensor in config.sensors
+            if sensor.options.get("pictures") == "fleet"  # others publish no picture
+        ]
+        self._page = _page(config.http)
+        self._crowds: dict[str, str] = {}
+        """Who has taken all places in a table; empty if some are free."""
+
+    def listens(self) -> Listeners:
+        return {Silent: self._on_silent}
+
+    def _on_silent(self, silent: Silent) -> None:
+        self._silent = silent.readings
+
+    def runs(self) -> Runs:
+        return {"Home Assistant": self._run}
+
+    def report(self, report: dict[str, Any]) -> None:
+        report["crowds"] |= self._crowds
+
+    async def _run(self) -> None:
+        """Publish changes until cancelled."""
+        here = self._here
+        site, device = here.site, here.device
+        topics = topics_below(self._prefix, site, device)
+        config_topic, obstacles_topic, rules_topic, silent_topic = topics
+        described = _description(site, device, self._model, obstacles_topic, self._page)
+        before = self._described_before(config_topic)
+        entities = DeviceEntities(site, device, self._rules, self._hourly, before)
+        fixed = described["components"] | entities.of_rules() | entities.of_hourly()
+        fixed |= self._while_up(
+            self._sensor_entities() | self._rule_entities(rules_topic) | self._picture_entities()
+        )
+        fixed |= _former_entities(before, fixed)
+        description = b""
+        published: dict[str, bytes] = {}
+        repeat_at = 0.0
+        while True:
+            if time.monotonic() >= repeat_at:
+                repeat_at = time.monotonic() + REPEAT_S
+                retained = here.node.retained_value
+                published = {
+                    key: value for key, value in published.items() if retained(key) == value
+                }
+            has_changed = entities.find_values(self._world.snapshot(), time.monotonic_ns())
+            self._crowds = {"values in Home Assistant": entities.crowd}
+            if has_changed or not description:
+                described["components"] = fixed | self._while_heard(
+                    entities.of_values(), silent_topic
+                )
+                description = orjson.dumps(described)
+            values = {config_topic: description, obstacles_topic: orjson.dumps(self._obstacles())}
+            if self._rules:
+                values[rules_topic] = orjson.dumps(self._alerts())
+            if self._has_sensors:
+                values[silent_topic] = orjson.dumps(self._silent)
+            for topic, payload in values.items():
+                if published.get(topic) != payload and self._publish(topic, payload):
+                    published[topic] = payload
+            await asyncio.sleep(INTERVAL_S)
+
+    def _while_up(self, entities: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+        """Return entities that are unavailable while the device is not up: its last values say nothing then."""
+        status = topic_names.status_topic(site=self._here.site, device=self._here.device)
+        available = {"availability_topic": status, "availability_template": _AVAILABILITY}
+        return {
+            key: each | available if "unique_id" in each else each for key, each in entities.items()
+        }
+
+    def _while_heard(
+        self, values: dict[str, dict[str, Any]], silent_topic: str
+    ) -> dict[str, dict[str, Any]]:
+        """Return the same for values. Those of a reading are unavailable while that is silent, too."""
+        found = self._while_up(values)
+        for key, each in values.items():
+            if self._has_sensors and key.startswith(_READING) and "unique_id" in each:
+                # Its characters are safe in templates.
+                name = each["state_topic"].rpartition("/")[2]
+                is_heard = f"{{{{ 'offline' if '{name}' in value_json else 'online' }}}}"
+                needed = [
+                    {"topic": found[key]["availability_topic"], "value_template": _AVAILABILITY},
+                    {"topic": silent_topic, "value_template": is_heard},
+                ]
+                found[key] = each | {"availability": needed, "availability_mode": "all"}
+        return found
+
+    def _sensor_entities(self) -> dict[str, dict[str, Any]]:
+        """Return an entity for each named sensor, which is on if that delivers nothing."""
+        site, device = self._here.site, self._here.device
+        found: dict[str, dict[str, Any]] = {}
+        for name in self._sensors:  # their characters are safe in templates
+            state = f"value_json.sensors['{name}']"
+            found[f"{_SENSOR}{name}"] = {
+                "platform": "binary_sensor",
+                "name": f"Sensor {name}",
+                "device_class": "problem",
+                "entity_category": "diagnostic",
+                "unique_id": f"{device_id(site, device)}_{_SENSOR}{name}",
+                "state_topic": topic_names.resources_topic(site=site, device=device),
+                "value_template": f"{{{{ 'OFF' if {state} in {WORKING_STATES} else 'ON' }}}}",
+            }
+        return found
+
+    def _rule_entities(self, topic: str) -> dict[str, dict[str, Any]]:
+        """Return for each rule whether an alert is on. Its event tells nothing to who was away."""
+        site, device = self._here.site, self._here.device
+        return {
+            f"{_RULE}{rule}_on": {
+                "platform": "binary_sensor",
+                "name": f"Rule {rule} is on",
+                "unique_id": f"{device_id(site, device)}_{_RULE}{rule}_on",
+                "state_topic": topic,
+                "value_template": f"{{{{ 'ON' if value_json['{rule}'] else 'OFF' }}}}",
+            }
+            for rule in self._rules
+        }
+
+    def _alerts(self) -> dict[str, list[str]]:
+        """Return for each rule the values whose alert is on."""
+        found: dict[str, list[str]] = {rule: [] for rule in self._rules}
+        for (rule, device, name), alert in sorted(self._world.snapshot().alerts.items()):
+            if rule in found and alert.message.state == "on" and len(found[rule]) < DETAILED_MAX:
+                found[rule].append(f"{device}/{name}")
+        return found
+
+    def _picture_entities(self) -> dict[str, dict[str, Any]]:
+        """Return an image for each camera whose pictures may leave the device."""
+        site, device = self._here.site, self._here.device
+        return {
+            f"{_PICTURE}{name}": {
+                "platform": "image",
+                "name": f"Picture {name}",
+                "unique_id": f"{device_id(site, device)}_{_PICTURE}{name}",
+                "image_topic": topic_names.picture_topic(site=site, device=device, sensor=name),
+                "content_type": "image/jpeg",
+            }
+            for name in self._cameras
+        }
+
+    def _described_before(self, config_topic: str) -> dict[str, dict[str, Any]]:
+        """Return the entities that were described before the start, by key."""
+        known = self._here.node.retained_value(config_topic)
+        try:
+            found = msgspec.json.decode(known or b"{}", type=_Described)
+        except msgspec.MsgspecError:  # not by flockmq
+            return {}
+        return found.components
+
+    def _publish(self, topic: str, payload: bytes) -> bool:
+        """Publish a retained value. Return False if a limit refuses it; the next round tries again."""
+        try:
+            self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
+        except Refused:
+            return False
+        return True
+
+    def _obstacles(self) -> dict[str, Any]:
+        """Return the obstacles that this device sees. Distances are left out, as they change all the time.
+
+        If it sees none while a sensor is silent, nobody knows whether there is one.
+        """
+        world = self._world.snapshot()
+        obstacles, resources = world.obstacles, world.resources.get(self._here.device)
+        is_blind = resources is not None and bool(silent_sensors(resources.message.sensors))
+        seen = sorted(key for key in obstacles if key[0] == self._here.device)
+        details = [
+            {"id": key[1], "kind": event.kind, "approach": event.approach}
+            for key in seen[:DETAILED_MAX]
+            for event in (obstacles[key].event,)
+        ]
+        number = None if is_blind and not seen else len(seen)
+        return {"number": number, "obstacles": details}
+
+
+def _former_entities(
+    before: dict[str, dict[str, Any]], present: dict[str, dict[str, Any]]
+) -> dict[str, dict[str, Any]]:
+    """Return what deletes the entities of parts that device.toml no longer has."""
+    former = [
+        (key, {"platform": each["platform"]})
+        for key, each in before.items()
+        if key.startswith((_SENSOR, _RULE, _HOURLY, _PICTURE))
+        and key not in present
+        and "platform" in each
+    ]
+    return dict(former[-FORMER_MAX:])
+
+
+def _machine() -> str:
+    """Return the kind of machine, such as `Raspberry Pi 4 Model B`, if the kernel tells."""
+    try:
+        return _MODEL_FILE.read_text(errors="replace").strip("\0 \n")[:64] or "edge AI device"
+    except OSError:
+        return "edge AI device"
+
+
+def _page(http: HttpConfig | None) -> str | None:
+    """Return the address of the device's live page, if other machines can open it and it is known."""
+    everywhere = ("0.0.0.0", "::", "")  # noqa: S104 - compared only
+    if http is None or not http.port or is_loopback(http.host):
+        return None
+    host = _own_address() if http.host in everywhere else http.host
+    if host is None:
+        return None
+    return f"https://{f'[{host}]' if ':' in host else host}:{http.port}/"
+
+
+def _own_address() -> str | None:
+    """Return this machine's first IPv4 address that others can reach; None if it has none."""
+    import ifaddr  # noqa: PLC0415 - few devices need it
+
+    found = (ip for adapter in ifaddr.get_adapters() for ip in adapter.ips if ip.is_IPv4)
+    usable = (str(ip.ip) for ip in found if not str(ip.ip).startswith(("127.", "169.254.")))
+    return next(usable, None)
+
+
+def _description(
+    site: str, device: str, model: str | None, obstacles: str, page: str | None
+) -> dict[str, Any]:
+    """Return the discovery payload. `page` is the address of the device's live page."""
+    status = topic_names.status_topic(site=site, device=device)
+    available = {"availability_topic": status, "availability_template": _AVAILABILITY}
+    components: dict[str, dict[str, Any]] = {
+        "connection": {  # this and the state have no availability: they also tell that the device is gone
+            "platform": "binary_sensor",
+            "name": "Connection",
+            "device_class": "connectivity",
+            "entity_category": "diagnostic",
+            "state_topic": status,
+            "value_template": "{{ 'ON' if value_json.state == 'up' else 'OFF' }}",
+        },
+        "state": {
+            "platform": "sensor",
+            "name": "State",
+            "device_class": "enum",
+            "options": ["up", "down", "lost"],
+            "entity_category": "diagnostic",
+            "state_topic": status,
+            "value_template": "{{ value_json.state }}",
+        },
+        "obstacle": {
+            "platform": "binary_sensor",
+            "name": "Obstacle",
+            "device_class": "occupancy",
+            "state_topic": obstacles,
+            "value_template": "{{ 'ON' if value_json.number else 'None' if value_json.number == None else 'OFF' }}",
+            **available,
+        },
+        "obstacles": {
+            "platform": "sensor",
+            "name": "Obstacles",
+            "state_class": "measurement",
+            "state_topic": obstacles,
+            "value_template": "{{ value_json.number }}",
+            "json_attributes_topic": obstacles,
+            **available,
+        },
+    }
+    if model is not None:
+        components["model"] = {
+            "platform": "sensor",
+            "name": "Model version",
+            "entity_category": "diagnostic",
+            "state_topic": topic_names.model_status_topic(site=site, device=device, name=model),
+            "value_template": "{{ value_json.running or 'none' }}",
+            **available,
+        }
+    for key, component in components.items():
+        component["unique_id"] = f"{device_id(site, device)}_{key}"
+    if model is None:
+        components["model"] = {"platform": "sensor"}  # deletes the entity of an earlier model
+    about = {"manufacturer": "flockmq", "model": _machine(), "sw_version": version()}
+    if page is not None:
+        about["configuration_url"] = page
+    return {
+        "device": {"identifiers": [device_id(site, device)], "name": device, **about},
+        "origin": {"name": "flockmq", "sw_version": version()},
+        "components": components,
+    }

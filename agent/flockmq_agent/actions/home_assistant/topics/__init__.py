@@ -1,0 +1,1 @@
+"""The part that deletes stale discovery topics. It runs on every device, also without `[home_assistant]`."""

@@ -1,0 +1,66 @@
+"""The topics that a device has for Home Assistant, and the part that deletes those of earlier settings."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import asyncio
+from itertools import compress
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.parts.base import Part
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.base import Runs
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_broker.node.node import Node
+
+__all__ = ["FormerTopics", "device_id", "home_assistant_topics", "topics_below"]
+
+AGAIN_S: Final = 1.0
+"""Until the next look: joining the mesh takes a second."""
+
+
+class FormerTopics(Part):
+    """Deletes what was published under another prefix; without `[home_assistant]`, all of it."""
+
+    def __init__(self, home: Home) -> None:
+        self._here = here = home.here
+        self._in_use: tuple[str, ...] = ()
+        if (config := home.config.home_assistant) is not None:
+            topics = topics_below(config.prefix, here.site, here.device)
+            self._in_use = tuple(compress(topics, (True, True, home.config.rule, home.sensors)))
+
+    def runs(self) -> Runs:
+        return {"former topics of Home Assistant": self._delete}
+
+    async def _delete(self) -> None:
+        """Delete them, and again what a limit refuses. A device that lost its disk gets them from the mesh first."""
+        here, node = self._here, self._here.node
+        while True:
+            was_joining = node.joining
+            found = home_assistant_topics(node, here.site, here.device)
+            deleted = [here.delete(topic) for topic in found if topic not in self._in_use]
+            if all(deleted) and not was_joining:
+                return
+            await asyncio.sleep(AGAIN_S)
+            while node.joining:  # noqa: ASYNC110 - only the mesh knows
+                await asyncio.sleep(AGAIN_S)
+
+
+def home_assistant_topics(node: Node, site: str, device: str) -> list[str]:
+    """Return the topics that a device has published for Home Assistant, under any prefix; descriptions first."""
+    ends = topics_below("", site, device)
+    values = node.retained_entries("#")
+    return sorted(topic for topic, payload, _ in values if payload and topic.endswith(ends))
+
+
+def topics_below(prefix: str, site: str, device: str) -> tuple[str, str, str, str]:
+    """Return the topics of the description, the obstacles, the rules, and the readings that are silent."""
+    start = f"{prefix}/device/{device_id(site, device)}"
+    return f"{start}/config", f"{start}/obstacles", f"{start}/rules", f"{start}/silent"
+
+
+def device_id(site: str, device: str) -> str:
+    """Return the device's id in Home Assistant. Ids of flockmq have no underscore, so it is unique."""
+    return f"flockmq_{site}_{device}"

@@ -1,0 +1,202 @@
+"""The rules of one device: passes the world to `Decisions`, and publishes what these decide."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from flockmq_agent.actions.rules.decisions import Act, Decisions
+from flockmq_agent.actions.rules.rule import Rule
+from flockmq_agent.actions.rules.state_file import Memory
+from flockmq_agent.contract.messages import Alert, PayloadInvalid, encode
+from flockmq_agent.core.parts.base import Batch, Part
+from flockmq_agent.core.reports.fields import RuleStatus
+from flockmq_agent.world.values.paths import entries, lacking
+from flockmq_broker.base.errors import Refused
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mqtt.user_properties.alert import read_mark
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Mapping
+
+    from flockmq_agent.actions.rules.webhook import Webhook
+    from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.core.config.tables.rules import RuleConfig
+    from flockmq_agent.core.parts.base import Listeners, Runs
+    from flockmq_agent.core.parts.supervisor import Home
+
+__all__ = ["DeviceRules"]
+
+logger = get_logger(__name__)
+
+LOOK_S: Final = 0.2
+"""How often the world is compared with the rules. Of the values that arrived meanwhile, the newest counts."""
+
+
+class DeviceRules(Part):
+    """The rules of a device with `[[rule]]`."""
+
+    def __init__(self, home: Home) -> None:
+        self._here = here = home.here
+        self._world = home.world
+        self._configs = {rule.name: rule for rule in home.config.rule}
+        self._rules = {name: Rule(rule) for name, rule in self._configs.items()}
+        self._settings: Mapping[str, Any] = {}
+        self._untuned: dict[str, str] = {}
+        """By rule: why its setting is not used."""
+        self._decisions = Decisions(
+            here.device,
+            tuple(self._rules.values()),
+            time.monotonic_ns(),
+            lambda key: home.world.is_deleted(self._topic(*key)),
+        )
+        self._memory = Memory(Path(home.config.state))
+        self._has_recalled = False
+        self._webhooks: dict[str, Webhook] = {}
+        for name, rule in self._rules.items():
+            if rule.webhook:
+                self._webhooks[name] = self._webhook(self._configs[name])
+
+    def listens(self) -> Listeners:
+        return {Batch: self._note_marks}
+
+    async def start(self) -> None:
+        known, off_ns = self._memory.recall(self._here.node.clock())
+        self._decisions.recall(known, off_ns, time.monotonic_ns())
+        self._has_recalled = True
+
+    def runs(self) -> Runs:
+        webhooks = {f"webhook of {name}": each.run for name, each in self._webhooks.items()}
+        return {**webhooks, "rules": self._look_often, "memory of rules": self._remember_often}
+
+    async def stop(self) -> None:
+        if self._has_recalled:
+            await self._remember()
+
+    def report(self, report: dict[str, Any]) -> None:
+        report["rules"] = {name: self._state(name, rule) for name, rule in self._rules.items()}
+
+    def resources(self, resources: Resources) -> Resources:
+        return msgspec.structs.replace(resources, rules=tuple(self._rules))
+
+    def names(self) -> Mapping[str, Collection[str]]:
+        return {"alert": self._rules}
+
+    async def _look_often(self) -> None:
+        while True:
+            self._look()
+            await asyncio.sleep(LOOK_S)
+
+    async def _remember_often(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_S)
+            if self._memory.is_due(has_changed=self._decisions.has_changed):
+                await self._remember()
+
+    async def _remember(self) -> None:
+        known = self._decisions.remember(time.monotonic_ns())
+        await self._memory.write(known, self._here.node.clock())
+
+    def _state(self, name: str, rule: Rule) -> RuleStatus:
+        values, on = self._decisions.counted(name)
+        webhook = self._webhooks.get(name)
+        problem = self._untuned.get(name, "") or self._decisions.problem(name)
+        if not values:
+            problem = problem or self._missing(rule)
+        if webhook is not None and webhook.problem:
+            problem = f"webhook: {webhook.problem}"
+        return RuleStatus(
+            when=rule.condition,
+            acts=self._decisions.acts(name),
+            values=values,
+            on=on,
+            problem=problem,
+        )
+
+    def _missing(self, rule: Rule) -> str:
+        """Return why a rule has no value: the field may be misspelt, or nothing has come."""
+        path = rule.path
+        if path.name != "+":  # else many have other fields
+            for device, name, message, _ in entries(self._world.snapshot(), path.kind):
+                if path.matches(device, name):
+                    return f"{device}/{name} {lacking(path.field, message)}"
+        return f"there is no value {path} yet"
+
+    def _look(self) -> None:
+        now_ns = time.monotonic_ns()
+        clock, world = self._here.node.clock(), self._world.snapshot()
+        if world.settings is not self._settings:
+            self._tune(world.settings, now_ns)
+        for act in self._decisions.look(world, now_ns, clock):
+            if not self._publish(act):
+                return  # the mesh is full, or the disk; the next round continues
+        for key in self._decisions.take_obsolete():
+            self._here.delete(self._topic(*key))
+
+    def _tune(self, settings: Mapping[str, Any], now_ns: int) -> None:
+        """Change the limits of rules whose settings have changed."""
+        from flockmq_agent.actions.rules.tuning import PREFIX, tuned  # noqa: PLC0415 - few fleets have settings
+
+        before, self._settings = self._settings, settings
+        for name, config in self._configs.items():
+            value = settings.get(f"{PREFIX}{name}")
+            if value == before.get(f"{PREFIX}{name}"):
+                continue
+            self._untuned.pop(name, None)
+            try:
+                changed = config if value is None else tuned(config, value)
+            except ValueError as error:
+                self._untuned[name] = f"setting {PREFIX}{name} is not used: {error}"
+                changed = config  # as on a device that starts now
+            self._rules[name].use(changed)
+            self._decisions.reconsider(self._rules[name], now_ns)
+
+    def _publish(self, act: Act) -> bool:
+        """Publish commands and alert in one turn. Return False if not everything was accepted."""
+        alert = act.alert
+        try:
+            payload = encode(alert)  # before the commands, which must not be sent without it
+            for topic, text, retained, mark, _ in act.commands:
+                self._here.node.publish_nowait(
+                    topic, text, qos=1, retained=retained, properties=mark.encoded()
+                )
+                self._decisions.note(mark)
+            topic = self._topic(alert.rule, alert.device, alert.name)
+            self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
+        except (Refused, PayloadInvalid) as error:
+            logger.warning("%s: alert %s was not published: %s", self._here.device, alert.id, error)
+            return False
+        self._decisions.published(alert, time.monotonic_ns())
+        return True
+
+    def _topic(self, rule: str, device: str, name: str) -> str:
+        return topic_names.alert_topic(site=self._here.site, rule=rule, device=device, name=name)
+
+    def _note_marks(self, batch: Batch) -> None:
+        for message in batch.messages:
+            if message.properties and not message.retained:  # those may be old, and may be repeated
+                mark = read_mark(message.properties)
+                if mark is not None and mark.by == message.origin and not message.via:
+                    self._decisions.note(mark)
+
+    def _webhook(self, config: RuleConfig) -> Webhook:
+        from flockmq_agent.actions.rules.webhook import Webhook  # noqa: PLC0415 - aiohttp takes memory
+        from flockmq_broker.bridge.client.tls import foreign_context  # noqa: PLC0415 - most rules need none
+
+        def waiting() -> Iterator[Alert]:
+            return self._decisions.calls(config.name)
+
+        def answered(sent: Alert) -> None:
+            alert = self._decisions.answered(sent)
+            if alert is not None:
+                self._publish(Act([], alert))
+
+        authority = None if config.ca_file is None else Path(config.ca_file)
+        return Webhook(config.webhook, foreign_context(authority, None, None), waiting, answered)

@@ -1,0 +1,54 @@
+"""Changes the limits of a rule by a setting: `flockmq setting set rule-gas '{"above": 9000}'`.
+
+Only limits and times can be changed so. What a rule watches and does stays in device.toml.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+from msgspec.structs import replace
+
+from flockmq_agent.core.config.errors import Explainer
+from flockmq_agent.core.config.tables.rules import Number, Scalar, Seconds, rules_problem
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.config.tables.rules import RuleConfig
+
+__all__ = ["PREFIX", "tuned"]
+
+PREFIX: Final = "rule-"
+"""Begins the names of settings that change rules."""
+
+
+class _Tuning(msgspec.Struct, forbid_unknown_fields=True):
+    """What a setting may change; see `RuleConfig`."""
+
+    above: Number | UnsetType = UNSET
+    below: Number | UnsetType = UNSET
+    equals: Scalar | UnsetType = UNSET
+    silent_s: Annotated[float, Meta(ge=1, le=1e6)] | UnsetType = UNSET
+    until: Number | UnsetType | None = UNSET
+    for_s: Seconds | UnsetType = UNSET
+    pause_s: Annotated[float, Meta(ge=1, le=1e6)] | UnsetType = UNSET
+
+
+def tuned(config: RuleConfig, value: Any) -> RuleConfig:
+    """Return a rule with the changes of a setting.
+
+    Raises:
+        ValueError: The rule cannot be changed so.
+    """
+    if not isinstance(value, dict):
+        raise ValueError('it must be an object such as {"above": 9000}')  # noqa: TRY004 - no type of Python
+    try:
+        tuning = msgspec.convert(value, _Tuning)
+    except msgspec.ValidationError as error:
+        raise ValueError(Explainer({"": _Tuning}, {}).explain(str(error))) from None
+    given = {name: getattr(tuning, name) for name in tuning.__struct_fields__}
+    changed = replace(config, **{name: each for name, each in given.items() if each is not UNSET})
+    if problem := rules_problem((changed,)):
+        raise ValueError(problem)
+    return changed

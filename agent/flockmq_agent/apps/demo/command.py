@@ -1,0 +1,186 @@
+"""Implements `flockmq demo`: options, clean-up and exit status.
+
+Ctrl-C ends a live demo with its figures so far and status 0. With `--headless`, or for any other signal, the status is
+128 plus the signal. In a live demo, a device killed by the user is restarted, like the one that the scenario kills; in
+a headless run it ends the run with an error. Without a terminal, a live demo prints one line for each event. In each
+case the devices are stopped and their directory is removed.
+
+The demo needs the process for itself, since it handles SIGINT, SIGTERM and SIGHUP. A problem that the user can fix
+prints one line and exits with status 2; a device that ends or does not answer, with status 1.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+import time
+from typing import Final
+
+import orjson
+
+from flockmq_agent.apps.demo.fleet.device_fleet import CannotStart, DeviceFleet
+from flockmq_agent.apps.demo.measure.ledger import EventLedger
+from flockmq_agent.apps.demo.measure.procfs import own_start_ns
+from flockmq_agent.apps.demo.measure.recorder import Recorder
+from flockmq_agent.apps.demo.measure.result import (
+    RunOutcome,
+    build,
+    format_interrupted,
+    format_result,
+    has_passed,
+)
+from flockmq_agent.apps.demo.plan import (
+    DEVICES,
+    TRACE_OFFSET_S,
+    TTL_MS,
+    DevicePlan,
+    PortTaken,
+    check_ports,
+    fleet_plan,
+    free_fleet_plan,
+)
+from flockmq_agent.apps.demo.run import DemoRun
+from flockmq_agent.apps.demo.scenario import Act, timeline
+from flockmq_agent.apps.demo.screen import LiveTable, TextLines
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.paths import temporary_folder
+from flockmq_broker.base.errors import FlockmqError
+
+__all__ = ["demo"]
+
+HEADLESS_S: Final = 30.0
+"""Default duration of a headless run."""
+LIVE_ROUND_S: Final = 60.0
+"""Length of the scenario in a live demo without a time limit."""
+SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+def demo(
+    *,
+    headless: bool = False,
+    seconds: float | None = None,
+    json_output: bool = False,
+    calm: bool = False,
+    speed: float = 10.0,
+    stages: bool = False,
+    port: int | None = None,
+) -> int:
+    """Run five devices on loopback.
+
+    Args:
+        headless: Show no live table. Without a terminal there is none anyway.
+        seconds: Duration; None for 30 s if headless, otherwise until Ctrl-C.
+        json_output: Print the result as one JSON object, in the last line of standard output.
+        calm: Cause no faults.
+        speed: Trace seconds per second.
+        stages: Run one device's model in three stages, on three devices.
+        port: Port of the first device; the others follow. None for the first free ones.
+
+    Returns:
+        The exit status.
+    """
+    if headless and seconds is None:
+        seconds = HEADLESS_S
+    try:
+        if port is None:
+            plans = free_fleet_plan()
+        else:
+            check_ports(plans := fleet_plan(port))
+        return asyncio.run(
+            _demo(
+                plans,
+                headless=headless,
+                seconds=seconds,
+                json_output=json_output,
+                calm=calm,
+                speed=speed,
+                stages=stages,
+            )
+        )
+    except (PortTaken, CannotStart, ConfigError) as error:
+        sys.stderr.write(f"flockmq demo: {error}\n")
+        return 2
+    except FlockmqError as error:
+        sys.stderr.write(f"flockmq demo: {error}\n")
+        return 1
+
+
+async def _demo(
+    plans: tuple[DevicePlan, ...],
+    *,
+    headless: bool,
+    seconds: float | None,
+    json_output: bool,
+    calm: bool,
+    speed: float,
+    stages: bool,
+) -> int:
+    stopped_by = _SignalHandler()
+    recorder = Recorder(DEVICES, EventLedger(DEVICES, TTL_MS * 1_000_000))
+    outcome = RunOutcome(own_start_ns())
+    try:
+        with temporary_folder("flockmq-demo-") as directory:
+            started_ms = time.time_ns() // 1_000_000 - int(TRACE_OFFSET_S * 1000 / speed)
+            fleet = DeviceFleet(
+                plans,
+                directory,
+                recorder,
+                speed=speed,
+                started_ms=started_ms,
+                revive=not headless,
+                in_stages=stages,
+            )
+            steps = timeline(seconds or LIVE_ROUND_S, calm=calm)
+            if stages:
+                steps = tuple(step for step in steps if step.act is not Act.NEW_MODEL)
+            try:
+                with TextLines() if headless or not sys.stdout.isatty() else LiveTable() as screen:
+                    await DemoRun(
+                        fleet,
+                        recorder,
+                        screen,
+                        steps=steps,
+                        seconds=seconds,
+                        outcome=outcome,
+                        port=plans[0].port,
+                        page="" if headless else plans[0].page,
+                    ).run()
+            finally:
+                await fleet.stop()
+    except asyncio.CancelledError:
+        if stopped_by.signal is None:
+            raise
+        ended = stopped_by.signal
+        if headless or ended != signal.SIGINT:
+            return 128 + ended
+        if outcome.began_ns:
+            outcome.ended_ns = outcome.compared_ns = time.monotonic_ns()
+            result = build(DEVICES, recorder, outcome)
+            _write(orjson.dumps(result).decode() if json_output else format_interrupted(result))
+        return 0
+    result = build(DEVICES, recorder, outcome)
+    _write(orjson.dumps(result).decode() if json_output else format_result(result))
+    return 0 if has_passed(result) else 1
+
+
+def _write(text: str) -> None:
+    sys.stdout.write(text + "\n")
+    sys.stdout.flush()
+
+
+class _SignalHandler:
+    """Cancels the task that created it at the first signal. Later signals are ignored."""
+
+    def __init__(self) -> None:
+        self.signal: int | None = None
+        task = asyncio.current_task()
+        assert task is not None, "create this in a task"
+        self._task = task
+        for number in SIGNALS:
+            asyncio.get_running_loop().add_signal_handler(number, self._stop, number)
+
+    def _stop(self, number: int) -> None:
+        if self.signal is None:
+            self.signal = number
+            self._task.cancel()

@@ -1,0 +1,218 @@
+"""Controls a device's process: starts it, reads its records, sends commands, and stops or kills it.
+
+Each process has its own session. So Ctrl-C only reaches the demo, and everything that a device started is killed with
+it. Standard error goes to a log file; its last line is quoted if the device ends by itself. `drain` must be called
+often, and never blocks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import os
+import signal
+import subprocess
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.apps.demo.device_messages import (
+    Command,
+    CommandResult,
+    Record,
+    StopDevice,
+    read_records,
+    write_command,
+)
+from flockmq_broker.base.errors import FlockmqError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["CommandFailed", "DeviceProcess"]
+
+PIPE_BYTES: Final = 1024 * 1024
+"""Size of the pipe for records: ten times what a device reports after a partition of a minute."""
+READ_BYTES: Final = 256 * 1024
+"""Bytes read at once: a quarter of the pipe, so that the screen is updated soon. Guess."""
+ANSWER_S: Final = 30.0
+"""Time limit for an answer. A command takes milliseconds, unless the machine is busy or the device is stuck. Guess."""
+STOP_S: Final = 5.0
+"""Slightly more than a device needs at most."""
+
+
+class CommandFailed(FlockmqError):
+    """A device could not carry out a command, or did not answer."""
+
+
+class DeviceProcess:
+    """One process of a device, from start to end.
+
+    Args:
+        name: The device.
+        config: Its device.toml.
+        log: File to which its standard error is appended.
+    """
+
+    def __init__(self, name: str, config: Path, log: Path) -> None:
+        self.name = name
+        self._log = log
+        self._rest = b""
+        self._number = 0
+        self._answers: dict[int, asyncio.Future[CommandResult]] = {}
+        self._stop_requested = False
+        self._closed = False
+        with log.open("ab") as errors:
+            self._process = subprocess.Popen(  # noqa: S603 - our own module
+                [
+                    sys.executable,
+                    "-P",
+                    "-m",
+                    "flockmq_agent.apps.demo.fleet.child",
+                    "--config",
+                    str(config),
+                ],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                bufsize=0,
+                start_new_session=True,
+            )
+        self.pid = self._process.pid
+        assert self._process.stdin is not None
+        assert self._process.stdout is not None
+        self._input = self._process.stdin.fileno()
+        self._output = self._process.stdout.fileno()
+        os.set_blocking(self._input, False)
+        os.set_blocking(self._output, False)
+        with contextlib.suppress(OSError):  # a smaller pipe works too
+            fcntl.fcntl(self._output, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+
+    @property
+    def ended_unexpectedly(self) -> bool:
+        """Whether it ended by itself."""
+        return not self._stop_requested and self._process.poll() is not None
+
+    @property
+    def was_killed(self) -> bool:
+        """Whether someone else killed it with SIGKILL."""
+        return self.ended_unexpectedly and self._process.returncode == -signal.SIGKILL
+
+    def explain_end(self) -> str:
+        """Explain why it ended, by its signal or status and the last line of its log."""
+        lines = self._log.read_text(errors="replace").split("\n")
+        messages = [line.strip() for line in lines if line.strip()]
+        status = self._process.returncode
+        if messages and status >= 0:
+            return messages[-1]
+        how = f"status {status}" if status >= 0 else signal.Signals(-status).name
+        last = f"the last line of its log is: {messages[-1]}" if messages else "its log is empty"
+        return f"{how}, and {last}"
+
+    def drain(self) -> list[Record]:
+        """Return new records, and pass answers on to their callers.
+
+        Raises:
+            LineInvalid: The device wrote something else.
+        """
+        data = b"" if self._closed else self._read()
+        if not data:
+            return []
+        *lines, self._rest = (self._rest + data).split(b"\n")
+        records: list[Record] = []
+        for line in lines:
+            for record in read_records(line):
+                if isinstance(record, CommandResult):
+                    answer = self._answers.pop(record.number, None)
+                    if answer is not None and not answer.done():
+                        answer.set_result(record)
+                else:
+                    records.append(record)
+        return records
+
+    async def ask(self, make: type[Command], /, **fields: Any) -> CommandResult:
+        """Send a command and wait until it was carried out.
+
+        Raises:
+            CommandFailed: It failed, or was not answered in time.
+        """
+        self._number += 1
+        number = self._number
+        self._write(make(number=number, **fields))
+        answer = asyncio.get_running_loop().create_future()
+        self._answers[number] = answer
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                done: CommandResult = await answer
+        except TimeoutError:
+            raise CommandFailed(
+                f"{self.name} did not answer {make.__name__} within {ANSWER_S:g} s"
+            ) from None
+        finally:
+            self._answers.pop(number, None)
+        if done.problem is not None:
+            raise CommandFailed(f"{self.name}: {done.problem}")
+        return done
+
+    def crash(self) -> None:
+        """Kill it as a user would. `was_killed` is true afterwards."""
+        self._process.kill()
+
+    def kill(self) -> list[Record]:
+        """Kill it with SIGKILL if it still runs, and return its last records."""
+        self._stop_requested = True
+        self._process.kill()
+        self._process.wait()
+        records = self.drain()
+        for answer in self._answers.values():
+            if not answer.done():
+                answer.set_exception(CommandFailed(f"{self.name} was killed"))
+        self._close()
+        return records
+
+    def request_stop(self) -> None:
+        """Send the command to stop. Call `wait_stopped` afterwards."""
+        if not self._stop_requested:
+            self._stop_requested = True
+            with contextlib.suppress(CommandFailed):
+                self._write(StopDevice())
+
+    async def wait_stopped(self) -> None:
+        """Wait until it has ended, then kill everything that it started."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STOP_S):
+                while self._process.poll() is None:
+                    self.drain()  # a full pipe would block it
+                    await asyncio.sleep(0.01)
+        self.kill_all()
+
+    def kill_all(self) -> None:
+        """Kill it and everything that it started."""
+        self._stop_requested = True
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.pid, signal.SIGKILL)
+        self._process.wait()
+        self._close()
+
+    def _read(self) -> bytes:
+        """Read what is available, one pipe's capacity at most, so that one device cannot delay the others."""
+        chunks: list[bytes] = []
+        with contextlib.suppress(BlockingIOError):
+            for _ in range(PIPE_BYTES // READ_BYTES):
+                chunk = os.read(self._output, READ_BYTES)
+                chunks.append(chunk)
+                if len(chunk) < READ_BYTES:
+                    break
+        return b"".join(chunks)
+
+    def _write(self, command: Command) -> None:
+        try:
+            os.write(self._input, write_command(command))
+        except OSError as error:
+            raise CommandFailed(f"{self.name} accepts no more commands: {error.strerror}") from None
+
+    def _close(self) -> None:
+        self._closed = True
+        for pipe in (self._process.stdin, self._process.stdout):
+            if pipe is not None:
+                pipe.close()

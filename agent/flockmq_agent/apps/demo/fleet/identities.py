@@ -1,0 +1,43 @@
+"""Creates a temporary fleet: an authority, and the identities of the devices, an operator and a viewer.
+
+So the demo uses mutual TLS like a real fleet. The keys are deleted with their directory.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.authority.certificate_authority import Authority
+from flockmq_broker.security.identity.member import Role
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+__all__ = ["DESK", "VIEWER", "identity_of", "make_fleet"]
+
+DESK: Final = "desk"
+"""Name of the operator who signs model versions."""
+VIEWER: Final = "viewer"
+"""Name and role of the viewer."""
+
+
+def identity_of(directory: Path, name: str) -> Path:
+    """Return the identity folder of a member."""
+    return directory / f"identity-{name}"
+
+
+def make_fleet(directory: Path, fleet: str, devices: Iterable[str]) -> None:
+    """Create the authority, and identities for the devices, an operator and a viewer.
+
+    Raises:
+        FlockmqError: A file cannot be written.
+    """
+    now_ms = wall_ms()
+    Authority.create(directory / "ca", fleet, now_ms)
+    members = [(name, Role.DEVICE) for name in devices]
+    members += [(DESK, Role.OPERATOR), (VIEWER, Role.VIEWER)]
+    with Authority.at(directory / "ca", now_ms) as authority:
+        for name, role in members:
+            authority.equip(identity_of(directory, name), name, role, now_ms)

@@ -1,0 +1,93 @@
+"""Collects the devices' records: events go to the ledger, everything else to counts and latencies."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.apps.demo.device_messages import (
+    DecisionMade,
+    DeviceReady,
+    EventPublished,
+    EventReceived,
+    ForecastJudged,
+    LinkChanged,
+    ModelActive,
+    Record,
+)
+from flockmq_agent.apps.demo.measure.percentiles import PercentileHistogram, Recent
+
+if TYPE_CHECKING:
+    from flockmq_agent.apps.demo.measure.ledger import EventLedger
+
+__all__ = ["Recorder"]
+
+RECENT_NS: Final = 10_000_000_000
+"""The table shows latencies of the last ten seconds: a few hundred values."""
+
+
+class Recorder:
+    """Everything that the devices reported.
+
+    Args:
+        devices: All devices of the fleet.
+        ledger: Receives the events.
+    """
+
+    def __init__(self, devices: tuple[str, ...], ledger: EventLedger) -> None:
+        self.ledger = ledger
+        self.ready: set[str] = set()
+        self.active: dict[str, ModelActive] = {}
+        """The model in use, by device."""
+        self.first_forecast_ns: int | None = None
+        self.decided = PercentileHistogram()
+        self.recent_applied: dict[str, Recent] = {}
+        """Latency from obstacle to state, by device."""
+        self.recent_decided: dict[str, Recent] = {}
+        """Latency from capture to decision, by device."""
+        self.judged = 0
+        """Number of forecasts compared with the actual values. Each has several values."""
+        self.judged_values = 0
+        self.error = 0.0
+        self.persistence_error = 0.0
+        self._devices = devices
+        self.start_recent()
+
+    def start_recent(self) -> None:
+        """Reset the latencies of the last seconds."""
+        self.recent_applied = {name: Recent(RECENT_NS) for name in self._devices}
+        self.recent_decided = {name: Recent(RECENT_NS) for name in self._devices}
+
+    def forget(self, device: str) -> None:
+        """Remove a device that was killed."""
+        self.ready.discard(device)
+        self.active.pop(device, None)
+
+    def record(self, device: str, record: Record) -> None:
+        """Add a record."""
+        match record:
+            case EventReceived(origin, key, applied_ns, rebuild):
+                self.ledger.applied(device, key, origin, applied_ns, rebuild=rebuild)
+                if not rebuild:
+                    published_ns = self.ledger.published_ns(key)
+                    if published_ns is not None:
+                        self.recent_applied[device].add(applied_ns, applied_ns - published_ns)
+            case EventPublished(key, published_ns, acknowledged_ns):
+                self.ledger.acknowledged(key, device, published_ns, acknowledged_ns)
+            case DecisionMade(at_ns, latency_ns):
+                self.decided.add(latency_ns)
+                self.recent_decided[device].add(at_ns, latency_ns)
+                if self.first_forecast_ns is None:
+                    self.first_forecast_ns = at_ns
+            case ForecastJudged(error, persistence_error, values):
+                self.judged += 1
+                self.judged_values += values
+                self.error += error
+                self.persistence_error += persistence_error
+            case LinkChanged(peer, up, at_ns):
+                self.ledger.link_changed(device, peer, at_ns, up=up)
+            case ModelActive():
+                self.active[device] = record
+            case DeviceReady():
+                self.ready.add(device)
+            case _:
+                raise AssertionError(f"unexpected record {record}")

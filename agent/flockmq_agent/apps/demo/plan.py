@@ -1,0 +1,220 @@
+"""Defines the demo's fleet: five junctions in a ring with one chord, and a device.toml for each.
+
+The chord gives the ring a second cycle, so duplicates occur and must be suppressed. The device to be killed is not the
+one whose port users subscribe on, and the others still form a ring without it. Both halves of the partition stay
+connected. A port in use raises `PortTaken` with advice.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_broker.base.errors import FlockmqError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+__all__ = [
+    "CUT_OFF",
+    "DEVICES",
+    "HOST",
+    "KILLED",
+    "LINKS",
+    "OPERATOR",
+    "PORT",
+    "SITE",
+    "TLS_PORTS_ON",
+    "TTL_MS",
+    "WATCHED",
+    "DevicePlan",
+    "PortTaken",
+    "check_ports",
+    "fleet_plan",
+    "free_fleet_plan",
+    "neighbours_of",
+]
+
+HOST: Final = "127.0.0.1"
+PORT: Final = 18831
+DEVICES: Final = ("j-1-1", "j-0-1", "j-1-0", "j-1-2", "j-2-1")
+"""A junction and its four neighbours. Ports are numbered in this order."""
+LINKS: Final = (
+    ("j-1-1", "j-0-1"),
+    ("j-0-1", "j-1-0"),
+    ("j-1-0", "j-2-1"),
+    ("j-2-1", "j-1-2"),
+    ("j-1-2", "j-1-1"),
+    ("j-1-1", "j-2-1"),  # the chord
+)
+WATCHED: Final = "j-1-1"
+"""Has the first port, on which users subscribe. Publishes model version 1."""
+OPERATOR: Final = "j-1-0"
+"""The device through which an operator publishes model version 2."""
+KILLED: Final = "j-1-2"
+CUT_OFF: Final = frozenset({"j-1-0", "j-2-1", "j-1-2"})
+"""One side of the partition."""
+TLS_PORTS_ON: Final = 100
+"""Distance from a device's plain port to its TLS port, which its neighbours use."""
+HTTP_PORTS_ON: Final = 5
+"""Distance to the port of its page."""
+PORTS_APART: Final = 10
+"""Distance between the first ports of two demos on one machine."""
+TTL_MS: Final = 60_000
+"""Lifetime of an obstacle, in wall time."""
+SITE: Final = "city"
+MODEL: Final = "forecaster"
+LIGHT: Final = "j-2-1"
+"""With --stages: the traffic light. It has no model of its own; the camera's forecasts are made for it."""
+STAGES: Final[dict[str, dict[str, Any]]] = {
+    "j-1-1": {"[ask]": {"stages": ["see"], "decide_at": LIGHT, "deadline_ms": 1_000}},
+    "j-0-1": {"[share]": {"models": ["forecaster/encode"]}},
+    LIGHT: {"[share]": {"models": ["forecaster/forecast"]}},
+}
+"""The same: tables of the camera, the gateway and the light."""
+TRACE_OFFSET_S: Final = 200.0
+"""Second of the trace at which the demo starts, when there is enough traffic."""
+PORT_MAX: Final = 65_535
+
+
+class PortTaken(FlockmqError):
+    """A port that the demo needs is not available."""
+
+
+@dataclass(frozen=True, slots=True)
+class DevicePlan:
+    """One device of the demo."""
+
+    name: str
+    port: int
+    """The plain port, for users and programs on this machine."""
+    tls_port: int
+    """The port for its neighbours."""
+    http_port: int
+    """The port of its page."""
+    neighbours: tuple[tuple[str, int], ...]
+    """Name and TLS port of each."""
+
+    @property
+    def page(self) -> str:
+        """The address of its page."""
+        return f"http://{HOST}:{self.http_port}"
+
+    def toml(
+        self,
+        state: Path,
+        identity: Path,
+        *,
+        speed: float,
+        started_ms: int,
+        has_page: bool,
+        in_stages: bool,
+    ) -> str:
+        """Return its device.toml.
+
+        Args:
+            state: Its state directory.
+            identity: Its identity folder.
+            speed: Trace seconds per second.
+            started_ms: Wall time at which the trace was at second 0.
+            has_page: Whether people watch, who may open its page.
+            in_stages: Whether three devices share one model.
+        """
+        sections: list[str] = [
+            _table("", {"device": self.name, "site": SITE, "state": str(state)}),
+            _table("[broker]", {"host": HOST, "port": self.port}),
+            _table("[tls]", {"identity": str(identity), "host": HOST, "port": self.tls_port}),
+        ]
+        sections += [
+            _table("[[neighbour]]", {"name": name, "host": HOST, "port": port})
+            for name, port in self.neighbours
+        ]
+        sections += [
+            _table("[sensor]", {"factory": "flockmq_agent.apps.traffic.sensor:make"}),
+            _table(
+                "[sensor.options]",
+                {"junction": self.name, "speed": speed, "started_ms": started_ms, "ttl_ms": TTL_MS},
+            ),
+        ]
+        if not in_stages or self.name != LIGHT:
+            sections.append(_table("[model]", {"name": MODEL}))
+        if in_stages:
+            sections += [_table(head, table) for head, table in STAGES.get(self.name, {}).items()]
+        if has_page:
+            sections.append(_table("[http]", {"host": HOST, "port": self.http_port}))
+        return "\n".join(sections)
+
+
+def fleet_plan(port: int) -> tuple[DevicePlan, ...]:
+    """Plan the five devices on consecutive ports, starting at `port`."""
+    ports = {name: port + index for index, name in enumerate(DEVICES)}
+    tls = {name: port + TLS_PORTS_ON for name, port in ports.items()}
+    return tuple(
+        DevicePlan(
+            name,
+            ports[name],
+            tls[name],
+            ports[name] + HTTP_PORTS_ON,
+            tuple((peer, tls[peer]) for peer in neighbours_of(name)),
+        )
+        for name in DEVICES
+    )
+
+
+def free_fleet_plan() -> tuple[DevicePlan, ...]:
+    """Plan the five devices on the first free ports, starting at PORT.
+
+    Raises:
+        PortTaken: There are none.
+    """
+    taken: PortTaken | None = None
+    for port in range(PORT, PORT + TLS_PORTS_ON, PORTS_APART):
+        plans = fleet_plan(port)
+        try:
+            check_ports(plans)
+        except PortTaken as error:
+            taken = taken or error
+        else:
+            return plans
+    assert taken is not None, "at least one port was tried"
+    raise taken
+
+
+def neighbours_of(device: str) -> tuple[str, ...]:
+    """Return the neighbours of a device."""
+    return tuple(a if b == device else b for a, b in LINKS if device in (a, b))
+
+
+def check_ports(plans: tuple[DevicePlan, ...]) -> None:
+    """Check that all ports are available.
+
+    Raises:
+        PortTaken: One is not.
+    """
+    for name, port in [(p.name, port) for p in plans for port in (p.port, p.tls_port, p.http_port)]:
+        if not 0 < port <= PORT_MAX:
+            raise PortTaken(
+                f"{port} is not a valid port; choose --port between 1 and "
+                f"{PORT_MAX - TLS_PORTS_ON - len(plans) + 1}"
+            )
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind((HOST, port))
+                probe.listen()
+            except OSError as error:
+                raise PortTaken(
+                    f"port {port} of {HOST}, which {name} needs, is not available "
+                    f"({error.strerror}); `ss -ltnp 'sport = :{port}'` shows which program uses it: "
+                    "end that program, or choose other ports with --port"
+                ) from None
+
+
+def _table(head: str, values: Mapping[str, Any]) -> str:
+    lines = [head] if head else []
+    # All values here are written the same way in JSON and in TOML.
+    lines += [f"{key} = {json.dumps(value)}" for key, value in values.items()]
+    return "\n".join(lines) + "\n"

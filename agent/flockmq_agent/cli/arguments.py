@@ -1,0 +1,147 @@
+"""Options that several commands share, and how host names in options are read."""
+
+from __future__ import annotations
+
+import math
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.text.typed_values import expanded
+from flockmq_agent.core.config.addresses import Address, AddressInvalid, parse_address
+
+__all__ = [
+    "LOOPBACK",
+    "TLS_PORT",
+    "Device",
+    "EarlierDevice",
+    "Host",
+    "IdentityFolder",
+    "Json",
+    "PasswordFile",
+    "Port",
+    "UserName",
+    "address_of",
+    "host_of",
+    "number_option",
+    "path_option",
+]
+
+LOOPBACK = "127.0.0.1"
+TLS_PORT = 8883
+
+
+def path_option(*names: str, help: str, envvar: str | None = None) -> Any:  # noqa: A002 - typer's name for it
+    """Return an option for a path, in which `~` stands for the home directory."""
+    return typer.Option(*names, parser=expanded, metavar="PATH", help=help, envvar=envvar)
+
+
+def number_option(*names: str, help: str, **limits: Any) -> Any:  # noqa: A002 - typer's name for it
+    """Return an option for a number that may have a fraction. The limits of typer alone would let `nan` through."""
+    return typer.Option(*names, help=help, callback=_refuse_nan, **limits)
+
+
+def _refuse_nan(value: float | None) -> float | None:
+    if value is not None and math.isnan(value):
+        raise typer.BadParameter("nan is not a number.")
+    return value
+
+
+Host = Annotated[
+    str,
+    typer.Option(
+        "--host",
+        "-h",
+        envvar="FLOCKMQ_HOST",
+        help="Host name or address of the device to connect to.",
+    ),
+]
+Port = Annotated[
+    int | None,
+    typer.Option(
+        "--port",
+        "-p",
+        min=1,
+        max=65_535,
+        envvar="FLOCKMQ_PORT",
+        help="Port of that device; by default 1883, or 8883 with --identity.",
+    ),
+]
+IdentityFolder = Annotated[
+    Path | None,
+    path_option(
+        "--identity",
+        envvar="FLOCKMQ_IDENTITY",
+        help="Your identity folder; the connection then uses TLS.",
+    ),
+]
+UserName = Annotated[
+    str | None,
+    typer.Option(
+        "--user",
+        "-u",
+        envvar="FLOCKMQ_USER",
+        help="User name on that device; the password is prompted for.",
+    ),
+]
+PasswordFile = Annotated[
+    Path | None,
+    path_option(
+        envvar="FLOCKMQ_PASSWORD_FILE",
+        help="File with the user's password, mode 0600, instead of the prompt.",
+    ),
+]
+
+Json = Annotated[bool, typer.Option("--json", help="Print one JSON object.")]
+
+Device = Annotated[
+    str | None,
+    typer.Option(
+        "--expect",
+        metavar="NAME",
+        help="The device that must answer; any other is rejected. Requires --identity.",
+    ),
+]
+EarlierDevice = Annotated[str | None, typer.Option("--device", hidden=True)]
+"""The name of --expect in release 0.3.0. In `setting set` it is the device that gets the value."""
+
+
+def address_of(host: str, port: int | None, identity: Path | None) -> Address:
+    """Return the address to connect to; the default port depends on whether TLS is used.
+
+    Raises:
+        ConfigError: The host is invalid, or contains a different port.
+    """
+    try:
+        address = parse_address(host, tls=identity is not None, port_behind_ipv6=False)
+    except AddressInvalid as error:
+        raise ConfigError(f"--host: {error}; for example, write 192.0.2.7") from None
+    if port and address.port not in {0, port}:
+        raise ConfigError(
+            f"--host contains port {address.port}, but --port is {port}; leave one of them out"
+        )
+    return Address(address.host, port or address.port or (1883 if identity is None else TLS_PORT))
+
+
+def host_of(option: str, text: str, port: int | None = None) -> str:
+    """Return the host that an option names.
+
+    Args:
+        option: Name of the option, for messages.
+        text: Value of the option.
+        port: Port given in a separate option. Without one, a port in `text` is ignored.
+
+    Raises:
+        ConfigError: The host is invalid, or contains a different port.
+    """
+    try:
+        address = parse_address(text, port_behind_ipv6=False)
+    except AddressInvalid as error:
+        raise ConfigError(f"{option}: {error}; for example, write 192.0.2.7") from None
+    if port is not None and address.port not in {0, port}:
+        raise ConfigError(
+            f"{option} contains port {address.port}, but --port is {port}; use --port {address.port}"
+        )
+    return address.host

@@ -1,0 +1,341 @@
+"""Names and options of the commands `flockmq fleet ...` that use the certificate authority."""
+# ruff: noqa: FBT002 - typer makes flags of boolean parameters
+
+from collections.abc import Callable
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import Json, host_of, number_option, path_option
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.text.typed_values import expanded
+from flockmq_agent.core.config.addresses import AddressInvalid, parse_address
+from flockmq_agent.core.config.paths import path_exists
+from flockmq_broker.security.identity.limits import LIFE_DAYS
+
+__all__ = ["RoleName", "ca_app"]
+
+ca_app = typer.Typer(
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    help="Manage the fleet's members, their certificates, and the fleet key.",
+)
+
+
+def checked_via(text: str) -> str:
+    """Return the value of --via, or raise `ConfigError` before a command changes anything."""
+    try:
+        parse_address(text)
+    except AddressInvalid as error:
+        raise ConfigError(
+            f"--via is not HOST or HOST:PORT: {error}; for example, write 192.0.2.7:8883"
+        ) from None
+    return text
+
+
+def authority_folder(path: Path | str) -> Path:
+    """Return the folder of an authority, or raise `ConfigError` if this user may not read it."""
+    folder = expanded(path)
+    path_exists(folder / "ca.key")
+    return folder
+
+
+Days = Annotated[
+    float, number_option(min=0.01, max=LIFE_DAYS, help="Validity of each certificate in days.")
+]
+Directory = Annotated[
+    Path,
+    typer.Option(
+        parser=authority_folder, metavar="PATH", help="Folder of the certificate authority."
+    ),
+]
+Via = Annotated[
+    str | None,
+    typer.Option(
+        parser=checked_via,
+        metavar="HOST[:PORT]",
+        help="Any running device, which passes the change to the fleet.",
+    ),
+]
+ToBackbone = Annotated[
+    bool,
+    typer.Option(
+        "--backbone", help="--via is the broker where all sites meet; see `flockmq fleet backbone`."
+    ),
+]
+RequiredVia = Annotated[
+    str,
+    typer.Option(
+        parser=checked_via,
+        metavar="HOST[:PORT]",
+        help="Any running device, which passes the changes to the fleet.",
+    ),
+]
+NewMember = Annotated[str, typer.Argument(metavar="DEVICE", help="Id of the new member.")]
+MemberHosts = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="Address or host name at which clients reach the new member; may be repeated."
+    ),
+]
+SiteOfDevice = Annotated[
+    str,
+    typer.Option(
+        metavar="SITE", help="Site of the device, for a fleet that has several; see docs/sites.md."
+    ),
+]
+CA = Path("ca")
+
+
+def _teller(*, backbone: bool) -> Callable[[Path, str], str] | None:
+    """Return what publishes through the broker where sites meet; None: through a device."""
+    if not backbone:
+        return None
+    from flockmq_agent.cli.commands.ca.backbone import publish_to_backbone
+
+    return publish_to_backbone
+
+
+class RoleName(StrEnum):
+    """The values of `broker.identity.identity.Role`, which is slow to import."""
+
+    OPERATOR = "operator"
+    DEVICE = "device"
+    VIEWER = "viewer"
+
+
+MemberRole = Annotated[
+    RoleName,
+    typer.Option(help="device: runs flockmq; operator: manages the fleet; viewer: only reads."),
+]
+
+
+@ca_app.command()
+def init(
+    fleet: Annotated[str, typer.Argument(help="Name of the fleet.")] = "home",
+    device: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME", help="Also make this machine a device with this name, ready to run."
+        ),
+    ] = None,
+    directory: Directory = CA,
+) -> None:
+    """Create the certificate authority of a new fleet."""
+    from flockmq_agent.cli.commands.ca import authority as ca
+
+    ca.init(directory, fleet, device)
+
+
+@ca_app.command()
+def issue(
+    name: NewMember,
+    role: MemberRole = RoleName.DEVICE,
+    out: Annotated[
+        Path | None,
+        path_option(
+            help="Identity folder to create; by default identity-DEVICE, or identity-SITE-DEVICE."
+        ),
+    ] = None,
+    host: MemberHosts = None,
+    days: Days = LIFE_DAYS,
+    site: SiteOfDevice = "",
+    directory: Directory = CA,
+) -> None:
+    """Create an identity folder for a new member.
+
+    Copy the folder to the member's machine. `flockmq fleet invite` and `flockmq fleet enroll` need no copying.
+    """
+    from flockmq_agent.cli.commands.ca import authority as ca
+    from flockmq_broker.security.identity.member import Role
+
+    hosts = [host_of("--host", each) for each in host or []]
+    ca.issue(directory, name, Role(role), out, hosts, days, site)
+
+
+@ca_app.command()
+def invite(
+    context: typer.Context,
+    name: NewMember,
+    role: MemberRole = RoleName.DEVICE,
+    minutes: Annotated[
+        float, number_option(min=0.01, max=1_440, help="Validity of the code in minutes.")
+    ] = 10,
+    site: Annotated[
+        str,
+        typer.Option(
+            help="Site, for the device.toml of the new device; also for its certificate after `fleet backbone`. "
+            "By default home, but with `fleet invite` that of the device here."
+        ),
+    ] = "",
+    seed: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="HOST:PORT of a running device, for the device.toml of the new device; may be repeated."
+        ),
+    ] = None,
+    backbone: Annotated[
+        str,
+        typer.Option(
+            metavar="HOST[:PORT]",
+            help="Make the new device a gateway: its device.toml names this broker, where sites meet.",
+        ),
+    ] = "",
+    host: MemberHosts = None,
+    days: Days = LIFE_DAYS,
+    listen: Annotated[
+        str, typer.Option(help="Address to listen on for the new device.")
+    ] = "0.0.0.0",  # noqa: S104 - a client without the code gets nothing
+    port: Annotated[
+        int, typer.Option(min=0, max=65_535, help="Port to listen on; 0 picks a free one.")
+    ] = 8884,
+    directory: Directory = CA,
+    json: Json = False,
+) -> None:
+    """Let one device join with `flockmq fleet enroll`.
+
+    Shows a code that works once, and waits until the device has used it.
+    """
+    from flockmq_agent.cli.commands.ca.invite import Invited
+    from flockmq_agent.cli.commands.ca.invite import invite as do_invite
+    from flockmq_agent.cli.commands.ca.own_device import OWN_SITE
+    from flockmq_broker.security.identity.member import Role
+
+    if context.parent is not None and context.parent.info_name == "ca":
+        site = site or OWN_SITE  # scripts of releases up to 0.3.0 get it whatever device is here
+    hosts = [host_of("--host", each) for each in host or []]
+    invited = Invited(name, Role(role), site, hosts, seed or [], days, backbone)
+    do_invite(directory, invited, host_of("--listen", listen, port), port, minutes, as_json=json)
+
+
+@ca_app.command("list")
+def list_members(directory: Directory = CA, json: Json = False) -> None:
+    """List the members, and how long their certificates are valid."""
+    from flockmq_agent.cli.commands.ca import authority as ca
+
+    ca.list_members(directory, as_json=json)
+
+
+@ca_app.command()
+def renew(
+    names: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[DEVICE]...",
+            help="Members to renew; by default all whose renewal is due, or the one in --out.",
+        ),
+    ] = None,
+    out: Annotated[
+        Path | None,
+        path_option(help="Identity folder on this machine; writes its new certificate there."),
+    ] = None,
+    site: SiteOfDevice = "",
+    days: Annotated[
+        float | None,
+        number_option(
+            min=0.01,
+            max=LIFE_DAYS,
+            help="Validity of each certificate in days, from now on; by default as before.",
+        ),
+    ] = None,
+    via: Via = None,
+    backbone: ToBackbone = False,
+    directory: Directory = CA,
+) -> None:
+    """Renew certificates; devices receive theirs through the mesh.
+
+    With --site, the named devices belong to that site from now on.
+    """
+    from flockmq_agent.cli.commands.ca import authority as ca
+
+    ca.renew(directory, names or [], out, via, site, days or 0, _teller(backbone=backbone))
+
+
+@ca_app.command()
+def revoke(
+    name: Annotated[str, typer.Argument(metavar="DEVICE", help="Id of the member.")],
+    via: Via = None,
+    backbone: ToBackbone = False,
+    directory: Directory = CA,
+) -> None:
+    """Revoke all certificates of a member, and change the fleet key."""
+    from flockmq_agent.cli.commands.ca import authority as ca
+
+    ca.revoke(directory, name, via, _teller(backbone=backbone))
+
+
+@ca_app.command("rotate-key")
+def rotate_key(via: Via = None, backbone: ToBackbone = False, directory: Directory = CA) -> None:
+    """Change the fleet key, which authenticates messages.
+
+    `flockmq fleet keep` does this every 30 days, and `flockmq fleet revoke` at once.
+    """
+    from flockmq_agent.cli.commands.ca import authority as ca
+
+    ca.rotate_key(directory, via, _teller(backbone=backbone))
+
+
+@ca_app.command()
+def publish(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = CA) -> None:
+    """Publish the latest certificates, revocations and fleet key."""
+    if backbone:
+        from flockmq_agent.cli.commands.ca.backbone import publish_to_backbone
+
+        print_line(publish_to_backbone(directory, via))
+        return
+    from flockmq_agent.cli.commands.ca import authority as ca
+
+    print_line(ca.publish(directory, via))
+
+
+@ca_app.command()
+def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = CA) -> None:
+    """Renew what is due and publish it, every hour until Ctrl-C."""
+    from flockmq_agent.cli.commands.ca import authority as ca
+
+    if not backbone:
+        ca.keep(lambda: ca.renew(directory, (), None, via))
+        return
+    from flockmq_agent.cli.commands.ca.backbone import Published, publish_to_backbone
+
+    published = Published()
+
+    def step() -> None:
+        ca.renew_members(directory)
+        print_line(publish_to_backbone(directory, via, published))
+
+    ca.keep(step)
+
+
+@ca_app.command()
+def backbone(
+    hosts: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="HOST...", help="Addresses and names at which gateways reach the broker."
+        ),
+    ],
+    out: Annotated[Path, path_option(help="Folder to create, or to renew.")] = Path("backbone"),
+    folder: Annotated[
+        str, typer.Option(help="Where the files will be on the broker's machine; by default --out.")
+    ] = "",
+    nats: Annotated[
+        bool, typer.Option("--nats", help="For a nats-server on each HOST: one, or a cluster.")
+    ] = False,
+    directory: Directory = CA,
+) -> None:
+    """Prepare a Mosquitto where the sites of the fleet meet: configuration, certificate and access rules."""
+    from flockmq_agent.cli.commands.ca.backbone import prepare
+
+    prepare(directory, [host_of("HOST", host) for host in hosts], out, folder, nats=nats)
+
+
+@ca_app.command("confirm-clock")
+def confirm_clock(directory: Directory = CA) -> None:
+    """Confirm that this machine's clock is right, after a command has refused it."""
+    from flockmq_agent.cli.commands.ca import authority as ca
+
+    ca.confirm_clock(directory)

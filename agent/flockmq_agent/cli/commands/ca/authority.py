@@ -1,0 +1,424 @@
+"""`flockmq ca`: manages the fleet's certificate authority, and publishes changes to the fleet.
+
+Everything is done on the machine that has the authority's folder. Certificates, the revocation list and the fleet key
+are published as retained messages through any running device, so devices that are off receive them later. The
+connection uses a temporary operator certificate, valid for OPERATOR_LIFE.
+
+This machine's clock must be right, and an implausible one is refused. If publishing fails, the change is kept;
+`flockmq fleet publish` publishes it later.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from flockmq_agent.cli.arguments import TLS_PORT
+from flockmq_agent.cli.connection.connect import Target, connect
+from flockmq_agent.cli.connection.fleet_tls import FleetTls
+from flockmq_agent.cli.output.text import count_of, print_json, print_line
+from flockmq_agent.contract.errors import ConfigError, NoDevice
+from flockmq_agent.core.config.addresses import parse_address
+from flockmq_agent.core.config.paths import path_exists, temporary_folder
+from flockmq_broker.base.errors import AuthorityUnusable, FlockmqError
+from flockmq_broker.base.files.secret_file import write_file
+from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.authority.certificate_authority import Authority, Issued
+from flockmq_broker.security.identity.folder import (
+    AUTHORITY_FILE,
+    CERTIFICATE_FILE,
+    FLEET_KEY_FILE,
+    KEY_FILE,
+    hide_from_git,
+    write_identity,
+)
+from flockmq_broker.security.identity.limits import DAY_MS, expires_soon, is_due
+from flockmq_broker.security.identity.member import CertificateInvalid, Moment, Role
+from flockmq_broker.security.trust import Trust
+from flockmq_broker.services.credentials import pem_in, pem_payload, system_moment
+from flockmq_broker.services.discovery.introduction import (
+    DEVICE_TOPIC,
+    Unanswered,
+    identify_device_of_any_site,
+)
+from flockmq_broker.topics.topic_names import certificate_topic, fleet_key_topic, revocation_topic
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+    from flockmq_agent.cli.connection.device_client import DeviceClient
+
+__all__ = [
+    "catch_up",
+    "confirm_clock",
+    "init",
+    "issue",
+    "keep",
+    "list_members",
+    "publish",
+    "renew",
+    "renew_members",
+    "revoke",
+    "rotate_key",
+    "show_doubtful_date",
+    "values_for",
+]
+
+OPERATOR_LIFE: Final = timedelta(minutes=10)
+Tell: TypeAlias = "Callable[[Path, str], str]"
+"""Publishes what the authority in a folder has signed, through an address, and returns what to print."""
+KEEP_S: Final = 3_600.0
+"""Time between runs. Each publishes everything again, for devices that lost their disk."""
+KEEP_RETRY_S: Final = 10.0
+"""Time between attempts while the device does not answer."""
+
+
+def init(directory: Path, fleet: str, device: str | None = None) -> None:
+    """Create the authority of a new fleet, and a first device on this machine if `device` names one."""
+    from flockmq_agent.cli.commands.ca.own_device import check_own_device, make_own_device  # noqa: PLC0415 - 0.1 s
+
+    if device is not None:
+        check_own_device(device)
+    Authority.create(directory, fleet, wall_ms())
+    print_line(f"created the authority of fleet {fleet} in {directory}")
+    print_line(
+        "anyone with ca.key can add members to this fleet: do not copy this folder to devices, and keep a backup"
+    )
+    show_doubtful_date()
+    if device is not None:
+        make_own_device(directory, device)
+
+
+def confirm_clock(directory: Path) -> None:
+    """Accept the clock of this machine, which was refused as implausible."""
+    now_ms = wall_ms()
+    with Authority.at(directory, now_ms, confirmed=True) as authority:
+        authority.save(now_ms)
+    print_line(f"{Moment(now_ms, synchronised=False)} is accepted from now on")
+
+
+def show_doubtful_date() -> None:
+    """Print the date of what was just signed, unless this machine's clock is synchronised.
+
+    Devices rely on it, and in a network without time synchronisation only a person can tell whether it is right.
+    """
+    now = system_moment()
+    if not now.synchronised:
+        print_line(f"dated {now}, by a clock that is not synchronised: check that it is right")
+
+
+def issue(
+    directory: Path,
+    name: str,
+    role: Role,
+    out: Path | None,
+    hosts: Sequence[str],
+    days: float,
+    site: str = "",
+) -> None:
+    """Create an identity folder for a new member."""
+    out = out or Path(f"identity-{site}-{name}" if site else f"identity-{name}")
+    now_ms = wall_ms()
+    with Authority.at(directory, now_ms) as authority:
+        if path_exists(out / KEY_FILE):
+            raise AuthorityUnusable(
+                f"{out} already contains an identity; choose another folder with --out"
+            )
+        authority.equip(out, name, role, now_ms, hosts=hosts, days=days, site=site)
+    print_line(f"{role} {name}: ca.pem, own.pem and own.key in {out}, valid for {days:g} days")
+    show_doubtful_date()
+
+
+def list_members(directory: Path, *, as_json: bool = False) -> None:
+    """Print the members, and how long their certificates are valid."""
+    now_ms = wall_ms()
+    with Authority.at(directory, now_ms) as authority:
+        fleet, members = authority.fleet, authority.members(now_ms)
+    if as_json:
+        rows = [
+            {
+                "name": member.name,
+                "site": member.site,
+                "role": member.role,
+                "expires_ms": member.not_after_ms,
+                "due": member.due(now_ms),
+            }
+            for member in members
+        ]
+        print_json({"fleet": fleet, "members": rows})
+        return
+    print_line(f"fleet {fleet}: {count_of(len(members), 'member')}")
+    for member in members:
+        left_days = (member.not_after_ms - now_ms) / DAY_MS
+        due = ", due for renewal" if member.due(now_ms) else ""
+        print_line(f"  {member.role} {member.full_name}: {left_days:.0f} days left{due}")
+
+
+def renew(
+    directory: Path,
+    names: Sequence[str],
+    out: Path | None,
+    via: str | None,
+    site: str = "",
+    days: float = 0,
+    tell: Tell | None = None,
+) -> None:
+    """Renew certificates and publish them.
+
+    Args:
+        directory: Folder of the authority.
+        names: Members to renew; empty: all whose renewal is due.
+        out: Identity folder of the only member to renew, if it is on this machine; nothing is published then.
+        via: Device through which the certificates are published; None: later.
+        site: The site to which the named devices belong from now on; empty: as before.
+        days: How long the certificates are valid from now on; 0: as before.
+        tell: Publishes through `via`; None: that is a device.
+
+    Raises:
+        ConfigError: `out` is given, and several names.
+        IdentityUnusable: `out` is not a valid identity folder.
+    """
+    if out is not None:
+        _renew_folder(directory, names, out, site, days)
+        return
+    renew_members(directory, names, site, days)
+    _publish_or_explain(directory, via, tell)
+
+
+def renew_members(
+    directory: Path, names: Sequence[str] = (), site: str = "", days: float = 0
+) -> None:
+    """Renew certificates, and the fleet key if that is due, without publishing them; see `renew`.
+
+    Without names these are those of devices: whoever gave a person a certificate decides whether they get another one.
+    """
+    now_ms = wall_ms()
+    with Authority.at(directory, now_ms) as authority:
+        authority.outlive_members(now_ms)
+        members = [each for each in authority.members(now_ms) if each.due(now_ms)]
+        due = [each.full_name for each in members if each.role is Role.DEVICE]
+        renewed = authority.renew_all(names or due, now_ms, site, days)
+        for member in renewed:
+            print_line(f"renewed {member.full_name} for {member.days:g} days")
+        for member in renewed if names else filter(partial(_ends_soon, now_ms), members):
+            if member.role is not Role.DEVICE:
+                ends = time.strftime("%Y-%m-%d", time.gmtime(member.not_after_ms // 1000))
+                print_line(
+                    f"{member.role} {member.name} has a certificate until {ends}: run `flockmq fleet renew "
+                    f"{member.name} --out FOLDER` with its identity folder, since only devices get theirs over the mesh"
+                )
+        if not names and authority.key_due(now_ms):
+            due.append("key")
+            print_line(f"changed the fleet key; it is number {authority.rotate_key(now_ms)} now")
+    if names or due:
+        show_doubtful_date()
+    else:
+        print_line("no renewal is due")
+
+
+def _ends_soon(now_ms: int, member: Issued) -> bool:
+    return expires_soon(member.not_after_ms - now_ms, member.days * DAY_MS)
+
+
+def _renew_folder(directory: Path, names: Sequence[str], out: Path, site: str, days: float) -> None:
+    """Renew the certificate in an identity folder; without a name, only if it is due.
+
+    The authority may have renewed it before, which reaches only devices, so what counts is the one in the folder.
+    """
+    if len(names) > 1:
+        raise ConfigError("--out is the folder of one member; give only one name")
+    now_ms = wall_ms()
+    if names:
+        name = names[0]
+    else:
+        own = Trust(out, system_moment).certificate
+        if not is_due(own.not_after_ms - now_ms, own.not_after_ms - own.not_before_ms):
+            print_line("no renewal is due")
+            return
+        name = own.full_name
+    with Authority.at(directory, now_ms) as authority:
+        renewed = authority.renew(name, now_ms, site, days)
+        share, authority_pem = authority.key_share(renewed, now_ms), authority.pem
+    hide_from_git(out)
+    write_file(out / CERTIFICATE_FILE, renewed.pem.encode())
+    write_file(out / AUTHORITY_FILE, authority_pem)
+    if share:
+        write_file(out / FLEET_KEY_FILE, share, secret=True)
+    print_line(f"renewed {name} for {renewed.days:g} days: own.pem in {out}")
+    show_doubtful_date()
+
+
+def rotate_key(directory: Path, via: str | None, tell: Tell | None = None) -> None:
+    """Change the fleet key and publish it; see `renew`."""
+    now_ms = wall_ms()
+    with Authority.at(directory, now_ms) as authority:
+        number = authority.rotate_key(now_ms)
+    print_line(f"changed the fleet key; it is number {number} now")
+    show_doubtful_date()
+    _publish_or_explain(directory, via, tell)
+
+
+def revoke(directory: Path, name: str, via: str | None, tell: Tell | None = None) -> None:
+    """Revoke all certificates of a member, change the fleet key, and publish both; see `renew`."""
+    now_ms = wall_ms()
+    with Authority.at(directory, now_ms) as authority:
+        has_sites = authority.names_sites
+        is_member = any(name in {each.name, each.full_name} for each in authority.members(now_ms))
+    if via is not None and (has_sites or not is_member):
+        # An older copy of the folder may lack the member, or take an earlier one of this name for it. Within a site
+        # that is mended afterwards, but other sites do not have its certificate.
+        with suppress(NoDevice):  # said when the revocation is published
+            (tell or publish)(directory, via)
+    with Authority.at(directory, wall_ms()) as authority:
+        count = authority.revoke(name, wall_ms())
+    print_line(f"revoked {count_of(count, 'certificate')} of {name}, and changed the fleet key")
+    if has_sites:
+        print_line(
+            "the broker where sites meet refuses it after you run `flockmq fleet backbone` again, and restart it"
+        )
+    show_doubtful_date()
+    _publish_or_explain(directory, via, tell)
+
+
+def publish(directory: Path, via: str) -> str:
+    """Publish the latest certificates, revocations and fleet key. Return who has them now, for people.
+
+    Raises:
+        NoDevice: The device cannot be reached, or belongs to another fleet.
+    """
+    site, others = asyncio.run(_publish(directory, *parse_address(via, TLS_PORT)))
+    if not others:
+        return f"published to the fleet through {via}"
+    return (
+        f"published to site {site} through {via}\nother sites learn of revocations at the broker where they meet; new "
+        "certificates and keys reach them with `flockmq fleet publish --backbone --via BROKER`, or through one of "
+        "their own devices"
+    )
+
+
+def keep(step: Callable[[], None]) -> None:
+    """Renew what is due and publish everything, every KEEP_S until interrupted. Goes on after a problem.
+
+    `step` does that once.
+    """
+    while True:
+        pause_s = KEEP_S
+        try:
+            step()
+        except FlockmqError as error:
+            pause_s = KEEP_RETRY_S
+            sys.stderr.write(f"flockmq fleet keep: {error}; retrying in {pause_s:g} s\n")
+        time.sleep(pause_s)  # the command has nothing else to do, and Ctrl-C ends it
+
+
+def _publish_or_explain(directory: Path, via: str | None, tell: Tell | None) -> None:
+    """Publish through a device, or print how to do it later."""
+    if via is None:
+        print_line(
+            "not published yet: run `flockmq fleet publish --via HOST`, with the address of any running device"
+        )
+    else:
+        print_line((tell or publish)(directory, via))
+
+
+async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
+    """Publish through a device. Return its site, and whether the fleet has others."""
+    now_ms = wall_ms()
+    with temporary_folder() as folder:
+        with Authority.at(directory, now_ms) as authority:
+            every = authority.revocation_list(now_ms)
+            write_identity(
+                folder, authority.pem, *authority.operator_credentials(now_ms, OPERATOR_LIFE)
+            )
+        trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
+        trust.adopt_revocations(every)
+        try:
+            found = await identify_device_of_any_site(Lookup(host, port), trust)
+        except Unanswered as error:
+            raise NoDevice(
+                f"nothing was published through {host}:{port}: {error}; "
+                "`flockmq fleet publish --via HOST` publishes all changes through another device"
+            ) from None
+        site = found.introduction.site
+        tls = FleetTls(trust, found.introduction.device)
+        async with connect(Target(host, port, tls)) as client:
+            await catch_up(directory, partial(_retained, client), site, now_ms)
+            for topic, payload in values_for(directory, [site], now_ms).items():
+                await client.publish(topic, payload, retained=True)
+    with Authority.at(directory, now_ms) as authority:
+        return site, any(each.site not in {"", site} for each in authority.members(now_ms))
+
+
+async def _retained(client: DeviceClient, *filters: str) -> dict[str, bytes]:
+    """Return what a device has retained on these topics."""
+    await client.subscribe(*filters)
+    await client.subscribe(DEVICE_TOPIC)  # its value comes after those
+    values = {}
+    async for message in client.messages:
+        if message.topic == DEVICE_TOPIC:
+            break
+        values[message.topic] = message.payload
+    return values
+
+
+async def catch_up(
+    directory: Path,
+    retained: Callable[..., Awaitable[dict[str, bytes]]],
+    site: str,
+    now_ms: int,
+) -> None:
+    """Bring the authority's record up to date if it is an older copy.
+
+    Args:
+        directory: Folder of the authority.
+        retained: Returns what is retained on some topic filters.
+        site: The site that publishes; "+" for all.
+        now_ms: The time.
+    """
+    found = await retained(f"flock/v1/{site}/revocation/+", f"flock/v1/{site}/fleet-key/+")
+    with Authority.at(directory, now_ms) as authority:
+        is_older = authority.is_older(_pems_in(found))
+    if is_older:
+        print_line(
+            f"{directory} lacked revocations or keys that the devices have, as an older copy does; it is brought up to "
+            "date"
+        )
+    if is_older or site != "+":  # all sites may have ten thousand
+        found |= await retained(f"flock/v1/{site}/certificate/+")
+    with Authority.at(directory, now_ms) as authority:
+        authority.catch_up(_pems_in(found), now_ms)
+
+
+def _pems_in(values: Mapping[str, bytes]) -> list[bytes]:
+    found = []
+    for payload in values.values():
+        with suppress(CertificateInvalid):
+            found.append(pem_in(payload))
+    return found
+
+
+def values_for(directory: Path, sites: Sequence[str], now_ms: int) -> dict[str, bytes]:
+    """Return what the devices of some sites need, by topic."""
+    values = {}
+    with Authority.at(directory, now_ms) as authority:
+        fleet = authority.fleet
+        members: dict[str, list[Issued]] = {}
+        for member in authority.members(now_ms):
+            members.setdefault(member.site, []).append(member)
+        notices = authority.fleet_key_notices(now_ms, sites)
+        for site, notice in zip(sites, notices, strict=True):
+            revoked = authority.revocation_list(now_ms, site)
+            values[revocation_topic(site=site, fleet=fleet)] = pem_payload(revoked)
+            values[fleet_key_topic(site=site, fleet=fleet)] = pem_payload(notice)
+            # Those of people are there for the authority: it can revoke them after an older copy of it was restored.
+            for member in (*members.get("", ()), *members.get(site, ())):
+                topic = certificate_topic(site=site, device=member.name)
+                values[topic] = pem_payload(member.pem.encode(), authority.pem)
+    return values

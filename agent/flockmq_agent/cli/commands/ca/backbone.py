@@ -1,0 +1,258 @@
+"""`flockmq fleet backbone`: prepares the broker where sites meet, and publishes there what all sites need.
+
+`nats.py` has the files for nats-server, `backbone_acl.py` what members may do at either broker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import getpass
+import re
+from contextlib import suppress
+from datetime import timedelta
+from functools import partial
+from shlex import quote
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.cli.arguments import TLS_PORT
+from flockmq_agent.cli.commands.ca.authority import (
+    OPERATOR_LIFE,
+    catch_up,
+    show_doubtful_date,
+    values_for,
+)
+from flockmq_agent.cli.commands.ca.backbone_acl import mosquitto_rules
+from flockmq_agent.cli.commands.ca.nats import CLUSTER_FILE, NODES_MIN, SITES_FILE, nats_files
+from flockmq_agent.cli.commands.ca.preserved_edits import MADE, with_edits
+from flockmq_agent.cli.connection.connect import Target, connect
+from flockmq_agent.cli.connection.fleet_tls import BackboneTls
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.addresses import parse_address
+from flockmq_agent.core.config.paths import temporary_folder
+from flockmq_agent.core.signed_documents.backbone import (
+    AT_ONCE,
+    SAVED_AFTER,
+    retained_at_backbone,
+    save,
+)
+from flockmq_broker.base.errors import AuthorityUnusable
+from flockmq_broker.base.files.secret_file import NewFile, write_files
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.authority.certificate_authority import Authority
+from flockmq_broker.security.identity.certificates import common_name
+from flockmq_broker.security.identity.folder import hide_from_git, write_identity
+from flockmq_broker.security.identity.limits import DAY_MS, LIFE_DAYS
+from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.trust import Trust
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+
+    from flockmq_broker.security.authority.certificate_authority import Issued
+
+__all__ = ["prepare", "publish_to_backbone"]
+
+CONFIGURATION: Final = """\
+# Where the sites of fleet {fleet} meet. Made by `flockmq fleet backbone`; run that again to renew the certificate.
+listener 8883
+cafile {folder}/ca.pem
+certfile {folder}/broker.pem
+keyfile {folder}/broker.key
+crlfile {folder}/revoked.pem
+require_certificate true
+use_identity_as_username true
+acl_file {folder}/acl
+max_queued_messages 0
+persistence true
+persistence_location {folder}/
+autosave_on_changes true
+autosave_interval {changes}
+"""
+SAVED_BEFORE: Final = "autosave_interval 60\n"
+"""How releases 0.2.0 and 0.3.0 configured it."""
+USER: Final = """\
+# If root starts Mosquitto, it runs as this user, who can read these files.
+user {user}
+"""
+
+
+def prepare(
+    directory: Path, hosts: Sequence[str], out: Path, folder: str, *, nats: bool = False
+) -> None:
+    """Write the broker's configuration, certificate and access rules.
+
+    Args:
+        directory: Folder of the authority.
+        hosts: Addresses and names at which gateways reach the broker.
+        out: Folder to create, or to renew.
+        folder: Where the files will be on the broker's machine; empty: in `out`.
+        nats: Whether it is a nats-server at each of the hosts, instead of one Mosquitto.
+
+    Raises:
+        ConfigError: There are two nats-servers, or two at one host.
+    """
+    if nats and 1 < len(hosts) < NODES_MIN:
+        raise ConfigError(
+            "a cluster of two nats-servers stops when one of them does; name one host, or three"
+        )
+    if nats and len(set(hosts)) < len(hosts):
+        raise ConfigError("one host is named twice; each nats-server needs its own")
+    now_ms = wall_ms()
+    with Authority.at(directory, now_ms) as authority:
+        certificate, key = authority.broker_credentials(hosts, now_ms, timedelta(days=LIFE_DAYS))
+        revoked, pem, fleet = authority.revocation_list(now_ms), authority.pem, authority.fleet
+        members, by_name = authority.members(now_ms), authority.known_by_name(now_ms)
+    sites = sorted({each.site for each in members if each.site})
+    try:
+        out.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise AuthorityUnusable(f"{out} cannot be created: {error.strerror}") from None
+    hide_from_git(out)
+    files = {"ca.pem": pem, "broker.pem": certificate}
+    if nats:
+        files |= nats_files(fleet, hosts, sites, out, folder or str(out.resolve()))
+    else:
+        files["revoked.pem"] = revoked
+        files["acl"] = mosquitto_rules({each.name for each in by_name} - {*sites}).encode()
+        files["mosquitto.conf"] = _configuration(fleet, out, folder).encode()
+    files |= _with_edits(out, files)
+    some = [NewFile(out / name, content, name in SECRETS) for name, content in files.items()]
+    write_files([*some, NewFile(out / "broker.key", key, secret=True)])
+    if nats:
+        _show_nats(hosts, sites, out, folder)
+    else:
+        configuration = quote(f"{folder or out}/mosquitto.conf")
+        copied = f"copy them to {folder} on its machine, and " if folder else ""
+        print_line(
+            f"the broker's files are in {out}; {copied}start it with `mosquitto -c {configuration}`"
+        )
+        _name_lookalikes(by_name, sites)
+    show_doubtful_date()
+    nameless = [each.name for each in members if each.role is Role.DEVICE and not each.site]
+    if nameless:
+        print_line(
+            f"{', '.join(nameless[:10])}{' and others' if nameless[10:] else ''}: their certificates name no site, so "
+            "the broker refuses them; run `flockmq fleet renew NAME --site SITE`"
+        )
+
+
+def _name_lookalikes(certificates: Sequence[Issued], sites: Sequence[str]) -> None:
+    """Name the members that Mosquitto cannot tell from operators or a site. Releases up to 0.2.0 made such."""
+    for each in certificates:
+        name = each.name
+        is_other = name in sites or (name == Role.OPERATOR and each.role is not Role.OPERATOR)
+        if is_other and each.pem and not each.site and common_name(each.pem.encode()) == name:
+            print_line(
+                f"Mosquitto gives {each.role} {name} the rights of that name: run `flockmq fleet revoke {name}`, and "
+                "let it join again"
+            )
+
+
+def _show_nats(hosts: Sequence[str], sites: Sequence[str], out: Path, folder: str) -> None:
+    """Say how to start each node, and what a new site needs."""
+    copied = f", which each node needs in {folder}" if folder else ""
+    print_line(f"the files of nats-server are in {out}{copied}; start it with")
+    for number, host in enumerate(hosts, 1):
+        print_line(f"  nats-server -c {folder or out}/node-{number}.conf    # on {host}")
+    print_line(
+        f"it admits: {', '.join(sites) or 'no site yet'}; for a new site, issue a certificate to its first device, run "
+        f"this again, copy {SITES_FILE} to each node, and run `nats-server --signal reload` there"
+    )
+
+
+def _configuration(fleet: str, out: Path, folder: str) -> str:
+    text = CONFIGURATION.format(
+        fleet=fleet, folder=folder or str(out.resolve()), changes=SAVED_AFTER
+    )
+    with suppress(OSError, KeyError):  # this user has no name; KeyError before Python 3.13
+        if not folder:  # on another machine, Mosquitto's own user is likely to own them
+            text += USER.format(user=getpass.getuser())
+    return text
+
+
+def _with_edits(out: Path, files: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return the configurations with what their owner has changed, and copies without that."""
+    found = {}
+    for name, content in files.items():
+        if name == "mosquitto.conf" or name.startswith("node-"):
+            new = content.decode()
+            before = re.sub("autosave_on_changes .*\n.*\n", SAVED_BEFORE, new)
+            found[name] = with_edits(out / name, new, before).encode()
+            found[name + MADE] = content
+            if found[name] != content:
+                print_line(f"your changes in {out / name} are kept")
+    return found
+
+
+SECRETS: Final = frozenset({CLUSTER_FILE, "acl"})
+"""Files that other users must not read, besides the key. Mosquitto will refuse access rules that they can."""
+MARK: Final = "flock/v1/all/published"
+"""Retained at the broker after certificates were published; no site receives it."""
+
+
+class Published:
+    """What `fleet keep` has published. It repeats everything once a day, and at once if the broker has lost it.
+
+    Each site receives all that is published for it, so an hourly repetition would cost as much as its summaries.
+    """
+
+    def __init__(self) -> None:
+        self._values: dict[str, bytes] = {}
+        self._since_ms = 0
+
+    def new_in(
+        self, values: dict[str, bytes], now_ms: int, *, is_empty: bool = False
+    ) -> dict[str, bytes]:
+        """Return what has to be published; everything if the broker is empty."""
+        if is_empty or not 0 <= now_ms - self._since_ms < DAY_MS:
+            self._values, self._since_ms = {}, now_ms
+        return {name: value for name, value in values.items() if self._values.get(name) != value}
+
+    def add(self, values: dict[str, bytes]) -> None:
+        """Take note of what the broker has accepted."""
+        self._values.update(values)
+
+
+def publish_to_backbone(directory: Path, via: str, published: Published | None = None) -> str:
+    """Publish certificates, revocations and shared keys for all sites. Return that in words.
+
+    Args:
+        directory: Folder of the authority.
+        via: The broker.
+        published: What it has already; None: publish everything.
+
+    Raises:
+        NoDevice: The broker cannot be reached.
+    """
+    asyncio.run(_publish(directory, *parse_address(via, TLS_PORT), published or Published()))
+    return f"published to all sites through {via}"
+
+
+async def _publish(directory: Path, host: str, port: int, published: Published) -> None:
+    now_ms = wall_ms()
+    with temporary_folder() as folder:
+        with Authority.at(directory, now_ms) as authority:
+            write_identity(
+                folder, authority.pem, *authority.operator_credentials(now_ms, OPERATOR_LIFE)
+            )
+        trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
+        async with connect(Target(host, port, BackboneTls(trust))) as client:
+            known = await retained_at_backbone(client, MARK)
+            await catch_up(directory, partial(retained_at_backbone, client), "+", now_ms)
+            with Authority.at(directory, now_ms) as authority:
+                sites = sorted({each.site for each in authority.members(now_ms) if each.site})
+            wanted = values_for(directory, sites, now_ms)
+            new = published.new_in(wanted, now_ms, is_empty=MARK not in known)
+            values = [*new.items()]
+            for at in range(0, len(values), AT_ONCE):
+                some = values[at : at + AT_ONCE]
+                await asyncio.gather(
+                    *(client.publish(name, payload, retained=True) for name, payload in some)
+                )
+                published.add(dict(some))
+            if MARK not in known:
+                await client.publish(MARK, b"{}", retained=True)
+            if new:
+                await save(client)

@@ -1,0 +1,278 @@
+"""Names and options of the commands that run devices, or connect to one."""
+# ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; each command imports what it needs when called
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import (
+    LOOPBACK,
+    Json,
+    host_of,
+    number_option,
+    path_option,
+)
+from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_device, run_async
+from flockmq_agent.contract.text.typed_values import expanded
+
+__all__ = ["device_app"]
+
+device_app = typer.Typer(rich_markup_mode=None)
+
+
+@device_app.command()
+def demo(
+    headless: Annotated[
+        bool, typer.Option("--headless", help="Do not show the live table.")
+    ] = False,
+    seconds: Annotated[
+        float | None,
+        number_option(
+            min=1, help="How long to run; by default until Ctrl-C, or 30 s with --headless."
+        ),
+    ] = None,
+    json: Annotated[
+        bool, typer.Option("--json", help="Print the results as one JSON object on the last line.")
+    ] = False,
+    calm: Annotated[bool, typer.Option("--calm", help="Do not inject faults.")] = False,
+    speed: Annotated[
+        float, number_option(min=0.1, max=100, help="Seconds of the traffic trace per second.")
+    ] = 10.0,
+    stages: Annotated[
+        bool,
+        typer.Option("--stages", help="Let three devices share one model, a stage on each."),
+    ] = False,
+    port: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            max=65_000,
+            help="Port of the first device; by default 18831, or the next free one.",
+        ),
+    ] = None,
+) -> None:
+    """Run five devices on this machine as a demonstration."""
+    from flockmq_agent.apps.demo.command import demo as do_demo
+
+    raise typer.Exit(
+        do_demo(
+            headless=headless,
+            seconds=seconds,
+            json_output=json,
+            calm=calm,
+            speed=speed,
+            stages=stages,
+            port=port,
+        )
+    )
+
+
+@device_app.command()
+def run(
+    config: Annotated[Path, path_option(help="Configuration of the device.")] = Path("device.toml"),
+) -> None:
+    """Run a device: its broker, mesh links, sensor and model."""
+    from flockmq_agent.cli.commands.device.serve import run_device
+
+    run_device(config)
+
+
+@device_app.command()
+def detect(
+    photo: Annotated[
+        Path, typer.Argument(parser=expanded, metavar="PHOTO", help="A JPEG or PNG file.")
+    ],
+    config: Annotated[Path, path_option(help="Configuration of the device.")] = Path("device.toml"),
+    sensor: Annotated[
+        str | None, typer.Option(help="Name of the camera, if there are several.")
+    ] = None,
+    out: Annotated[
+        Path | None,
+        path_option("-o", "--out", help="Picture to create, with objects, zones and lines drawn."),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show what a camera's settings find in a photo."""
+    from flockmq_agent.cli.commands.device.detect import detect as do_detect
+
+    do_detect(photo, config, sensor, out, as_json=json)
+
+
+@device_app.command()
+def broker(
+    port: Annotated[
+        int, typer.Option("--port", "-p", min=0, max=65_535, help="Port; 0 picks a free one.")
+    ] = 1883,
+    host: Annotated[str, typer.Option(help="Loopback address to listen on.")] = LOOPBACK,
+    name: Annotated[str, typer.Option(help="Id of this broker in the mesh.")] = "broker",
+    state: Annotated[
+        Path | None,
+        path_option(help="State directory; without one, nothing survives a restart."),
+    ] = None,
+    neighbour: Annotated[
+        list[str] | None,
+        typer.Option(help="Broker to link to, as name=host:port; may be repeated."),
+    ] = None,
+) -> None:
+    """Run only a broker and its links, unencrypted, on loopback."""
+    from flockmq_agent.cli.commands.device.broker_options import check_broker, parse_neighbours
+    from flockmq_agent.cli.commands.device.serve import run_broker
+
+    host = host_of("--host", host, port)
+    check_broker(name, host)
+    run_broker(name, host, port, state, parse_neighbours(name, neighbour or []))
+
+
+@device_app.command()
+def enroll(
+    code: Annotated[
+        list[str],
+        typer.Argument(metavar="CODE", help="The code that `flockmq fleet invite` shows."),
+    ],
+    at: Annotated[
+        str, typer.Option(help="HOST or HOST:PORT of the machine that runs `flockmq fleet invite`.")
+    ],
+    identity: Annotated[Path, path_option(help="Identity folder to create.")] = Path("identity"),
+    config: Annotated[Path, path_option(help="Configuration to create, unless it exists.")] = Path(
+        "device.toml"
+    ),
+) -> None:
+    """Join a fleet with a code from `flockmq fleet invite`."""
+    from flockmq_agent.cli.commands.device.enroll import enroll as do_enroll
+
+    do_enroll(" ".join(code), at, identity, config)
+
+
+@device_app.command()
+@connects_to_device
+def status(
+    connection: ConnectionOptions,
+    json: Json = False,
+    check: Annotated[
+        bool,
+        typer.Option("--check", help="Only list problems; the exit status is 1 if there are any."),
+    ] = False,
+    watch: Annotated[
+        bool, typer.Option("--watch", help="Show devices, links, topics and latencies live.")
+    ] = False,
+    world: Annotated[
+        bool, typer.Option("--world", help="Show all readings, results and objects it knows.")
+    ] = False,
+    sites: Annotated[bool, typer.Option("--sites", help="Show all sites that are joined.")] = False,
+) -> None:
+    """Say whether everything is fine.
+
+    Then shows a device's links, sensors and models.
+    """
+    if check + watch + world + sites > 1:
+        raise typer.BadParameter("use only one of --check, --watch, --world and --sites")
+    target = connection.target()
+    if watch:
+        from flockmq_agent.cli.commands.top.watch import top as do_top
+
+        raise typer.Exit(run_async(do_top(target, as_json=json)))
+    if world:
+        from flockmq_agent.cli.commands.status.world import world as do_world
+
+        run_async(do_world(target, as_json=json))
+        return
+    if sites:
+        from flockmq_agent.cli.commands.status.sites import sites as do_sites
+
+        run_async(do_sites(target, as_json=json))
+        return
+    from flockmq_agent.cli.commands.status.report import status as do_status
+
+    raise typer.Exit(run_async(do_status(target, as_json=json, only_check=check)))
+
+
+@device_app.command()
+@connects_to_device
+def world(
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Show the devices, obstacles, counts and tasks a device knows."""
+    from flockmq_agent.cli.commands.status.world import world as do_world
+
+    run_async(do_world(connection.target(), as_json=json))
+
+
+@device_app.command()
+@connects_to_device
+def sites(
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Show all sites that are joined to this device's site."""
+    from flockmq_agent.cli.commands.status.sites import sites as do_sites
+
+    run_async(do_sites(connection.target(), as_json=json))
+
+
+@device_app.command()
+@connects_to_device
+def teach(
+    label: Annotated[str, typer.Argument(metavar="NAME", help="What the last seconds showed.")],
+    connection: ConnectionOptions,
+    seconds: Annotated[
+        float, number_option(min=0.1, max=60, help="How many seconds ago it began.")
+    ] = 5.0,
+    json: Json = False,
+) -> None:
+    """Teach a device what its last readings showed."""
+    from flockmq_agent.cli.commands.device.labels import teach as do_teach
+
+    run_async(do_teach(connection.target(), label, seconds, as_json=json))
+
+
+@device_app.command()
+@connects_to_device
+def labels(
+    connection: ConnectionOptions,
+    forget: Annotated[
+        str | None, typer.Option(metavar="NAME", help="Forget what the device was taught about it.")
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Show which labels a device knows, and who taught them."""
+    from flockmq_agent.cli.commands.device.labels import forget as do_forget
+    from flockmq_agent.cli.commands.device.labels import labels as do_labels
+
+    target = connection.target()
+    if forget is None:
+        run_async(do_labels(target, as_json=json))
+    else:
+        run_async(do_forget(target, forget, as_json=json))
+
+
+@device_app.command()
+@connects_to_device
+def top(
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Show devices, links, busiest topics and latencies live."""
+    from flockmq_agent.cli.commands.top.watch import top as show_top
+
+    raise typer.Exit(run_async(show_top(connection.target(), as_json=json)))
+
+
+@device_app.command()
+@connects_to_device
+def remove(
+    name: Annotated[
+        str, typer.Argument(metavar="NAME", help="Id of the device that will not return.")
+    ],
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """Forget a device that will not return.
+
+    Deletes what the fleet retains of it; one that still runs publishes that again.
+    If the fleet has identities, also use `flockmq fleet revoke`.
+    """
+    from flockmq_agent.cli.commands.device.remove import remove as do_remove
+
+    run_async(do_remove(connection.target(), name, as_json=json))

@@ -1,0 +1,138 @@
+"""`flockmq model teach` and `flockmq model labels`: teach a device what its readings show, and list that."""
+
+from __future__ import annotations
+
+import asyncio
+import getpass
+import time
+import uuid
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from rich.table import Table
+
+from flockmq_agent.cli.connection.connect import connect
+from flockmq_agent.cli.output.progress import waiting
+from flockmq_agent.cli.output.tables import console_for_tables, escaped
+from flockmq_agent.cli.output.text import count_of, print_json, print_line
+from flockmq_agent.contract.errors import NoDevice, NotTaught
+from flockmq_agent.contract.local_topics import LABELS_TOPIC, TAUGHT_TOPIC, TEACH_TOPIC
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from flockmq_agent.cli.connection.connect import Target
+
+__all__ = ["forget", "labels", "teach"]
+
+WAIT_S: Final = 10.0
+"""A device writes the examples to its disk before it answers."""
+
+
+async def teach(target: Target, label: str, seconds: float, *, as_json: bool) -> None:
+    """Teach a device what the last seconds showed.
+
+    Raises:
+        NotTaught: It cannot learn that now.
+        NoDevice: No device answers.
+    """
+    by = target.login.name if target.login is not None else _person()
+    answer = await _ask(target, {"label": label, "seconds": seconds, "by": by})
+    if as_json:
+        print_json(answer)
+    else:
+        learnt = count_of(answer["examples"], "example")
+        print_line(f"{answer['label']}: learnt from {learnt} of the last {seconds:g} s")
+
+
+async def forget(target: Target, label: str, *, as_json: bool) -> None:
+    """Let a device forget what it was taught about a label. Raises as `teach`."""
+    answer = await _ask(target, {"label": label, "forget": True})
+    if as_json:
+        print_json(answer)
+    else:
+        print_line(f"{answer['label']}: {count_of(answer['examples'], 'example')} forgotten")
+
+
+async def labels(target: Target, *, as_json: bool) -> None:
+    """Print which labels a device knows, and who taught them. Raises NoDevice."""
+    report: dict[str, Any] | None = None
+    async with connect(target) as client:
+        await client.subscribe(LABELS_TOPIC)
+        with suppress(TimeoutError), waiting(f"waiting for {target}"):
+            async with asyncio.timeout(WAIT_S):
+                async for message in client.messages:
+                    report = msgspec.json.decode(message.payload)
+                    break
+    if report is None or "labels" not in report:  # releases before 0.3.0 send nothing
+        raise NoDevice(f"{target} learns no labels; add [learn] to its device.toml")
+    if as_json:
+        print_json(report)
+    else:
+        _render(report, console_for_tables())
+
+
+def _render(report: dict[str, Any], console: Console) -> None:
+    table = Table("label", "taught here by", "examples", "recognised", "other teachers")
+    table.box, table.pad_edge = None, False
+    for each in report["labels"]:
+        lessons: dict[str, None] = {}
+        for lesson in each["lessons"]:
+            day = time.strftime("%Y-%m-%d", time.localtime(lesson["at_ms"] / 1000))
+            lessons[f"{lesson['by'] or 'somebody'} on {day}"] = None
+        others = [*(["the model's maker"] if each["maker"] else []), *each["devices"]]
+        tested = f"{each['recognised']} of {each['tested']}" if each["tested"] else ""
+        table.add_row(
+            escaped(each["label"]),
+            escaped(", ".join(lessons)),
+            str(each["examples"] or ""),
+            tested,
+            escaped(", ".join(others)),
+        )
+    version = report["version"]
+    if report["labels"]:
+        console.print(table)
+    else:
+        console.print("nobody has taught a label yet; `flockmq model teach NAME` does")
+    if report["problem"]:
+        named = report["model"] if version is None else f"{report['model']} {version}"
+        console.print(f"[yellow]{escaped(named)}: {escaped(report['problem'])}[/yellow]")
+    if report["unfit"]:
+        console.print(
+            f"[yellow]the examples of {escaped(', '.join(report['unfit']))} do not fit this model; "
+            "`flockmq model labels --forget NAME` deletes them[/yellow]"
+        )
+    for device, reason in report["ignored"].items():
+        console.print(
+            f"[yellow]the lesson of {escaped(device)} does not count: {escaped(reason)}[/yellow]"
+        )
+
+
+async def _ask(target: Target, request: dict[str, Any]) -> dict[str, Any]:
+    """Send a request, and return the answer. Raises NotTaught, NoDevice."""
+    request["id"] = uuid.uuid4().hex
+    async with connect(target) as client:
+        await client.subscribe(TAUGHT_TOPIC)
+        # At QoS 0, since a device with a full disk acknowledges nothing, but answers.
+        await client.send(TEACH_TOPIC, msgspec.json.encode(request), 0, retained=False)
+        with suppress(TimeoutError), waiting(f"waiting for {target}"):
+            async with asyncio.timeout(WAIT_S):
+                async for message in client.messages:
+                    answer: dict[str, Any] = msgspec.json.decode(message.payload)
+                    if message.retained or answer.get("id", request["id"]) != request["id"]:
+                        continue  # to somebody else
+                    if answer["problem"]:
+                        raise NotTaught(answer["problem"])
+                    return answer
+    raise NoDevice(
+        f"the broker on {target} does not answer; choose a device started by `flockmq run` with --host and --port"
+    )
+
+
+def _person() -> str:
+    """Return the name of this user."""
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):
+        return ""

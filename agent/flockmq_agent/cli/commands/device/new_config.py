@@ -1,0 +1,96 @@
+"""Writes the device.toml of a device that has just got its identity, and says how to start it.
+
+An existing file is never changed: the lines that it lacks are printed instead.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import tomllib
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.cli.commands.device.systemd import how_to_start
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.paths import path_exists
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.files.secret_file import write_file
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+__all__ = ["configure"]
+
+PAGE: Final = "[http]\n"
+"""The device's page, for browsers on the same machine."""
+
+
+def configure(
+    name: str, site: str, seeds: Sequence[str], identity: Path, config: Path, backbone: str = ""
+) -> None:
+    """Create device.toml for a new device, or print what an existing one lacks.
+
+    Args:
+        name: The device's id.
+        site: Its site.
+        seeds: `host:port` of devices that it can link to, beside those that it finds by mDNS.
+        identity: Its identity folder.
+        config: The file.
+        backbone: Address of the broker where sites meet, if it is a gateway.
+    """
+    where = identity.absolute()
+    with contextlib.suppress(ValueError):  # outside the folder of device.toml: keep the full path
+        where = where.relative_to(config.absolute().parent)
+    tables = _tables(name, site, seeds, where)
+    if backbone:
+        tables["bridge"] = (
+            f'[[bridge]]\nname = "backbone"\nhost = {json.dumps(backbone)}\nsites = true\n'
+        )
+    if not path_exists(config):
+        _create(config, "\n".join([*tables.values(), PAGE]))
+    elif missing := _missing_tables(config, tables, identity):
+        print_line(
+            f"{config} already exists and was not changed. Add these lines to it, and remove other values of the same "
+            f"keys; without them the device does not join, or is not encrypted:\n\n{missing}"
+        )
+    print_line(f"start it with {how_to_start(config)}")
+
+
+def _create(config: Path, text: str) -> None:
+    """Write device.toml, or print it if that fails: the device has joined, and its code works only once."""
+    try:
+        write_file(config, text.encode())
+    except SecretUnusable as error:
+        print_line(f"{error}. Create it with these lines:\n\n{text}")
+
+
+def _tables(name: str, site: str, seeds: Sequence[str], identity: Path) -> dict[str, str]:
+    """Return the tables of this device's device.toml; JSON strings and lists of strings are valid TOML."""
+    known = f"seeds = {json.dumps(seeds)}\n" if seeds else ""
+    return {
+        "": f"device = {json.dumps(name)}\nsite = {json.dumps(site)}\n",
+        "tls": f"[tls]\nidentity = {json.dumps(str(identity))}\n",
+        "discovery": f"[discovery]\nmdns = true\n{known}",
+    }
+
+
+def _missing_tables(config: Path, tables: Mapping[str, str], identity: Path) -> str:
+    """Return the tables that an existing device.toml lacks, or has with other values."""
+    try:
+        there = load(config)
+    except ConfigError as error:
+        print_line(f"{config} cannot be used: {error}")
+        return "\n".join(tables.values())
+    wanted = tomllib.loads(tables[""])
+    matches = {
+        "": (there.device, there.site) == (wanted["device"], wanted["site"]),
+        "tls": there.tls is not None and Path(there.tls.identity).resolve() == identity.resolve(),
+        "discovery": bool(
+            there.neighbour or there.hub or there.discovery.seeds or there.discovery.mdns
+        ),
+        "bridge": any(bridge.sites for bridge in there.bridge),
+    }
+    return "\n".join(text for name, text in tables.items() if not matches[name])

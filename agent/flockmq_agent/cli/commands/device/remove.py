@@ -1,0 +1,73 @@
+"""`flockmq fleet remove`: asks a device to delete what is retained of a device that will not return.
+
+`flockmq_agent/fleet/telemetry/removal.py` decides which topics those are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.cli.connection.connect import connect
+from flockmq_agent.cli.output.progress import waiting
+from flockmq_agent.cli.output.text import count_of, print_json, print_line
+from flockmq_agent.contract.errors import ConfigError, NoDevice
+from flockmq_agent.contract.local_topics import REMOVE_TOPIC, REMOVED_TOPIC
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from flockmq_agent.cli.connection.connect import Target
+
+__all__ = ["remove"]
+
+WAIT_S: Final = 10.0
+"""A device answers in its next event loop turn, which takes a tenth of a second under load, or seconds on a processor
+that others use."""
+
+
+class Removed(msgspec.Struct):
+    """The device's answer."""
+
+    device: str
+    topics: int
+    alive: bool
+
+
+async def remove(target: Target, name: str, *, as_json: bool = False) -> None:
+    """Ask a device to delete the topics, and print the result.
+
+    Raises:
+        ConfigError: `name` is not a valid id.
+        NoDevice: No device answers.
+    """
+    if not is_id(name):
+        raise ConfigError(f"{name!r} is not a valid device id; use 1 to 32 of a-z, 0-9 and -")
+    removed = await _request_removal(target, name)
+    if as_json:
+        print_json(removed)
+    elif removed.alive:
+        print_line(f"{name} is still running and will publish its links again; switch it off first")
+    elif removed.topics:
+        print_line(f"{name} is removed: {count_of(removed.topics, 'retained topic')} deleted")
+    else:
+        print_line(f"nothing is retained of {name}")
+
+
+async def _request_removal(target: Target, name: str) -> Removed:
+    async with connect(target) as client:
+        await client.subscribe(REMOVED_TOPIC)
+        await client.publish(REMOVE_TOPIC, name.encode())
+        with suppress(TimeoutError, ValueError), waiting(f"waiting for {target}"):
+            async with asyncio.timeout(WAIT_S):
+                async for message in client.messages:
+                    if message.retained:
+                        continue  # the answer to an earlier request
+                    removed = msgspec.json.decode(message.payload, type=Removed)
+                    if removed.device == name:
+                        return removed
+    raise NoDevice(
+        f"the broker on {target} does not answer; choose a device started by `flockmq run` with --host and --port"
+    )

@@ -1,0 +1,27 @@
+"""Name and options of `flockmq doctor`."""
+# ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; the command imports what it needs when called
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import Json, path_option
+
+__all__ = ["doctor_app"]
+
+doctor_app = typer.Typer(rich_markup_mode=None)
+
+
+@doctor_app.command()
+def doctor(
+    config: Annotated[
+        Path | None,
+        path_option(help="Configuration to check; by default device.toml, if there is one."),
+    ] = None,
+    json: Json = False,
+) -> None:
+    """Check this machine and device.toml, and suggest remedies."""
+    from flockmq_agent.cli.commands.doctor.checks import doctor as do_doctor
+
+    raise typer.Exit(do_doctor(config, as_json=json))

@@ -1,0 +1,144 @@
+"""`flockmq doctor`: checks this machine, and suggests how to correct problems.
+
+Only a problem that keeps a device from running is `missing`, and makes the command fail.
+"""
+
+from __future__ import annotations
+
+import platform
+import shutil
+import struct
+import sys
+from collections import Counter
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from rich.markup import escape
+
+from flockmq_agent.cli.commands.doctor.device_toml import check_device_toml
+from flockmq_agent.cli.commands.doctor.finding import Finding, check_port
+from flockmq_agent.cli.output.tables import console_for_tables
+from flockmq_agent.cli.output.text import count_of, print_json
+from flockmq_agent.contract.text.typed_values import exists
+from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
+from flockmq_agent.inference.engine.runtimes import edgetpu, onnx, tflite
+from flockmq_broker.base.runtime.machine_code import is_compiled
+from flockmq_broker.base.runtime.wall_clock import is_synchronised
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["doctor", "findings"]
+
+USUAL_CONFIG: Final = Path("device.toml")
+_WORST_FIRST: Final = ("missing", "warn", "ok")
+
+
+def doctor(config_path: Path | None, *, as_json: bool = False) -> int:
+    """Print a summary and all findings, the worst first; return the exit status."""
+    if config_path is None and exists(USUAL_CONFIG):
+        config_path = USUAL_CONFIG
+    found = list(findings(config_path))
+    status = int(any(finding.state == "missing" for finding in found))
+    if as_json:
+        print_json({"findings": [finding._asdict() for finding in found]})
+        return status
+    console = console_for_tables()
+    colours = {"ok": "green", "warn": "yellow", "missing": "red"}
+    console.print(_summary(found))
+    for finding in sorted(found, key=lambda each: _WORST_FIRST.index(each.state)):
+        colour = colours[finding.state]
+        console.print(f"[{colour}]{finding.state:>7}[/{colour}]  {escape(finding.what)}")
+        if finding.advice:
+            console.print(f"         {escape(finding.advice)}")
+    return status
+
+
+def _summary(found: list[Finding]) -> str:
+    """Return in one line whether a device can run here."""
+    states = Counter(finding.state for finding in found)
+    warnings = f", with {count_of(states['warn'], 'warning')}" if states["warn"] else ""
+    if states["missing"]:
+        return f"[bold red]A device cannot work here: {count_of(states['missing'], 'problem')}[/]{warnings}"
+    return f"[bold green]A device can work here[/]{warnings}"
+
+
+def findings(config_path: Path | None) -> Iterator[Finding]:
+    """Run all checks, the most fundamental first."""
+    yield from _python()
+    yield _message_path()
+    yield from _runtimes()
+    yield _edge_tpu()
+    yield _clock()
+    yield _mosquitto()
+    if config_path is None:
+        yield check_port("127.0.0.1", 1883)
+    else:
+        yield from check_device_toml(config_path)
+
+
+def _python() -> Iterator[Finding]:
+    version = platform.python_version()
+    good = (3, 11) <= sys.version_info[:2] <= (3, 14)
+    advice = "" if good else "use Python 3.11 to 3.14"
+    yield Finding("ok" if good else "missing", f"Python {version}", advice)
+    bits = struct.calcsize("P") * 8
+    advice = "" if bits == 64 else "LiteRT has no 32-bit wheel: use 64-bit Raspberry Pi OS"
+    yield Finding(
+        "ok" if bits == 64 else "warn", f"{platform.machine()}, {bits}-bit Python", advice
+    )
+
+
+def _message_path() -> Finding:
+    if is_compiled():
+        return Finding("ok", "broker and mesh run as machine code")
+    return Finding(
+        "ok", "broker and mesh run as plain Python; docs/raspberry-pi.md has the faster build"
+    )
+
+
+def _runtimes() -> Iterator[Finding]:
+    try:
+        yield Finding("ok", f"TFLite runtime: {tflite.find_runtime().name}")
+    except RuntimeUnavailable as error:
+        advice = (
+            "pip install ai-edge-litert (64-bit), or tflite-runtime with numpy<2 on Python 3.11"
+        )
+        yield Finding("warn", f"no inference: {error.reason}", advice)
+    if onnx.is_installed():
+        yield Finding("ok", "ONNX Runtime is installed")
+    else:
+        yield Finding(
+            "warn",
+            "no ONNX Runtime, so ONNX models cannot run",
+            "pip install onnxruntime (64-bit)",
+        )
+
+
+def _edge_tpu() -> Finding:
+    where = edgetpu.plugged_in()
+    problem = edgetpu.library_problem() if where else ""
+    if problem:
+        advice = "install libedgetpu1-std 16.0tf2.19.1 or later: see docs/raspberry-pi.md"
+        return Finding("warn", f"Edge TPU: {where}, but {problem}", advice)
+    if where:
+        return Finding("ok", f"Edge TPU: {where}, with libedgetpu")
+    return Finding("ok", "no Edge TPU; models run on the processor")
+
+
+def _clock() -> Finding:
+    if is_synchronised():
+        return Finding("ok", "the clock is synchronised")
+    return Finding(
+        "warn",
+        "the clock is not synchronised",
+        "install chrony or systemd-timesyncd; until then certificates and models expire by this clock",
+    )
+
+
+def _mosquitto() -> Finding:
+    if shutil.which("mosquitto_sub"):
+        return Finding("ok", "mosquitto_sub and mosquitto_pub are installed")
+    return Finding(
+        "warn", "no mosquitto_sub", "apt install mosquitto-clients, or use `flockmq sub`"
+    )

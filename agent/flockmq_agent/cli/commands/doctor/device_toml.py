@@ -1,0 +1,298 @@
+"""Checks a device.toml for `flockmq doctor`: whether everything that it refers to exists and can be used.
+
+The checks use the same code as a starting device, but start nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, Literal
+
+from flockmq_agent.cli.arguments import LOOPBACK
+from flockmq_agent.cli.commands.doctor.finding import Finding, check_port
+from flockmq_agent.cli.commands.doctor.state_folder import check_state_folder
+from flockmq_agent.cli.commands.status.report import fetch_report
+from flockmq_agent.cli.connection.connect import Target
+from flockmq_agent.cli.output.problem_text import headline
+from flockmq_agent.cli.output.text import printable
+from flockmq_agent.contract.errors import AgentError, ConfigError, NoDevice
+from flockmq_agent.contract.payloads.problem import FAILING
+from flockmq_agent.core.config.addresses import is_loopback
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.config.factories import FactoryFailed, call_factory
+from flockmq_agent.core.interfaces.features import INSTEAD, Features
+from flockmq_agent.core.interfaces.sensor import ChecksModel, Sensor
+from flockmq_agent.core.problems.report_problems import report_problems
+from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
+from flockmq_broker.base.errors import (
+    IdentityUnusable,
+    PluginUnusable,
+    SecretUnusable,
+    UsersUnusable,
+)
+from flockmq_broker.bridge.client.tls import foreign_context
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.identity.member import Standing
+from flockmq_broker.security.trust import Trust
+from flockmq_broker.security.users.users_file import read_users
+from flockmq_broker.services.credentials import system_moment
+from flockmq_broker.services.discovery.mdns import own_addresses
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.reports.fields import DeviceReport, TogetherStatus
+
+__all__ = ["check_device_toml"]
+
+MDNS_GROUP: Final = "224.0.0.251"
+
+
+def check_device_toml(path: Path) -> Iterator[Finding]:
+    """Check everything that a device.toml refers to."""
+    try:
+        config = load(path)
+    except ConfigError as error:
+        yield Finding("missing", str(error))
+        return
+    yield Finding("ok", f"{path}: device {config.device} of site {config.site}")
+    report = _fetch_own_report(config)
+    is_running = report is not None
+    if report is not None:
+        yield from _check_running(report)
+    else:
+        ports = [check_port(host, port) for host, port in config.listeners().values()]
+        is_running = any(port.state != "ok" for port in ports)  # perhaps: it may require a login
+        yield from ports
+        if config.ask is not None and config.ask.privacy is not None:
+            problem = config.ask.privacy.problem
+            if problem:
+                yield Finding("warn", "no other device will help with inference", problem)
+    if config.tls is not None:
+        yield _check_identity(config.device, Path(config.tls.identity))
+        if config.http is not None and config.http.operator:
+            yield _check_operator(Path(config.http.operator), Path(config.tls.identity))
+    if config.users is not None:
+        yield from _check_users(config)
+    if config.broker.plugins:
+        yield _check_plugins(config.broker.plugins)
+    for sensor in config.sensors:
+        what = f"sensor {sensor.name}".rstrip()
+        try:
+            yield _check_factory(what, sensor.factory, config.device, sensor.options, Sensor)
+        except FactoryFailed as error:
+            if not is_running:
+                yield Finding("missing", f"{what}: {error}")
+                continue
+            advice = "if the running device uses its camera or port, stop that to check the sensor"
+            yield Finding("warn", f"{what} cannot be checked now: {error}", advice)
+    if config.model is not None:
+        model = config.model
+        try:
+            yield _check_factory("features", model.features, config.device, model.options, Features)
+        except FactoryFailed as error:
+            yield Finding("missing", f"features: {error}")
+        yield check_models(model.directory)
+    yield from _check_neighbourhood(config)
+    yield from check_state_folder(Path(config.state))
+    for rule in config.rule:
+        if rule.ca_file is not None:
+            try:
+                foreign_context(Path(rule.ca_file), None, None)
+            except SecretUnusable as error:
+                yield Finding("missing", f"rule {rule.name}: {error}")
+    checks: list[tuple[str, Callable[[], object]]] = []
+    checks += [(f"hub {hub.host}", hub.at) for hub in config.hub]
+    checks += [(f"bridge {b.name}", functools.partial(b.at, config.site)) for b in config.bridge]
+    for what, make in checks:
+        yield _check_secrets(what, make)
+
+
+def _fetch_own_report(config: Config) -> DeviceReport | None:
+    """Return the report of this device; None if it is not running, or requires a login."""
+    host = config.broker.host if is_loopback(config.broker.host) else LOOPBACK
+    if not config.broker.port:  # 0: the device picks a free port, so it cannot be found
+        return None
+    try:
+        report, _ = asyncio.run(fetch_report(Target(host, config.broker.port)))
+    except NoDevice:
+        return None
+    return report if report.device == config.device else None
+
+
+def _check_running(report: DeviceReport) -> Iterator[Finding]:
+    """List the problems that the running device knows, and who helps it."""
+    yield Finding("ok", f"{report.device} is running, up {report.uptime_s:.0f} s")
+    for problem in report_problems(report):
+        state: Literal["missing", "warn"] = "missing" if problem.level == FAILING else "warn"
+        yield Finding(state, headline(problem).plain, printable(f"{problem.why}; {problem.do}"))
+    if report.together is not None:
+        yield from _check_together(report.together)
+
+
+def _check_together(together: TogetherStatus) -> Iterator[Finding]:
+    """Check who helps the running device with inference."""
+    for name, wanted in together.asks.items():
+        if wanted.why_not:
+            state: Literal["ok", "warn"] = "ok" if wanted.devices else "warn"
+            yield Finding(state, f"nobody helps with {name}", printable(wanted.why_not))
+        else:
+            yield Finding("ok", f"{', '.join(wanted.devices)} can help with {name}")
+    for device, helper in together.helpers.items():
+        if helper.left_alone_s:
+            what = f"{device} is not asked for {helper.left_alone_s} s"
+            yield Finding("warn", what, printable(helper.reason))
+
+
+def _check_identity(device: str, folder: Path) -> Finding:
+    try:
+        found = Trust(folder, system_moment).statistics()
+    except (IdentityUnusable, SecretUnusable) as error:
+        return Finding("missing", f"identity: {error}")
+    what = (
+        f"identity: {found.role} {found.name} of fleet {found.fleet}, certificate {found.standing}, "
+        f"{found.days_left:.0f} days left"
+    )
+    if found.name != device or found.role != "device":
+        return Finding(
+            "missing",
+            what,
+            f"this device is {device}; get an identity for it with `flockmq fleet enroll`",
+        )
+    if found.standing in {Standing.REVOKED, Standing.EXPIRED}:
+        advice = f"other devices refuse it: delete {folder}, and run `flockmq fleet enroll` with a new code"
+        return Finding("warn", what, advice)
+    if found.expiring or found.standing != Standing.GOOD:
+        return Finding("warn", what, "; ".join(found.expiring) or "set this device's clock")
+    return Finding("ok", what)
+
+
+def _check_operator(folder: Path, device_folder: Path) -> Finding:
+    """Check the identity with which the page rolls models back. A device also runs without it."""
+    advice = "until then the device's page cannot roll models back"
+    try:
+        trust = Trust(device_folder, system_moment)
+        certificate = OperatorIdentity(folder, device_folder, trust).check()
+    except (IdentityUnusable, SecretUnusable) as error:
+        return Finding("warn", f"operator in [http]: {error}", advice)
+    days_left = (certificate.not_after_ms - trust.moment().now_ms) / DAY_MS
+    what = f"operator in [http]: {certificate.identity.name}, {days_left:.0f} days left"
+    return Finding("ok", what)
+
+
+def _check_users(config: Config) -> Iterator[Finding]:
+    assert config.users is not None
+    try:
+        users = read_users(Path(config.users.file))
+    except UsersUnusable as error:
+        yield Finding("missing", f"users: {error}")
+        return
+    closed = not users and config.users.anonymous == "refused"
+    advice = (
+        "no client can connect until you add a user with `flockmq user add NAME`" if closed else ""
+    )
+    what = f"users: {len(users)} with a password; clients without a name: {config.users.anonymous}"
+    yield Finding("warn" if closed else "ok", what, advice)
+    if not is_loopback(config.broker.host):
+        yield Finding(
+            "warn",
+            f"passwords travel unencrypted to {config.broker.host}",
+            "anyone on that network can read them: listen on 127.0.0.1, and let remote clients connect with [tls]",
+        )
+
+
+def _check_plugins(plugins: dict[str, dict[str, Any]]) -> Finding:
+    from flockmq_broker.server.admission.plugins import check_plugins  # noqa: PLC0415 - amqtt takes long to import
+
+    try:
+        check_plugins(plugins)
+    except PluginUnusable as error:
+        return Finding("missing", f"plugin {error}")
+    return Finding("ok", f"plugins: {', '.join(plugins)}")
+
+
+def _check_factory(
+    what: str, factory: str, device: str, options: dict[str, Any], kind: type[object]
+) -> Finding:
+    """Check that a factory returns an object of the right kind, and the model of a sensor that has one.
+
+    Raises:
+        FactoryFailed: It raised an exception, perhaps since another program uses what it opens.
+    """
+    try:
+        instead = INSTEAD if kind is Features else {}
+        made = call_factory(factory, device, options, kind, instead)
+        if isinstance(made, ChecksModel):
+            asyncio.run(made.check_model())
+    except FactoryFailed:
+        raise
+    except AgentError as error:
+        return Finding("missing", f"{what}: {error}")
+    return Finding("ok", f"{what}: {factory}")
+
+
+def check_models(directory: str | None) -> Finding:
+    """Check the packages in a folder of models; None: those that ship with flockmq."""
+    try:
+        files = PackageFolder(directory)
+    except AgentError as error:
+        return Finding("missing", f"models: {error}")
+    names = sorted(f"{package.draft.name} {package.draft.version}" for package in files.packages)
+    what = f"models: {', '.join(names) or 'none here'}"
+    if files.problems:
+        return Finding("warn", what, "; ".join(files.problems))
+    return Finding("ok", what)
+
+
+def _check_secrets(what: str, make: Callable[[], object]) -> Finding:
+    try:
+        make()
+    except SecretUnusable as error:
+        return Finding("missing", f"{what}: {error}")
+    return Finding("ok", f"{what}: its secrets are readable only by this user")
+
+
+def _check_neighbourhood(config: Config) -> Iterator[Finding]:
+    configured, seeds = len(config.neighbour), len(config.discovery.seeds)
+    mdns = config.discovery.mdns
+    sources = f"{configured} configured, {seeds} seeds, mDNS {'on' if mdns else 'off'}"
+    yield Finding("ok", f"topology {config.kind}: {sources}")
+    own = {port: key for key, (_, port) in config.listeners().items()}
+    for each in config.neighbour:
+        if is_loopback(each.host) and (each.port or config.links_port) in own:
+            key = own[each.port or config.links_port]
+            yield Finding(
+                "warn",
+                f"[[neighbour]] {each.name} is this device itself ({key})",
+                "correct its port",
+            )
+    if not mdns:
+        return
+    host = config.broker.host if config.tls is None else config.tls.host
+    try:
+        addresses = asyncio.run(own_addresses(host))
+        for address in addresses:
+            _try_multicast(address)
+    except (OSError, ValueError) as error:
+        yield Finding(
+            "warn",
+            f"mDNS cannot be used on {host}: {error}",
+            "set seeds in [discovery]; in a container, use the host's network",
+        )
+    else:
+        yield Finding("ok", f"mDNS can be sent from {', '.join(addresses)}")
+
+
+def _try_multicast(address: str) -> None:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        here = socket.inet_aton(address)
+        probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, here)
+        probe.setsockopt(
+            socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, socket.inet_aton(MDNS_GROUP) + here
+        )
+        probe.sendto(b"", (MDNS_GROUP, 9))

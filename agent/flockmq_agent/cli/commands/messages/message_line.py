@@ -1,0 +1,99 @@
+"""A message as one line of JSON: what `flockmq sub --json` prints, and what a recording consists of."""
+
+from __future__ import annotations
+
+from base64 import b64decode, b64encode
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import msgspec
+
+from flockmq_agent.contract.limits import AT_MS_MAX
+from flockmq_broker.mqtt import properties as of_mqtt
+from flockmq_broker.mqtt.limits import PROPERTIES_BYTES_MAX
+from flockmq_broker.mqtt.packets import string_field
+
+if TYPE_CHECKING:
+    import aiomqtt
+
+__all__ = ["MessageLine", "MessageProperties", "encoded", "line_of"]
+
+Text = Annotated[str, msgspec.Meta(max_length=PROPERTIES_BYTES_MAX - 3)]
+"""A text that fits in a property."""
+
+
+class MessageProperties(msgspec.Struct, omit_defaults=True):
+    """The properties of MQTT 5 that belong to a message. `correlation_data` is base64 in JSON."""
+
+    payload_format: Annotated[int, msgspec.Meta(ge=0, le=1)] | None = None
+    expiry_s: Annotated[int, msgspec.Meta(ge=0, lt=2**32)] | None = None
+    content_type: Text | None = None
+    response_topic: Text | None = None
+    correlation_data: bytes | None = None
+    user: list[tuple[Text, Text]] = []
+
+
+class MessageLine(msgspec.Struct, omit_defaults=True):
+    """A message with the time when it was received."""
+
+    at_ms: Annotated[int, msgspec.Meta(ge=0, le=AT_MS_MAX)]
+    topic: str
+    payload: str
+    qos: Annotated[int, msgspec.Meta(ge=0, le=2)]
+    retained: bool
+    encoding: Literal["utf-8", "base64"] = "utf-8"
+    """Of the payload. Only those that are not UTF-8 text are base64."""
+    properties: MessageProperties | None = None
+
+    def content(self) -> bytes:
+        """Return the payload. Raises `ValueError` if it is not the base64 that it claims to be."""
+        if self.encoding == "base64":
+            return b64decode(self.payload, validate=True)
+        return self.payload.encode()
+
+
+_NAMES: Final = {
+    "payload_format": (of_mqtt.PAYLOAD_FORMAT, "PayloadFormatIndicator"),
+    "expiry_s": (of_mqtt.MESSAGE_EXPIRY, "MessageExpiryInterval"),
+    "content_type": (of_mqtt.CONTENT_TYPE, "ContentType"),
+    "response_topic": (of_mqtt.RESPONSE_TOPIC, "ResponseTopic"),
+    "correlation_data": (of_mqtt.CORRELATION_DATA, "CorrelationData"),
+    "user": (of_mqtt.USER_PROPERTY, "UserProperty"),
+}
+"""By field of `MessageProperties`: its identifier in MQTT, and paho's name."""
+
+
+def encoded(properties: MessageProperties | None) -> bytes:
+    """Return the properties of a message, if any, as they follow its topic in a packet."""
+    properties = properties or MessageProperties()
+    given = [(number, getattr(properties, field)) for field, (number, _) in _NAMES.items()]
+    single = [(number, value) for number, value in given[:-1] if value is not None]
+    block, _ = of_mqtt.take_block(of_mqtt.encode_properties(single), 0)
+    for name, value in properties.user:
+        block += bytes((of_mqtt.USER_PROPERTY,)) + string_field(name) + string_field(value)
+    return of_mqtt.with_length(block)
+
+
+def line_of(message: aiomqtt.Message, at_ms: int) -> bytes:
+    """Return a message as JSON, without a line end."""
+    payload = bytes(message.payload)
+    encoding: Literal["utf-8", "base64"] = "utf-8"
+    try:
+        text = payload.decode()
+    except UnicodeDecodeError:
+        text, encoding = b64encode(payload).decode(), "base64"
+    found = {
+        field: getattr(message.properties, name)
+        for field, (_, name) in _NAMES.items()
+        if hasattr(message.properties, name)
+    }
+    return msgspec.json.encode(
+        MessageLine(
+            at_ms,
+            str(message.topic),
+            text,
+            message.qos,
+            message.retain,
+            encoding,
+            MessageProperties(**found) if found else None,
+        )
+    )

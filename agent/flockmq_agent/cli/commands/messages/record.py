@@ -1,0 +1,89 @@
+"""`flockmq messages record`: saves messages with their timing.
+
+Each message is written when it is read, so a killed program loses only those of the last moment. Times follow the clock
+that never jumps. Of a device of release 0.1.0, only values from before the recording have the retained flag.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, BinaryIO
+
+from flockmq_agent.cli.commands.messages.message_line import line_of
+from flockmq_agent.cli.commands.messages.recording import HEADER
+from flockmq_agent.cli.connection.connect import listen
+from flockmq_agent.cli.output.progress import waiting
+from flockmq_agent.cli.output.text import count_of, print_line
+from flockmq_agent.contract.errors import NotAccepted, RecordingUnusable
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.cli.connection.listening_client import ListeningClient
+
+__all__ = ["record"]
+
+
+async def record(
+    target: Target,
+    path: Path,
+    topic_filters: list[str],
+    messages_max: int | None,
+    seconds: float | None,
+) -> None:
+    """Save messages in a new file until cancelled, or until a number or a time is reached.
+
+    Raises:
+        NoDevice: No broker answers, or the connection breaks.
+        NotAccepted: The broker refuses a filter.
+        RecordingUnusable: The file exists, or cannot be written.
+    """
+    async with listen(target) as client:
+        refused = await client.subscribe_all(topic_filters, 2, as_published=True)
+        if refused:
+            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
+        try:
+            await _save(client, path, messages_max, seconds)
+        except FileExistsError:
+            raise RecordingUnusable(f"{path} exists already; choose another name") from None
+        except OSError as error:
+            raise RecordingUnusable(f"{path} cannot be written: {error.strerror}") from None
+
+
+def _created(path: Path) -> BinaryIO:
+    """Create a file with the header of a recording. Raises OSError; then there is none."""
+    file = path.open("xb")
+    try:
+        file.write(HEADER + b"\n")
+        file.flush()
+    except OSError:
+        path.unlink()
+        with suppress(OSError):
+            file.close()  # writes the header again
+        raise
+    return file
+
+
+async def _save(
+    client: ListeningClient, path: Path, messages_max: int | None, seconds: float | None
+) -> None:
+    start_ns = time.time_ns() - time.monotonic_ns()
+    saved = 0
+    with _created(path) as file:
+        try:
+            with waiting(lambda: f"saved {count_of(saved, 'message')}"):
+                async with asyncio.timeout(seconds):
+                    async for message in client.received():
+                        at_ms = (start_ns + time.monotonic_ns()) // 1_000_000
+                        file.write(line_of(message, at_ms) + b"\n")
+                        file.flush()
+                        saved += 1
+                        if saved == messages_max:
+                            return
+        except (TimeoutError, asyncio.CancelledError):
+            pass  # the time is over, or Ctrl-C was pressed
+        finally:
+            print_line(f"saved {count_of(saved, 'message')} in {path}")

@@ -1,0 +1,142 @@
+"""`flockmq sub` and `flockmq watch`: print messages as they arrive (`printer.py`).
+
+The messages of a kept session are acknowledged once they are printed, so a killed program loses none: the next one with
+the same client id gets them again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import AsyncExitStack, suppress
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_agent.cli.commands.messages.printer import OutputForm, printer
+from flockmq_agent.cli.connection.connect import connect, listen
+from flockmq_agent.cli.connection.session import ONE_CONNECTION, Session
+from flockmq_agent.contract.errors import NotAccepted
+from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+from flockmq_broker.topics.topic_names import topic_matcher
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    import aiomqtt
+
+    from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.cli.connection.device_client import DeviceClient
+    from flockmq_agent.cli.connection.listening_client import ListeningClient
+
+__all__ = ["MessageSelection", "sub"]
+
+
+class MessageSelection(NamedTuple):
+    """Which messages to print, and when to stop."""
+
+    topic_filters: Sequence[str]
+    qos: int = 1
+    messages_max: int | None = None
+    """None: until cancelled. 0: only subscribe."""
+    retained: bool | None = None
+    """None: retained values and other messages."""
+    seconds: float | None = None
+    """None: without a time limit."""
+    excluded: Sequence[str] = ()
+    """Filters of topics whose messages are not printed."""
+    unsubscribed: Sequence[str] = ()
+    """Filters that a kept session no longer has."""
+    as_published: bool = False
+    """Whether new messages keep the retained flag with which they were published."""
+    deletes: bool = False
+    """Whether to delete the retained values that are printed."""
+
+    def matcher(self) -> Callable[[aiomqtt.Message], bool]:
+        """Return a function that decides whether a message is printed."""
+        excluded = [topic_matcher(topic_filter) for topic_filter in self.excluded]
+
+        def matches(message: aiomqtt.Message) -> bool:
+            topic = str(message.topic)
+            return self.retained in {None, message.retain} and not any(
+                excludes(topic) for excludes in excluded
+            )
+
+        return matches
+
+
+async def sub(
+    target: Target,
+    wanted: MessageSelection,
+    form: OutputForm,
+    *,
+    stops_if_refused: bool,
+    session: Session = ONE_CONNECTION,
+) -> bool:
+    """Print messages as they arrive. Return False if the time was over before all that were wanted had arrived.
+
+    Args:
+        target: The device.
+        wanted: Which messages.
+        form: How to print them.
+        stops_if_refused: Raise NotAccepted if the broker refuses a filter; False waits, as `flockmq watch` always did.
+        session: The session at the broker.
+
+    Raises:
+        NoDevice: No broker answers.
+        NotAccepted: The broker refuses a filter, or does not support MQTT 5 where an option requires it.
+    """
+    mqtt5 = stops_if_refused or form is OutputForm.JSON or session.is_kept
+    mqtt5_for = "--retain-as-published" if wanted.as_published else ""
+    async with AsyncExitStack() as stack:
+        client = await stack.enter_async_context(
+            listen(target, mqtt5=mqtt5, mqtt5_for=mqtt5_for, session=session)
+        )
+        deletes = None
+        if wanted.deletes:
+            deletes = await stack.enter_async_context(connect(target))
+        if wanted.unsubscribed:
+            await client.unsubscribe([*wanted.unsubscribed])
+        refused = wanted.topic_filters and await client.subscribe_all(
+            wanted.topic_filters, wanted.qos, as_published=wanted.as_published
+        )
+        if refused and stops_if_refused:
+            said = f"; it says {client.remark!r}" if client.remark else ""
+            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}{said}")
+        if client.remark:
+            sys.stderr.write(f"flockmq: the broker on {target} says {client.remark!r}\n")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wanted.seconds):
+                await _print_messages(client, wanted, printer(form), deletes)
+                return True
+    return wanted.messages_max is None
+
+
+async def _print_messages(
+    client: ListeningClient,
+    wanted: MessageSelection,
+    show: Callable[[aiomqtt.Message], None],
+    deletes: DeviceClient | None,
+) -> None:
+    """Print messages until there were as many as wanted, and delete their retained values through `deletes`."""
+    left, matches = wanted.messages_max, wanted.matcher()
+    if left == 0:
+        return
+    async for message in client.received():
+        is_shown = matches(message)
+        if is_shown:
+            show(message)
+            if deletes is not None and message.payload:
+                await _delete(deletes, str(message.topic))
+        client.acknowledge(message)
+        if is_shown and left is not None:
+            left -= 1
+            if not left:
+                return
+
+
+async def _delete(client: DeviceClient, topic: str) -> None:
+    """Delete the retained value of a topic."""
+    code = await client.send(topic, b"", 1, retained=True)
+    if code >= FAILURE:
+        raise NotAccepted(
+            f"the broker refuses to delete the value of {topic}: {reason_text(code)}; use --filter-out"
+        )

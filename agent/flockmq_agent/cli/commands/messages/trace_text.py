@@ -1,0 +1,107 @@
+"""Says in a few lines what the devices have answered about a topic, the answer first."""
+
+from __future__ import annotations
+
+from collections import Counter
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.cli.output.text import count_of, printable
+from flockmq_broker.node.tracing.answer import Answer, Why
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["Found", "State", "lines_of"]
+
+
+class State(StrEnum):
+    """What is known of a device."""
+
+    ANSWERED = "answered"
+    SILENT = "silent"
+    """It should be up, but cannot be reached."""
+    UNKNOWING = "does not know trace"
+    DOWN = "down"
+    LOST = "lost"
+
+
+class Found(msgspec.Struct, omit_defaults=True):
+    """What was found out about one device."""
+
+    device: str
+    state: State = State.SILENT
+    ms: float | None = None
+    """How long a message takes to it."""
+    why: str = ""
+    """Why a neighbour has no link to it."""
+    since_ms: int = 0
+    """When its state was published."""
+    answer: Answer | None = None
+
+
+_STATES: Final = {
+    State.SILENT: "is lost",
+    State.UNKNOWING: "passes messages on, but does not know trace: it runs an earlier release, or is only a broker",
+    State.DOWN: "was stopped",
+    State.LOST: "is lost",
+}
+
+
+def lines_of(topic: str, found: list[Found], now_ms: int) -> Iterator[str]:
+    """Yield the text, line by line."""
+    answers = [each.answer for each in found if each.answer is not None]
+    count = sum(len(each.gets) for each in answers)
+    if count:
+        yield f"{topic}: {count_of(count, 'subscriber')} {'gets' if count == 1 else 'get'} it"
+    elif any(each.state in {State.SILENT, State.UNKNOWING} for each in found):
+        yield f"{topic}: nobody gets it on the devices that answer"
+    elif any(reason.client for each in answers for reason in each.reasons):
+        yield f"{topic}: nobody gets it"
+    else:
+        yield f"{topic}: nobody gets it, since nobody has subscribed"
+    last = max((each.last for each in answers if each.last), key=lambda e: e.at_ms, default=None)
+    if last is None:
+        yield "no device remembers a message on this topic"
+    else:
+        ago_s = max(0, now_ms - last.at_ms) / 1000
+        yield f"the last message was published on {last.origin}, {_ago(ago_s)} ago"
+    told = Counter(reason.text for each in answers for reason in each.reasons if not reason.client)
+    common = [text for text, times in told.items() if times > 1 or len(answers) == 1]
+    yield from map(printable, common)
+    width = max(len(each.device) for each in found)
+    quiet = 0
+    for each in found:
+        says = _says(each, common)
+        quiet += not says
+        time = "" if each.ms is None else f"{each.ms:.1f} ms"
+        for number, text in enumerate(says):
+            head = (each.device, time) if not number else ("", "")
+            yield f"  {head[0]:{width}}  {head[1]:>9}  {printable(text)}"
+    if quiet:
+        yield f"  {count_of(quiet, 'device')} without a subscriber"
+
+
+def _says(found: Found, common: list[str]) -> list[str]:
+    """Return what there is to say about one device."""
+    answer = found.answer
+    if answer is None:
+        return [_STATES[found.state] + (f": {found.why}" if found.why else "")]
+    about = {each.client for each in answer.reasons if each.why in {Why.NO_LOCAL, Why.SHARED}}
+    return [
+        *(f"{client} gets it" for client in answer.gets if client not in about),
+        *(
+            f"{reason.client} {reason.text}".strip()
+            for reason in answer.reasons
+            if reason.text not in common
+        ),
+    ]
+
+
+def _ago(seconds: float) -> str:
+    for unit, length in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
+        if seconds >= 2 * length:
+            return count_of(int(seconds / length), unit)
+    return f"{seconds:.0f} s"

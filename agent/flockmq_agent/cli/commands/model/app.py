@@ -1,0 +1,378 @@
+"""Names and options of the commands `flockmq model ...`."""
+# ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; each command imports what it needs when called
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import (
+    LOOPBACK,
+    IdentityFolder,
+    Json,
+    PasswordFile,
+    Port,
+    UserName,
+    number_option,
+    path_option,
+)
+from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_any_device
+from flockmq_agent.contract.text.typed_values import expanded
+
+__all__ = ["model_app"]
+
+model_app = typer.Typer(
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    help="Create, sign and publish versions of models.",
+)
+
+Name = Annotated[str, typer.Argument(help="Name of the model.")]
+PackageName = Annotated[
+    str,
+    typer.Argument(
+        metavar="PACKAGE",
+        help="Folder created by `flockmq model pack`, or a model that ships with flockmq: forecaster-1.",
+    ),
+]
+Days = Annotated[
+    float, number_option(min=0.001, max=400, help="For how many days devices may adopt it.")
+]
+Wait = Annotated[
+    int,
+    typer.Option(
+        min=0, max=10_000, metavar="DEVICES", help="Wait until this many devices run the version."
+    ),
+]
+EarlierWait = Annotated[int, typer.Option("--wait", min=0, max=10_000, hidden=True)]
+"""The name of --wait-for in release 0.3.0, which people took for seconds."""
+Within = Annotated[float, number_option(min=0.1, max=604_800, help="Seconds to wait at most.")]
+DetectorFormat = Annotated[
+    str, typer.Option(help="What cameras need for a detection model: ssd, yolo, yolox, detr, ...")
+]
+Labels = Annotated[
+    Path | None, path_option(help="File with the names of its classes, for --format.")
+]
+PictureSize = Annotated[
+    tuple[int, int] | None,
+    typer.Option(help="Width and height of its pictures, if its file leaves them open."),
+]
+Bases = Annotated[
+    list[str] | None,
+    typer.Option(metavar="PACKAGE", help="Earlier version to create deltas from; may be repeated."),
+]
+Examples = Annotated[
+    Path | None,
+    path_option(
+        help="Folder with a folder of example inputs for each label: .npy, .npz, .csv, .jpg, .png."
+    ),
+]
+FeaturesOutput = Annotated[
+    str, typer.Option(help="The output with the features, for --examples, if there are several.")
+]
+LOW = number_option(min=-1e30, max=1e30, help="Minimum of the sample's input values.")
+HIGH = number_option(min=-1e30, max=1e30, help="Maximum of the sample's input values.")
+TOLERANCE = number_option(
+    min=0,
+    max=1e30,
+    help="Allowed difference of the sample's outputs; by default the difference between runtimes.",
+)
+CANARY_SHARE = number_option(
+    min=0, max=1, help="Share of devices that adopt it first, from 0 to 1."
+)
+HEALTH_WINDOW = number_option(
+    min=0,
+    max=86_400,
+    help="Seconds for which these devices are observed first, from an inference on.",
+)
+ERROR_SHARE = number_option(
+    min=0, max=1, help="Share of inferences that may fail before a device goes back."
+)
+LATENCY_FACTOR = number_option(
+    min=0, max=1e6, help="How many times slower it may be before a device goes back; 0: no limit."
+)
+
+ERROR_FACTOR = number_option(
+    min=0,
+    max=1e6,
+    help="How many times the previous version's error its forecasts may have; 0: any.",
+)
+
+
+@model_app.command()
+def pack(
+    files: Annotated[
+        list[Path],
+        typer.Argument(parser=expanded, metavar="FILE...", help="Model files: .tflite, .onnx"),
+    ],
+    name: Annotated[str, typer.Option(help="Name of the model: 1 to 32 of a-z, 0-9 and -.")],
+    version: Annotated[str, typer.Option(help="Name of this version, up to 32 characters.")],
+    task: Annotated[str, typer.Option(help="Purpose of the model, up to 64 characters.")],
+    out: Annotated[
+        Path | None,
+        path_option("-o", "--out", help="Folder to create; by default NAME-VERSION."),
+    ] = None,
+    low: Annotated[float, LOW] = 0.0,
+    high: Annotated[float, HIGH] = 1.0,
+    seed: Annotated[int, typer.Option(min=0, help="Random seed of the sample's input.")] = 1,
+    tolerance: Annotated[float | None, TOLERANCE] = None,
+    canary_share: Annotated[float, CANARY_SHARE] = 0.0,
+    health_window: Annotated[float, HEALTH_WINDOW] = 0.0,
+    error_share: Annotated[float, ERROR_SHARE] = 0.0,
+    latency_factor: Annotated[float, LATENCY_FACTOR] = 3.0,
+    error_factor: Annotated[float, ERROR_FACTOR] = 1.1,
+    base: Bases = None,
+    cut: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="TENSOR",
+            help="Also pack it in stages for several devices, cut here; may be repeated.",
+        ),
+    ] = None,
+    stage: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME[:NEED]",
+            help="Name of each stage, and what it needs: sensor, edgetpu, gpu, memory=200.",
+        ),
+    ] = None,
+    format: DetectorFormat = "",  # noqa: A002 - the option's name
+    labels: Labels = None,
+    size: PictureSize = None,
+    examples: Examples = None,
+    features: FeaturesOutput = "",
+    json: Json = False,
+) -> None:
+    """Create a package from model files.
+
+    The package contains the files, their digests and tensor shapes, and a sample that each device tests first.
+    """
+    from flockmq_agent.cli.commands.model import pack as model
+    from flockmq_agent.cli.commands.model.detectors import DetectorOptions
+    from flockmq_agent.cli.commands.model.labels import ExampleOptions
+    from flockmq_agent.cli.output.text import print_result
+    from flockmq_agent.inference.models.manifest import Rollout
+    from flockmq_agent.inference.models.packing.builder import VersionDescription
+
+    rollout = Rollout(
+        canary_share=canary_share,
+        health_window_s=health_window,
+        error_share_max=error_share,
+        latency_factor_max=latency_factor,
+        error_factor_max=error_factor,
+    )
+    described = VersionDescription(name, version, task, rollout, low, high, seed, tolerance)
+    folder = out or Path(f"{name}-{version}")
+    shown = DetectorOptions(format, labels, size)
+    lists = base or (), cut or (), stage or ()
+    taught = ExampleOptions(examples, features)
+    print_result(lambda: model.pack(files, described, folder, *lists, shown, taught), as_json=json)
+
+
+@model_app.command()
+def cuts(
+    file: Annotated[
+        Path, typer.Argument(parser=expanded, metavar="FILE", help="Model file: .tflite, .onnx")
+    ],
+    json: Json = False,
+) -> None:
+    """List where a model can be cut into stages that run on different devices."""
+    from flockmq_agent.cli.commands.model.cuts import print_cuts
+
+    print_cuts(file, as_json=json)
+
+
+@model_app.command()
+def verify(
+    context: typer.Context,
+    package: PackageName,
+    host: Annotated[
+        str | None,
+        typer.Option(
+            envvar="FLOCKMQ_HOST",
+            help="Also check the version published in the fleet of this device.",
+        ),
+    ] = None,
+    port: Port = None,
+    identity: IdentityFolder = None,
+    user: UserName = None,
+    password_file: PasswordFile = None,
+    json: Json = False,
+) -> None:
+    """Check a package, and whether the fleet has this version.
+
+    Checks digests and the sample; with --host or --port, also the version and signature that are published.
+    """
+    from flockmq_agent.cli.commands.model import pack as model
+    from flockmq_agent.cli.connection.connect import target_of
+    from flockmq_agent.cli.output.text import print_result
+
+    def is_typed(*options: str) -> bool:  # not taken from the environment or flockmq.toml
+        sources = map(context.get_parameter_source, options)
+        return any(each is not None and each.name == "COMMANDLINE" for each in sources)
+
+    target = None
+    if is_typed("host", "port"):
+        target = target_of(host or LOOPBACK, port, identity, user, password_file)
+    elif is_typed("identity", "user", "password_file"):
+        sys.stderr.write("flockmq: only the package is checked; add --host to check the fleet\n")
+    print_result(lambda: model.verify(package, target), as_json=json)
+
+
+@model_app.command()
+@connects_to_any_device
+def publish(
+    package: PackageName,
+    connection: ConnectionOptions,
+    days: Days = 365,
+    counter: Annotated[
+        int | None,
+        typer.Option(
+            min=1, help="Counter of the publication; by default one above the current one."
+        ),
+    ] = None,
+    after: Annotated[
+        int | None,
+        typer.Option(
+            min=0,
+            help="Publish only if this is still the current counter; 0: if there is no version.",
+        ),
+    ] = None,
+    first: Annotated[
+        bool, typer.Option("--first", help="Publish only if the fleet has no version yet.")
+    ] = False,
+    upload: Annotated[
+        bool,
+        typer.Option(help="Upload the files to a device first, or not if one already has them."),
+    ] = True,
+    canary_share: Annotated[float | None, CANARY_SHARE] = None,
+    health_window: Annotated[float | None, HEALTH_WINDOW] = None,
+    error_share: Annotated[float | None, ERROR_SHARE] = None,
+    latency_factor: Annotated[float | None, LATENCY_FACTOR] = None,
+    error_factor: Annotated[float | None, ERROR_FACTOR] = None,
+    site: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Publish to this site through the broker where sites meet, at --host; all: to every site. May be "
+            "repeated."
+        ),
+    ] = None,
+    wait_for: Wait = 0,
+    wait: EarlierWait = 0,
+    within: Within = 300,
+    json: Json = False,
+) -> None:
+    """Publish a version to the fleet.
+
+    With --identity it is signed by that operator. Rollout options replace those of the package.
+    """
+    from flockmq_agent.cli.commands.model import publish as model_publish
+    from flockmq_agent.cli.output.text import print_result
+
+    rollout = {
+        "canary_share": canary_share,
+        "health_window_s": health_window,
+        "error_share_max": error_share,
+        "latency_factor_max": latency_factor,
+        "error_factor_max": error_factor,
+    }
+    settings = model_publish.PublishSettings(
+        days,
+        counter=counter,
+        after=after,
+        first=first,
+        upload=upload,
+        rollout={key: value for key, value in rollout.items() if value is not None},
+        devices=wait_for or wait,
+        wait_s=within,
+        sites=tuple(site or ()),
+    )
+    target = connection.target()
+    print_result(lambda: model_publish.publish(package, target, settings), as_json=json)
+
+
+@model_app.command()
+@connects_to_any_device
+def rollback(
+    name: Name,
+    connection: ConnectionOptions,
+    to: Annotated[
+        str | None, typer.Option(help="Version to go back to; by default the previous one.")
+    ] = None,
+    days: Days = 365,
+    json: Json = False,
+) -> None:
+    """Publish an earlier version again.
+
+    Requires the --identity of the operator who published it.
+    """
+    from flockmq_agent.cli.commands.model import publish as model_publish
+    from flockmq_agent.cli.output.text import print_result
+
+    target = connection.target()
+    print_result(lambda: model_publish.rollback(name, to, target, days), as_json=json)
+
+
+@model_app.command("list")
+@connects_to_any_device
+def list_models(
+    connection: ConnectionOptions,
+    json: Json = False,
+) -> None:
+    """List the published versions, and who signed them."""
+    from flockmq_agent.cli.commands.model import show as model_show
+
+    model_show.list_models(connection.target(), as_json=json)
+
+
+@model_app.command()
+@connects_to_any_device
+def status(
+    connection: ConnectionOptions,
+    name: Annotated[str | None, typer.Argument(help="Show only this model.")] = None,
+    wait_for: Wait = 0,
+    wait: EarlierWait = 0,
+    within: Within = 300,
+    json: Json = False,
+) -> None:
+    """Show which version each device runs, and what it rejected."""
+    from flockmq_agent.cli.commands.model import show as model_show
+
+    model_show.status(connection.target(), name, wait_for or wait, within, as_json=json)
+
+
+@model_app.command()
+@connects_to_any_device
+def history(
+    connection: ConnectionOptions,
+    name: Annotated[str | None, typer.Argument(help="Show only this model.")] = None,
+    json: Json = False,
+) -> None:
+    """Show who published which version, and when."""
+    from flockmq_agent.cli.commands.model.history import history as model_history
+
+    model_history(connection.target(), name, as_json=json)
+
+
+@model_app.command()
+def key(
+    identity: Annotated[
+        Path,
+        path_option(
+            "--identity", envvar="FLOCKMQ_IDENTITY", help="Identity folder of an operator."
+        ),
+    ],
+    rotate: Annotated[
+        bool, typer.Option("--rotate", help="Create a new key and sign with it from now on.")
+    ] = False,
+    json: Json = False,
+) -> None:
+    """Show the number of an operator's model key, or change the key.
+
+    The key signs published versions. The first one is created when it is needed.
+    """
+    from flockmq_agent.cli.commands.model import pack as model
+    from flockmq_agent.cli.output.text import print_result
+
+    print_result(lambda: model.key(identity, rotate=rotate), as_json=json)

@@ -1,0 +1,122 @@
+"""`flockmq model cuts`, and what `pack` prints about the stages that --cut makes."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from rich.table import Table
+
+from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
+from flockmq_agent.cli.output.progress import waiting
+from flockmq_agent.cli.output.tables import console_for_tables, escaped
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.cutting.model_file import suggested
+from flockmq_agent.inference.models.cutting.stages import StagePlan, open_file
+from flockmq_agent.inference.models.manifest import Needs
+from flockmq_agent.inference.models.packing.builder import read_models
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from flockmq_agent.inference.models.cutting.stages import Stages
+    from flockmq_agent.inference.models.manifest import Stage
+
+__all__ = ["describe_needs", "parse_stage", "print_cuts", "print_stages"]
+
+NEEDS: Final = {
+    "sensor": Needs(sensor=True),
+    "edgetpu": Needs(accelerator="edgetpu"),
+    "gpu": Needs(accelerator="gpu"),
+}
+MEMORY: Final = "memory="
+
+
+def parse_stage(text: str) -> StagePlan:
+    """Return the stage that --stage describes: a name, then what it needs, separated by colons.
+
+    Raises:
+        ModelUnusable: It needs something unknown.
+    """
+    name, *words = text.split(":")
+    needs = Needs()
+    for word in words:
+        memory = word.removeprefix(MEMORY)
+        if word in NEEDS:
+            changed = {k: v for k, v in msgspec.structs.asdict(NEEDS[word]).items() if v}
+        elif word != memory and memory.isdecimal() and int(memory) <= 1_000_000:
+            changed = {"memory_mb": int(memory)}
+        else:
+            raise ModelUnusable(
+                f"--stage {text} needs {word!r}, which is unknown; use {', '.join(NEEDS)} or {MEMORY}200 (in MB)"
+            )
+        needs = msgspec.structs.replace(needs, **changed)
+    return StagePlan(name, needs)
+
+
+def describe_needs(needs: Needs) -> str:
+    """Describe what a stage needs, for people; empty if it needs nothing."""
+    words = (
+        "the sensor" if needs.sensor else "",
+        {"edgetpu": "an Edge TPU", "gpu": "a GPU"}.get(needs.accelerator, ""),
+        f"{needs.memory_mb} MB of memory" if needs.memory_mb else "",
+    )
+    return ", ".join(filter(None, words))
+
+
+def print_cuts(path: Path, *, as_json: bool) -> None:
+    """Print where a model file can be cut, and suggest a place.
+
+    Raises:
+        ModelUnusable: The file is not a usable model.
+        ModelMissing: It cannot be read.
+    """
+    ((_, data),) = read_models([path])
+    with without_info_lines() as errors, waiting(f"reading {path}", errors):
+        file = open_file(data, str(path))
+        cuts = file.cuts()
+    best = suggested(cuts)
+    if as_json:
+        found = [cut._asdict() | {"suggested": cut is best} for cut in cuts]
+        sys.stdout.write(msgspec.json.encode({"cuts": found}).decode() + "\n")
+        return
+    if not cuts:
+        print_line(f"{path} cannot be cut: {file.explain_no_cuts()}")
+        return
+    table = Table("tensor", "bytes that cross", "shape", "computation before", box=None)
+    for cut in cuts:
+        shape = f"{' x '.join(map(str, cut.shape))} {cut.dtype}"
+        name, share = escaped(cut.tensor), f"{cut.work_before:.0%}"
+        table.add_row(name, f"{cut.size_bytes:,}", shape, share)
+    console_for_tables().print(table)
+    if best is not None:
+        print_line(
+            f"suggested: --cut {best.tensor}, where the fewest bytes cross with a tenth of the computation on each side"
+        )
+
+
+def print_stages(stages: Stages) -> None:
+    """Print the stages of a version that was cut."""
+    for stage in stages.draft.stages:
+        print_line(_describe(stage))
+        if stage.needs.accelerator == "edgetpu" and stage.variant(Kind.EDGETPU) is None:
+            print_line(
+                f"stage {stage.name} has no file for an Edge TPU: compile its TFLite file, then pack again with both"
+            )
+    if stages.difference:
+        print_line(
+            f"together the stages differ from the whole model by {stages.difference:.2g} at most, since the runtime "
+            "rounds differently"
+        )
+    else:
+        print_line("together the stages give exactly the result of the whole model")
+
+
+def _describe(stage: Stage) -> str:
+    files = ", ".join(f"{v.kind} {v.content.size_bytes:,} bytes" for v in stage.variants)
+    needs = describe_needs(stage.needs)
+    needed = f"; needs {needs}" if needs else ""
+    return f"stage {stage.name}: {files}, takes {stage.input.shape} {stage.input.dtype}{needed}"

@@ -1,0 +1,191 @@
+"""Reads example inputs of a model as people save them: a folder for each label, with files in it.
+
+An array is one input, or has a row for each. A `.csv` file is a table of numbers, so it has one input too, or one in
+each line. Pictures are scaled to the model's size; black becomes `low` and white `high`.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import zipfile
+from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
+
+from flockmq_agent.cli.commands.model.number_table import read_number_table
+from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.tensors.named_arrays import arrays_of, wrong_names
+from flockmq_agent.inference.learning.label_names import key_of, name_problem, tidied
+from flockmq_agent.inference.learning.label_space import MAKER_LABELS_MAX
+from flockmq_agent.sensors.camera.detection.formats import Placing
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.core.interfaces.backend import Array, TensorInfo
+
+__all__ = ["find_examples", "read_examples"]
+
+PICTURES: Final = frozenset({".jpg", ".jpeg", ".png"})
+ARRAYS: Final = frozenset({".npy", ".npz"})
+
+
+def find_examples(folder: Path) -> dict[str, list[Path]]:
+    """Return the files of each label, in the order of their names. Hidden files are ignored.
+
+    Raises:
+        ModelMissing: A folder cannot be read.
+        ModelUnusable: There are no labels, or one has no examples or no usable name.
+    """
+    found: dict[str, list[Path]] = {}
+    spellings: dict[str, Path] = {}
+    for each in _listed(folder, only_folders=True):
+        name = tidied(each.name)
+        if problem := name_problem(name):
+            raise ModelUnusable(f"the folder {each}: {problem}")
+        other = spellings.setdefault(key_of(name), each)
+        if other is not each:
+            raise ModelUnusable(
+                f"the folders {other} and {each.name} are one label; put all examples into one"
+            )
+        found[name] = _listed(each)
+        for file in found[name]:
+            if file.suffix.lower() not in ARRAYS | PICTURES | {".csv"}:
+                raise ModelUnusable(f"{file} is no example; use .npy, .npz, .csv, .jpg or .png")
+        if not found[name]:
+            raise ModelUnusable(f"the folder {each} is empty; put examples into it, or remove it")
+    if len(found) > MAKER_LABELS_MAX:
+        raise ModelUnusable(
+            f"--examples {folder} has {len(found)} labels; {MAKER_LABELS_MAX} are possible"
+        )
+    if not found:
+        raise ModelUnusable(f"--examples {folder} has no folders; make one for each label")
+    return found
+
+
+def _listed(folder: Path, *, only_folders: bool = False) -> list[Path]:
+    """Return what is in a folder. Raises ModelMissing."""
+    try:
+        shown = (each for each in folder.iterdir() if not each.name.startswith("."))
+        return sorted(each for each in shown if not only_folders or each.is_dir())
+    except OSError as error:
+        raise ModelMissing(f"--examples: {folder} cannot be read: {error.strerror}") from None
+
+
+def read_examples(
+    path: Path, inputs: Sequence[TensorInfo], low: float, high: float
+) -> list[list[Array]]:
+    """Return the examples in a file, each with an array for every input of the model.
+
+    Args:
+        path: The file.
+        inputs: The model's inputs.
+        low: What black is in the model's pictures.
+        high: What white is.
+
+    Raises:
+        ModelMissing: The file cannot be read.
+        ModelUnusable: It does not fit the model.
+        SensorError: It is no picture.
+        TextUnusable: It is no text.
+    """
+    try:
+        return _examples(_read(path, inputs, low, high), inputs)
+    except OSError as error:
+        raise ModelMissing(f"{path} cannot be read: {error.strerror or error}") from None
+    except InferenceError as error:
+        raise ModelUnusable(f"{path}: {error.reason}") from None
+    except ModelUnusable as error:
+        raise ModelUnusable(f"{path}: {error}") from None
+
+
+def _examples(arrays: Mapping[str, Array], inputs: Sequence[TensorInfo]) -> list[list[Array]]:
+    """Return the examples in arrays. Raises ModelUnusable, InferenceError."""
+    rows = [_rows(arrays[tensor.name], tensor) for tensor in inputs]
+    if len({len(each) for each in rows}) != 1:
+        raise ModelUnusable("its arrays have different numbers of rows; save one for each example")
+    if not len(rows[0]):
+        raise ModelUnusable("it has no rows; remove it")
+    names = [tensor.name for tensor in inputs]
+    return [
+        arrays_of(dict(zip(names, row, strict=True)), inputs) for row in zip(*rows, strict=True)
+    ]
+
+
+def _read(path: Path, inputs: Sequence[TensorInfo], low: float, high: float) -> Mapping[str, Array]:
+    """Return the arrays in a file, by the names of the inputs. Raises OSError, ModelUnusable, SensorError."""
+    suffix, first = path.suffix.lower(), inputs[0]
+    if suffix == ".npz":
+        return _read_archive(path, inputs)
+    if len(inputs) > 1:
+        names = ", ".join(each.name for each in inputs)
+        raise ModelUnusable(f"the model has several inputs; save them as .npz with {names}")
+    if suffix in PICTURES:
+        return {first.name: _read_picture(path, first, low, high)}
+    return {first.name: read_number_table(path) if suffix == ".csv" else _load(path)}
+
+
+def _load(path: Path) -> Any:
+    """Return what numpy has saved. Raises OSError, ModelUnusable."""
+    try:
+        return np.load(io.BytesIO(path.read_bytes()), allow_pickle=False)
+    except (ValueError, EOFError, MemoryError, zipfile.BadZipFile):
+        raise ModelUnusable("it is damaged, or has no numbers; save them with numpy.save") from None
+
+
+def _read_archive(path: Path, inputs: Sequence[TensorInfo]) -> Mapping[str, Array]:
+    archive = _load(path)
+    if not isinstance(archive, np.lib.npyio.NpzFile):
+        raise ModelUnusable("it is no .npz file; call it .npy")
+    with archive:
+        try:
+            arrays = {name: archive[name] for name in archive.files}
+        except (ValueError, EOFError, MemoryError, zipfile.BadZipFile):
+            raise ModelUnusable("it is damaged, or has no numbers") from None
+    if len(inputs) == len(arrays) == 1:
+        return {inputs[0].name: next(iter(arrays.values()))}
+    if problem := wrong_names(arrays, inputs):
+        raise ModelUnusable(problem)
+    return arrays
+
+
+def _read_picture(path: Path, tensor: TensorInfo, low: float, high: float) -> Array:
+    """Return a picture as the model takes it. Raises SensorError, ModelUnusable."""
+    shape = tensor.shape[-3:]
+    colours_first = len(shape) == 3 and shape[0] == 3 and shape[2] != 3
+    if len(shape) != 3 or not (colours_first or shape[2] == 3) or set(tensor.open) - {0}:
+        raise ModelUnusable(
+            f"the model takes {tensor.shape}, which is no picture of a fixed size; save its inputs as .npy"
+        )
+    try:
+        from flockmq_agent.sensors.camera import photo_check  # noqa: PLC0415 - OpenCV is optional
+        from flockmq_agent.sensors.camera.capture import opencv  # noqa: PLC0415 - OpenCV is optional
+    except ImportError as error:
+        raise ModelUnusable(f"this needs OpenCV: {error}; pip install 'flockmq[camera]'") from None
+    room = shape[1:] if colours_first else shape[:2]
+    picture = opencv.prepared(photo_check.read_photo(path), (room[0], room[1]), Placing.STRETCHED)
+    placed = picture.transpose(2, 0, 1) if colours_first else picture
+    if not tensor.is_float:
+        return placed  # such a model takes the pixels as they are
+    return np.float32(low) + placed.astype(np.float32) * np.float32((high - low) / 255)
+
+
+def _rows(array: Array, tensor: TensorInfo) -> Array:
+    """Return an array with a row for each input in it. Raises ModelUnusable."""
+    if set(tensor.open) - {0}:
+        return array[None]  # only the model knows what fits
+    wanted, size = _longer_than_one(tensor.shape), math.prod(tensor.shape)
+    if _longer_than_one(array.shape) in {wanted, (size,)}:
+        return array.reshape(1, *tensor.shape)
+    if _longer_than_one(array.shape[1:]) in {wanted, (size,)}:
+        return array.reshape(-1, *tensor.shape)
+    raise ModelUnusable(
+        f"it has the shape {array.shape}, but the model takes {tensor.shape}, or a row for each input"
+    )
+
+
+def _longer_than_one(shape: tuple[int, ...]) -> tuple[int, ...]:
+    return tuple(length for length in shape if length != 1)

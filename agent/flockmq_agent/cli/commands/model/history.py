@@ -1,0 +1,80 @@
+"""`flockmq model history`: shows who published which version of a model, as a device remembers it."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING
+
+from rich.table import Table
+
+from flockmq_agent.cli.connection.connect import WAIT_S, decoded, first_payload
+from flockmq_agent.cli.output.tables import console_for_tables, escaped
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.errors import NoDevice
+from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
+from flockmq_agent.core.signed_documents.history import PastVersion, did_not_know
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.cli.connection.connect import Target
+
+__all__ = ["history", "print_history"]
+
+
+def history(target: Target, name: str | None, *, as_json: bool) -> None:
+    """Print the versions, newest last.
+
+    Raises:
+        NoDevice: No broker answers, or the device follows no model.
+    """
+    payload = asyncio.run(first_payload(target, [VERSIONS_TOPIC], WAIT_S))
+    if payload is None:
+        raise NoDevice(
+            f"the device on {target} remembers no versions: it has no [model], or runs an earlier release"
+        )
+    if as_json:
+        print_line(payload.decode())
+        return
+    problem = f"{VERSIONS_TOPIC} on {target} is no device's history: {{}}"
+    models = decoded(payload, dict[str, list[PastVersion]], problem)
+    print_history(models, name, ("model", "version"))
+
+
+def print_history(
+    known: Mapping[str, Sequence[PastVersion]], name: str | None, titles: tuple[str, str]
+) -> None:
+    """Print who has signed what, newest last.
+
+    Args:
+        known: What was signed, by name.
+        name: Only this one; None: all.
+        titles: Those of the columns with names and with versions.
+    """
+    title, version = titles
+    table = Table(title, "counter", version, "signed by", "at", "", box=None, pad_edge=False)
+    for about, versions in sorted(known.items()):
+        before: PastVersion | None = None
+        for each in versions if name in {None, about} else []:
+            made = time.strftime("%Y-%m-%d %H:%M", time.localtime(each.made_ms / 1000))
+            table.add_row(
+                escaped(about),
+                str(each.counter),
+                escaped(each.version),
+                escaped(each.operator) or "nobody",
+                made,
+                escaped(_conflict(before, each)),
+            )
+            before = each
+    if table.row_count:
+        console_for_tables().print(table)
+    else:
+        print_line(f"this device knows no {version} yet")
+
+
+def _conflict(before: PastVersion | None, version: PastVersion) -> str:
+    """Return a warning if an operator did not know the version before, as in a part of a split network."""
+    if before is None or not did_not_know(version, before):
+        return ""
+    return f"{version.operator or 'its publisher'} did not know version {before.version}"

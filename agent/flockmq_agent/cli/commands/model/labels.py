@@ -1,0 +1,188 @@
+"""Makes and checks the file of labels beside a model, by which devices recognise what its features show."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.cli.commands.model.examples import find_examples, read_examples
+from flockmq_agent.cli.output.text import count_of, print_line
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.learning.label_space import FEATURES_MAX, LabelFileInvalid, LabelSpace
+from flockmq_agent.inference.learning.votes import MAKER, Votes
+from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.packing.builder import REFERENCES, load
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+    from pathlib import Path
+
+    from flockmq_agent.core.interfaces.backend import Array, Backend, FloatArray
+    from flockmq_agent.inference.engine.model_kinds import Kind
+    from flockmq_agent.inference.models.manifest import Draft
+
+__all__ = ["ExampleOptions", "Labels", "add_labels", "check_labels", "print_labels"]
+
+HELD_OUT: Final = 5
+"""One of so many examples is held out for the test: the last ones of each label, since neighbours in a recording look
+alike."""
+
+
+class ExampleOptions(NamedTuple):
+    """What a person has said about examples."""
+
+    folder: Path | None = None
+    """Has a folder of example inputs for each label."""
+    output: str = ""
+    """The output with the features; may be empty if there is only one."""
+
+
+class Tested(NamedTuple):
+    """How well a label is recognised in examples that were not used to learn it."""
+
+    label: str
+    examples: int
+    held_out: int
+    taken_for: Counter[str]
+    """The labels that were recognised in those held out."""
+
+    @property
+    def recognised(self) -> int:
+        """How many were recognised."""
+        return self.taken_for[self.label]
+
+
+class Labels(NamedTuple):
+    """The file of labels, and what a test showed."""
+
+    data: bytes
+    tested: tuple[Tested, ...]
+
+    def described(self) -> dict[str, dict[str, int]]:
+        """Return the test's result for programs."""
+        return {
+            each.label: {
+                "examples": each.examples,
+                "held_out": each.held_out,
+                "recognised": each.recognised,
+            }
+            for each in self.tested
+        }
+
+
+def add_labels(
+    draft: Draft, files: Mapping[Kind, bytes], options: ExampleOptions, low: float, high: float
+) -> tuple[Draft, Labels]:
+    """Learn labels from examples, and return the version with them.
+
+    Args:
+        draft: The version.
+        files: Its files.
+        options: The examples.
+        low: What black is in the model's pictures.
+        high: What white is.
+
+    Raises:
+        ModelUnusable: An example does not fit the model, or its outputs cannot be features.
+        ModelMissing: An example cannot be read.
+    """
+    if options.folder is None:
+        raise ModelUnusable("--features needs --examples, a folder of example inputs")
+    if draft.detection.format:
+        raise ModelUnusable(
+            "--examples is for models that give features, not for those with --format"
+        )
+    kind = next(kind for kind in REFERENCES if kind in files)
+    backend = load(files[kind], f"the {kind} file", kind)
+    at = _output(backend, options.output)
+    features = {
+        label: np.array(
+            [
+                _run(backend, example, at, path)
+                for path in paths
+                for example in read_examples(path, backend.inputs, low, high)
+            ]
+        )
+        for label, paths in find_examples(options.folder).items()
+    }
+    labels = Labels(LabelSpace.fitted(features).encode(), _test(features))
+    return msgspec.structs.replace(draft, labels_file=content_of(labels.data)), labels
+
+
+def _output(backend: Backend, name: str) -> int:
+    """Return the number of the output with the features. Raises ModelUnusable."""
+    names = [each.name for each in backend.outputs]
+    if name not in names if name else len(names) > 1:
+        raise ModelUnusable(
+            f"--features must name the output with the features; the model has: {', '.join(names)}"
+        )
+    at = names.index(name) if name else 0
+    values = 0 if backend.outputs[at].is_text else math.prod(backend.outputs[at].shape)
+    if not 1 <= values <= FEATURES_MAX:
+        raise ModelUnusable(
+            f"--examples: {names[at]} has {values} values, and 1 to {FEATURES_MAX} can be features; export the model "
+            "with an earlier layer as its output"
+        )
+    return at
+
+
+def _run(backend: Backend, example: list[Array], at: int, path: Path) -> FloatArray:
+    """Return the features of an example, as a device gets them."""
+    try:
+        features = backend.run(example)[at].astype(np.float32).ravel()
+    except InferenceError as error:
+        raise ModelUnusable(f"{path}: the model fails: {error.reason}") from None
+    if not np.isfinite(features).all():
+        raise ModelUnusable(f"{path}: the model gives NaN or infinity; leave this example out")
+    return features
+
+
+def _test(features: Mapping[str, FloatArray]) -> tuple[Tested, ...]:
+    """Learn from most examples, and recognise the others."""
+    kept = {label: each[: len(each) - len(each) // HELD_OUT] for label, each in features.items()}
+    space, votes = LabelSpace.fitted(kept), Votes()
+    votes.teach(MAKER, space.means)
+    tested = []
+    for label, each in features.items():
+        found = [votes.nearest(space.vector(one)) for one in each[len(kept[label]) :]]
+        names = Counter(one.label for one in found if one is not None)
+        tested.append(Tested(label, len(each), len(found), names))
+    return tuple(tested)
+
+
+def print_labels(labels: Labels) -> None:
+    """Print how many held-out examples are recognised for each label."""
+    for each in labels.tested:
+        examples = count_of(each.examples, "example")
+        if not each.held_out:
+            print_line(f"label {each.label}: {examples}; it is tested from {HELD_OUT} on")
+            continue
+        others = [(name, n) for name, n in each.taken_for.most_common() if name != each.label]
+        wrong = ", ".join(f"{number} taken for {name}" for name, number in others)
+        print_line(
+            f"label {each.label}: {examples}, {each.recognised} of {each.held_out} held out are recognised"
+            + (f"; {wrong}" if wrong else "")
+        )
+
+
+def check_labels(draft: Draft, data: bytes) -> None:
+    """Check a version's file of labels, and print what is in it.
+
+    Raises:
+        ModelUnusable: It is damaged, or does not fit the model.
+    """
+    try:
+        space = LabelSpace.decode(data)
+    except LabelFileInvalid as error:
+        raise ModelUnusable(f"the labels of {draft.name}: {error}; pack it again") from None
+    outputs = draft.outputs if draft.tensors is None else draft.tensors.outputs
+    if space.features not in {each.values for each in outputs}:
+        raise ModelUnusable(
+            f"the labels of {draft.name} are for {space.features} features, which no output has; pack it again"
+        )
+    print_line(f"labels: digest correct, {', '.join(space.means)}")

@@ -1,0 +1,156 @@
+"""Reads a table of numbers as programs and spreadsheets save it.
+
+Decides: what separates the columns, which lines are titles, whether the first column numbers the rows, and how numbers
+are written (`text/written_values.py`). All cells decide that together: where 1,5 is one and a half, 100.000 is a
+hundred thousand. Empty rows, and empty columns beside the table, are left out. On failure: `ModelUnusable`, which names
+the line, the cell, and what to do.
+"""
+
+from __future__ import annotations
+
+import csv
+import re
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.contract.text.written_values import TableNotation, says_nothing
+from flockmq_broker.base.files.text_file import read_text
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+
+    from flockmq_agent.core.interfaces.backend import Array
+
+__all__ = ["read_number_table"]
+
+TABLE_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Some ten million numbers. Larger ones are better saved as `.npy`."""
+CELL_CHARACTERS: Final = 32
+"""Of a cell, in a message."""
+SEPARATORS: Final = (";", "\t", ",", " ")
+"""The first one that gives a line with numbers only separates the columns; others are in titles, or decimal marks."""
+_STATED: Final = re.compile(r"sep=(.)", re.IGNORECASE)
+"""The first line of tables for Excel."""
+
+
+class _Row(NamedTuple):
+    line: int
+    cells: list[str]
+
+
+def read_number_table(path: Path) -> Array:
+    """Return the numbers in a table.
+
+    Raises:
+        OSError: It cannot be read.
+        TextUnusable: It is no text.
+        ModelUnusable: It has no numbers, or something else among them.
+    """
+    lines = read_text(path, "the table", bytes_max=TABLE_BYTES_MAX).split("\n")
+    stated = _STATED.fullmatch(lines[0].strip())
+    if stated:
+        lines[0] = ""
+    present = [each for each in SEPARATORS if any(each in line for line in lines)] or [","]
+    tried: list[tuple[list[_Row], TableNotation]] = []
+    for separator in [stated[1]] if stated else present:
+        rows = _rows(lines, separator)
+        notation = TableNotation(is_local=separator == ";")
+        for row in rows:
+            for cell in row.cells:
+                notation.note(cell)
+        if any(_wrong(row.cells, notation) is None for row in rows):
+            return np.array(_numbers(rows, notation))
+        tried.append((rows, notation))
+    begun = (each for each in tried if _has_numbers(*each))
+    rows, notation = next(begun, tried[0])
+    _numbers(rows, notation)  # names what is wrong, unless all rows pass for titles
+    for line, cells in reversed(rows):
+        if any(char.isdecimal() for cell in cells for char in cell):
+            raise ModelUnusable(f"line {line}{_problem(_wrong(cells, notation) or '', notation)}")
+    raise ModelUnusable("it has no numbers; save a line of them for each example, or remove it")
+
+
+def _has_numbers(rows: Sequence[_Row], notation: TableNotation) -> bool:
+    return any(_is_like_a_number(cell, notation) for row in rows for cell in row.cells)
+
+
+def _rows(lines: Sequence[str], separator: str) -> list[_Row]:
+    """Return the rows that are not empty. Raises ModelUnusable."""
+    rows = [_Row(number, _cells(line, separator)) for number, line in enumerate(lines, 1)]
+    rows = [row for row in rows if row.cells]
+    while rows and not any(row.cells[0] for row in rows):
+        rows = [_Row(row.line, row.cells[1:]) for row in rows]
+    return rows
+
+
+def _cells(line: str, separator: str) -> list[str]:
+    """Return the cells of a line, without quotes and without empty ones at its end. Raises ModelUnusable."""
+    if separator == " ":
+        return line.split()
+    try:
+        [found] = csv.reader([line], delimiter=separator, skipinitialspace=True)
+    except csv.Error as error:
+        raise ModelUnusable(f"it is no table: {error}") from None
+    cells = [cell.strip() for cell in found]
+    while cells and not cells[-1]:
+        cells.pop()
+    return cells
+
+
+def _numbers(rows: list[_Row], notation: TableNotation) -> list[list[float]]:
+    """Return the numbers of each row below the titles. Raises ModelUnusable."""
+    title: list[str] = []
+    while rows and _is_title(rows, notation):
+        title = rows[0].cells
+        rows = rows[1:]
+    if title and not title[0] and _number_the_rows([row.cells[0] for row in rows]):
+        rows = [_Row(row.line, row.cells[1:]) for row in rows]
+    table: list[list[float]] = []
+    for line, cells in rows:
+        wrong = _wrong(cells, notation)
+        if wrong is not None:
+            raise ModelUnusable(f"line {line}{_problem(wrong, notation)}")
+        if table and len(cells) != len(table[0]):
+            raise ModelUnusable(f"line {line} has {len(cells)} numbers, and others {len(table[0])}")
+        table.append([notation.number(cell) or 0 for cell in cells])
+    return table
+
+
+def _is_title(rows: Sequence[_Row], notation: TableNotation) -> bool:
+    """Return whether the first row is above the numbers: most of it is text, or it numbers the columns."""
+    cells, *others = (row.cells for row in rows)
+    numbers = [cell for cell in cells if _is_like_a_number(cell, notation)]
+    if cells[0] == "#" or 2 * len(numbers) <= len(
+        [cell for cell in cells if not says_nothing(cell)]
+    ):
+        return True  # numpy writes a # in front
+    counted = [str(at) for at in range(len(numbers))]
+    if numbers != counted or not others:
+        return False
+    # pandas does that for columns without names. A column of numbers with decimals has none in its title, but 0, 1 may
+    # well be an example.
+    return not cells[0] or (len(counted) > 2 and all("." in each[-1] for each in others))
+
+
+def _number_the_rows(cells: Sequence[str]) -> bool:
+    """Return whether the cells of a column without a title are different whole numbers, as pandas saves them."""
+    return all(map(str.isdecimal, cells)) and len(set(cells)) == len(cells)
+
+
+def _is_like_a_number(cell: str, notation: TableNotation) -> bool:
+    return notation.number(cell) is not None or bool(notation.doubt(cell))
+
+
+def _wrong(cells: Sequence[str], notation: TableNotation) -> str | None:
+    """Return the first cell that is no number; None if all are."""
+    return next((cell for cell in cells if notation.number(cell) is None), None)
+
+
+def _problem(cell: str, notation: TableNotation) -> str:
+    doubt = notation.doubt(cell)
+    if doubt:
+        return f" has {cell}, which {doubt}; save the table without marks between thousands"
+    return f" has {cell[:CELL_CHARACTERS]!r}, which is no number"

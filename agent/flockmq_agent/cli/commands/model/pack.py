@@ -1,0 +1,285 @@
+"""`flockmq model pack`, `verify` and `key`: prepares versions of models for publishing.
+
+This machine's clock must be right, since signatures contain the time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import shlex
+from typing import TYPE_CHECKING, Any
+
+from flockmq_agent.cli.commands.doctor.runtime_output import without_info_lines
+from flockmq_agent.cli.commands.model.cuts import parse_stage, print_stages
+from flockmq_agent.cli.commands.model.detectors import (
+    DetectorOptions,
+    describe_detector,
+    prepare_detector,
+)
+from flockmq_agent.cli.commands.model.labels import (
+    ExampleOptions,
+    Labels,
+    add_labels,
+    check_labels,
+    print_labels,
+)
+from flockmq_agent.cli.commands.model.package_names import find_package
+from flockmq_agent.cli.output.progress import waiting
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.errors import ModelMissing, ModelUnusable
+from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.onnx_categories import (
+    VALUES_MAX,
+    known_categories,
+    listed,
+)
+from flockmq_agent.inference.models.cutting.stages import cut, split_compiled
+from flockmq_agent.inference.models.manifest import Draft, ManifestInvalid, manifest_of_stage
+from flockmq_agent.inference.models.packages.package import read_package, write_package
+from flockmq_agent.inference.models.packing.builder import check_sample, kind_of, read_models
+from flockmq_agent.inference.models.packing.builder import pack as pack_files
+from flockmq_agent.inference.models.packing.deltas import add_deltas, make_deltas
+from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.signing.model_envelope import SignatureInvalid
+from flockmq_broker.security.signing.model_key import ModelKey
+from flockmq_broker.topics.topic_names import is_id, model_topic
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.inference.models.manifest import Variant
+    from flockmq_agent.inference.models.packing.builder import VersionDescription
+
+__all__ = ["key", "pack", "verify"]
+
+
+def pack(
+    files: Sequence[Path],
+    described: VersionDescription,
+    out: Path,
+    bases: Sequence[str] = (),
+    cuts: Sequence[str] = (),
+    stages: Sequence[str] = (),
+    detector: DetectorOptions | None = None,
+    examples: ExampleOptions | None = None,
+) -> dict[str, Any]:
+    """Create a package, with deltas from earlier versions, and with stages if it is cut; return what is in it.
+
+    With examples it also has labels.
+
+    Raises:
+        ModelUnusable: A file is not a usable model or cannot be cut so, or a base belongs to another model.
+        ModelMissing: A file or a base cannot be read, or the folder cannot be written.
+    """
+    if not is_id(described.name):
+        raise ModelUnusable(
+            f"--name {described.name} is not a valid id; use 1 to 32 of a-z, 0-9 and -"
+        )
+    earlier = [find_package(base) for base in bases]
+    plans = [parse_stage(stage) for stage in stages]
+    if plans and not cuts:
+        raise ModelUnusable("--stage needs --cut; `flockmq model cuts FILE` lists where to cut")
+    detector = detector or DetectorOptions()
+    models, parts, labels = prepare_detector(read_models(files), detector), None, None
+    with without_info_lines() as errors, waiting("testing the model", errors):
+        models, compiled = split_compiled(models) if cuts else (models, [])
+        draft, contents = pack_files(described, models)
+        draft = describe_detector(draft, detector, models)
+        trials = {
+            kind: check_sample(draft, kind, data, f"the {kind} file")
+            for kind, data in contents.items()
+        }
+        if cuts:
+            named = {kind_of(data): (name, data) for name, data in models}
+            parts = cut(draft, described, named, cuts, plans, compiled)
+            draft = parts.draft
+        if examples is not None and any(examples):
+            draft, labels = add_labels(draft, contents, examples, described.low, described.high)
+    with waiting("comparing it with earlier versions"):
+        tried = make_deltas(draft, contents, earlier)
+        draft, deltas = add_deltas(draft, tried)
+        replaced = _other_version(out, draft)
+        pieces = parts.contents if parts else None
+        write_package(out, draft, contents, deltas, pieces, labels.data if labels else None)
+    for variant in draft.variants:
+        content = variant.content
+        print_line(
+            f"{variant.kind}: {content.size_bytes:,} bytes, chunks: {content.count}, {trials[variant.kind]}"
+        )
+    for each in tried:
+        print_line(str(each))
+    if parts is not None:
+        print_stages(parts)
+    if labels is not None:
+        print_labels(labels)
+    _print_created(draft, out, contents.get(Kind.ONNX, b""))
+    if replaced is not None:
+        print_line(
+            f"{out} had version {replaced.version} of {replaced.name}, so a rollback cannot upload its files any more; "
+            "keep each version in a folder of its own"
+        )
+    return _described(draft, out, labels)
+
+
+def _described(draft: Draft, out: Path, labels: Labels | None) -> dict[str, Any]:
+    """Return what is in a package, for programs."""
+    return {
+        "folder": str(out),
+        "name": draft.name,
+        "version": draft.version,
+        "files": _described_files(draft.variants),
+        "deltas": [
+            {"base": delta.base, "size_bytes": delta.content.size_bytes} for delta in draft.deltas
+        ],
+        "stages": [
+            {"name": stage.name, "files": _described_files(stage.variants)}
+            for stage in draft.stages
+        ],
+        "labels": labels.described() if labels is not None else {},
+    }
+
+
+def _other_version(folder: Path, draft: Draft) -> Draft | None:
+    """Return the version in a folder, if there is one and it is not this one."""
+    try:
+        there = read_package(folder).draft
+    except ModelMissing:
+        return None
+    return there if (there.name, there.version) != (draft.name, draft.version) else None
+
+
+def _described_files(variants: Iterable[Variant]) -> list[dict[str, Any]]:
+    return [
+        {"kind": each.kind, "sha256": each.content.sha256, "size_bytes": each.content.size_bytes}
+        for each in variants
+    ]
+
+
+def _print_created(draft: Draft, out: Path, onnx: bytes) -> None:
+    names = draft.tensor_names[0] if draft.tensor_names else ("", "")
+    for what, name, tensor in zip(
+        ("input", "output"), names, (*draft.inputs, *draft.outputs), strict=False
+    ):
+        known = _known(name, tensor.shape, onnx) if what == "input" else ""
+        print_line(f"{f'{what} {name}'.strip()}: {tensor.shape} {tensor.dtype}{known}")
+    if draft.tensors is not None:
+        for what, tensors in (("input", draft.tensors.inputs), ("output", draft.tensors.outputs)):
+            for each in tensors:
+                shape = ["any" if at in each.open else str(n) for at, n in enumerate(each.shape)]
+                kind = "text" if each.dtype == "str" else each.dtype
+                known = _known(each.name, each.shape, onnx) if what == "input" else ""
+                print_line(f"{what} {each.name}: ({', '.join(shape)}) {kind}{known}")
+    described = draft.tensors or draft
+    both = (*described.inputs, *described.outputs)
+    rows = {each.shape[0] for each in both if len(each.shape) > 1}
+    if len(rows) == 1 and rows != {1}:
+        print_line(
+            f"it takes {rows.pop()} rows at once, as in its training; to run it on single readings, export it for one "
+            "row (in Keras, begin it with keras.Input before you train it)"
+        )
+    sample = draft.sample
+    if len(set(sample.expected)) == 1 < len(sample.expected):
+        print_line(
+            "all outputs of the sample are equal, so it detects few errors; set --low and --high, or another --seed"
+        )
+    print_line(
+        f"created {out}: {draft.name} version {draft.version}, sample tolerance {sample.tolerance:.3g}"
+    )
+    print_line(f"to publish it to the fleet: flockmq model publish {shlex.quote(str(out))}")
+
+
+def _known(name: str, shape: tuple[int, ...], onnx: bytes) -> str:
+    """Return which categories a model knows for an input; empty if that cannot be told."""
+    length = math.prod(shape[1:] or shape)
+    if length > VALUES_MAX:
+        return ""
+    known = known_categories(onnx, {name: length})[name]
+    places = [f"value {at}: " if length > 1 else "" for at in range(1, length + 1)]
+    shown = [
+        f"{place}{listed(each.categories)}"
+        for place, each in zip(places, known, strict=True)
+        if each.categories
+    ]
+    return f", such as {'; '.join(shown)}" if shown else ""
+
+
+def verify(package: str, target: Target | None) -> dict[str, Any]:
+    """Check a package's digests and sample, and that the fleet's version is the same and signed; return which it is.
+
+    Args:
+        package: The package, as the command names it.
+        target: A device of the fleet; None: check only the package.
+
+    Raises:
+        ModelUnusable: A check failed.
+        ModelMissing: A file is missing.
+        NoDevice: No device answers.
+    """
+    found = find_package(package)
+    for kind, path in found.paths.items():
+        data = found.read(kind)
+        with without_info_lines() as errors, waiting(f"testing {path}", errors):
+            trial = check_sample(found.draft, kind, data, str(path))
+        print_line(f"{kind}: digest correct, {trial}")
+    for delta in found.draft.deltas:
+        found.read_content(delta.content.sha256)
+        print_line(
+            f"delta from {delta.base[:12]}: digest correct, {delta.content.size_bytes:,} bytes"
+        )
+    for stage in found.draft.stages:
+        part = manifest_of_stage(found.draft, stage)
+        for variant in stage.variants:
+            data = found.read_content(variant.content.sha256)
+            with without_info_lines() as errors, waiting(f"testing stage {stage.name}", errors):
+                trial = check_sample(part, variant.kind, data, f"stage {stage.name}")
+            print_line(f"stage {stage.name}, {variant.kind}: digest correct, {trial}")
+    if found.draft.labels is not None:
+        check_labels(found.draft, found.read_content(found.draft.labels.sha256))
+    published = None if target is None else _verify_published(found.draft, target)
+    return {"name": found.draft.name, "version": found.draft.version, "published": published}
+
+
+def _verify_published(draft: Draft, target: Target) -> dict[str, Any]:
+    fleet = asyncio.run(fetch_retained(target, [f"flock/v1/+/model/{draft.name}"]))
+    topic = model_topic(site=fleet.site, name=draft.name)
+    payload = fleet.retained.get(topic)
+    if payload is None:
+        raise ModelUnusable(f"the fleet has no version of {draft.name}; publish one")
+    try:
+        manifest, signer = read_signed_manifest(payload, topic, target.identity)
+    except (SignatureInvalid, ManifestInvalid) as error:
+        raise ModelUnusable(f"the version published on {topic} is invalid: {error}") from None
+    if manifest.variants != draft.variants:
+        raise ModelUnusable(
+            f"this package is not the published version, which is {manifest.version}"
+        )
+    if wall_ms() > manifest.expires_ms:
+        raise ModelUnusable(
+            "its manifest has expired, so no other device will adopt it; publish it again"
+        )
+    print_line(
+        f"published as version {manifest.version}, counter {manifest.counter}; signed by {signer}"
+    )
+    return {"version": manifest.version, "counter": manifest.counter, "signed_by": signer}
+
+
+def key(identity: Path, *, rotate: bool) -> dict[str, Any]:
+    """Print and return the number of an operator's model key; change the key first if `rotate`.
+
+    Raises:
+        IdentityUnusable: The identity is not an operator's.
+    """
+    now_ms = wall_ms()
+    own = ModelKey(identity, now_ms)
+    if rotate:
+        own.rotate(now_ms)
+        print_line(
+            "devices accept the old key until they receive a version signed with the new one; publish each model again"
+        )
+    print_line(f"model key {own.number} of operator {own.operator}, fleet {own.fleet}")
+    return {"key": own.number, "operator": own.operator, "fleet": own.fleet}

@@ -1,0 +1,185 @@
+"""`flockmq model publish` and `rollback`: publishes the version that the fleet is to run.
+
+`flockmq_agent/inference/models/publishing` does the work. Without an identity the manifest is unsigned, and only
+devices with `unsigned = true` accept it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from flockmq_agent.cli.commands.model.package_names import find_package
+from flockmq_agent.cli.commands.model.wait import wait_for_version
+from flockmq_agent.cli.output.text import count_of, print_line
+from flockmq_agent.contract.errors import ModelUnusable, NoDevice
+from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.core.signed_documents.signer import Signer
+from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
+from flockmq_agent.inference.models.publishing.signing import (
+    Published,
+    publish_signed,
+    sign_version,
+    topics_of,
+)
+from flockmq_agent.inference.models.publishing.site_rollout import publish_to_sites
+from flockmq_agent.inference.models.publishing.upload import upload
+from flockmq_broker.base.errors import IdentityUnusable
+from flockmq_broker.topics.topic_names import model_topic
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+    from flockmq_agent.inference.models.manifest import Draft
+    from flockmq_agent.inference.models.packages.package import Package
+    from flockmq_agent.inference.models.publishing.rollback import RolledBack
+    from flockmq_agent.inference.models.publishing.signing import SignedVersion
+
+__all__ = ["PublishSettings", "Published", "publish", "rollback"]
+
+UNSIGNED: Final = "not signed, since there is no --identity; only devices with unsigned = true in [model] accept it"
+
+
+class PublishSettings(NamedTuple):
+    """How a version is published."""
+
+    days: float
+    """For how long devices may adopt it."""
+    counter: int | None = None
+    """None: one above the current counter."""
+    after: int | None = None
+    """Publish only if this is the current counter; None: whatever is current."""
+    first: bool = False
+    """Publish only if the fleet has no version yet."""
+    upload: bool = True
+    """Upload the files to a device before publishing."""
+    rollout: Mapping[str, float] = {}
+    """Rollout settings that replace those of the package."""
+    devices: int = 0
+    """Wait until this many devices run it."""
+    wait_s: float = 0.0
+    sites: tuple[str, ...] = ()
+    """Publish to these sites, at the broker where they meet; empty: to the site of a device."""
+
+
+def publish(package: str, target: Target, settings: PublishSettings) -> Published:
+    """Publish a version to the fleet.
+
+    Raises:
+        ModelMissing: The package does not exist, or a file is missing.
+        ModelUnusable: The counter is too low, or too few devices run the version in time.
+        IdentityUnusable: The identity is not an operator's.
+        NoDevice: No device answers, or none accepts the version.
+    """
+    found = find_package(package)
+    for sha256 in found.files:
+        found.read_content(sha256)
+    if settings.sites:
+        return _publish_to_sites(found, target, settings)
+    fleet = asyncio.run(fetch_retained(target, topics_of(found.draft.name)))
+    topic = model_topic(site=fleet.site, name=found.draft.name)
+    if settings.first and topic in fleet.retained:
+        print_line(f"nothing was published, since the fleet has a version of {found.draft.name}")
+        return Published(found.draft.name, fleet.site)
+    rollout = msgspec.structs.replace(found.draft.rollout, **settings.rollout)
+    draft = msgspec.structs.replace(found.draft, rollout=rollout)
+    signed = _sign(draft, fleet, target, settings)
+    uploaded_bytes = 0
+    if settings.upload:
+        try:
+            result = asyncio.run(upload(target, fleet, signed.payload, signed.manifest, found))
+        except NoDevice as error:
+            raise NoDevice(
+                f"nothing was published: {error}; if a device has the files already, use --no-upload"
+            ) from None
+        uploaded_bytes = result.sent_bytes
+        if uploaded_bytes:
+            print_line(f"uploaded {uploaded_bytes:,} bytes to {result.device}")
+            fleet = asyncio.run(fetch_retained(target, topics_of(draft.name)))
+            if (
+                signed.signer.counter(topic, fleet.retained.get(topic, b""))
+                >= signed.manifest.counter
+            ):
+                # Another operator has published during the upload.
+                signed = _sign(draft, fleet, target, settings)
+    published = asyncio.run(publish_signed(signed, target, found.folder))
+    print_line(published.describe(settings.days))
+    published.uploaded_bytes = uploaded_bytes
+    if settings.devices:
+        digest = sha256_of(signed.data)
+        published.running = asyncio.run(
+            wait_for_version(target, draft.name, settings.devices, settings.wait_s, digest)
+        )
+        print_line(f"{count_of(published.running, 'device')} running it")
+    return published
+
+
+def _publish_to_sites(package: Package, target: Target, settings: PublishSettings) -> Published:
+    """Publish at the broker where sites meet; return what the first site gets."""
+    _check_options(settings)
+    target = target.at_backbone()
+    draft = package.draft
+    rollout = msgspec.structs.replace(draft.rollout, **settings.rollout)
+    draft = msgspec.structs.replace(draft, rollout=rollout)
+    published = asyncio.run(
+        publish_to_sites(target, package, draft, settings.sites, settings.days, settings.after)
+    )
+    for each in published:
+        print_line(each.describe(settings.days))
+    return published[0]
+
+
+def rollback(name: str, version: str | None, target: Target, days: float) -> Published:
+    """Publish an earlier version with a new counter.
+
+    Raises:
+        ModelMissing: The operator's identity folder has no such version.
+        IdentityUnusable: There is no identity, or it is not an operator's.
+        NoDevice: No device answers, or the device refuses the version.
+    """
+    identity = target.identity
+    if identity is None:
+        raise IdentityUnusable(
+            "a rollback needs --identity, since that folder has the published versions; without an identity, publish "
+            "the old package again with `flockmq model publish`"
+        )
+
+    async def run() -> RolledBack:
+        prepared = await prepare_rollback(name, target, identity, version=version, days=days)
+        return await prepared.publish()
+
+    published, lines = asyncio.run(run())
+    for line in lines:
+        print_line(line)
+    return published
+
+
+def _check_options(settings: PublishSettings) -> None:
+    """Raise `ModelUnusable` if some settings are for a single site."""
+    given = {
+        "--counter": settings.counter is not None,
+        "--first": settings.first,
+        "--no-upload": not settings.upload,
+        "--wait-for": settings.devices > 0,
+    }
+    if wrong := [name for name, is_given in given.items() if is_given]:
+        raise ModelUnusable(
+            f"{' and '.join(wrong)} cannot be used with --site; connect to a device of the site instead"
+        )
+
+
+def _sign(
+    draft: Draft, fleet: FleetSnapshot, target: Target, settings: PublishSettings
+) -> SignedVersion:
+    """Sign a version, and warn if there is no identity."""
+    signer = Signer(target.identity, fleet.retained)
+    signer.check_after(model_topic(site=fleet.site, name=draft.name), settings.after)
+    signed = sign_version(draft, fleet, signer, settings.days, settings.counter)
+    if target.identity is None:
+        print_line(UNSIGNED)
+    return signed

@@ -1,0 +1,243 @@
+"""`flockmq model list` and `status`: shows the published versions, and which version each device runs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from rich.table import Table
+
+from flockmq_agent.cli.commands.model.wait import wait_for_version
+from flockmq_agent.cli.output.tables import console_for_tables, escaped
+from flockmq_agent.cli.output.text import print_json, print_line, printable
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
+from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.inference.models.manifest import ManifestInvalid, status_name
+from flockmq_agent.inference.models.publishing.history import find_superseded
+from flockmq_agent.inference.models.publishing.signing import read_signed_manifest
+from flockmq_agent.inference.models.rollout.acceptance import ManifestRefused, manifest_digest
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.signing.model_envelope import SignatureInvalid
+from flockmq_broker.topics.contract import classify, parse
+
+if TYPE_CHECKING:
+    from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+
+__all__ = ["list_models", "status"]
+
+MODELS: Final = "flock/v1/+/model/+"
+STATUSES: Final = "flock/v1/+/model-status/+/+"
+
+
+class PublishedModel(msgspec.Struct):
+    """A published version."""
+
+    name: str
+    version: str = ""
+    counter: int = 0
+    signed_by: str = ""
+    expires_ms: int = 0
+    """Wall time, milliseconds since 1970."""
+    files: dict[str, int] = {}
+    """By kind: size in bytes."""
+    stages: tuple[str, ...] = ()
+    problem: str = ""
+    """Why the manifest is invalid; nothing else is known then."""
+
+
+class DeviceModel(msgspec.Struct):
+    """The state of a model, or of one of its stages, on a device."""
+
+    device: str
+    model: str
+    running: str | None
+    """The version that runs."""
+    version: str
+    """The version that `state` and `reason` are about."""
+    state: str
+    reason: str
+    refused: dict[str, int]
+    """How many versions were refused, by reason."""
+
+
+def list_models(target: Target, *, as_json: bool = False) -> None:
+    """Print the published versions.
+
+    Raises:
+        NoDevice: No device answers.
+    """
+    fleet = asyncio.run(fetch_retained(target, [MODELS]))
+    models = [_read_model(*item, target) for item in sorted(fleet.retained.items())]
+    if as_json:
+        print_json({"models": models})
+        return
+    table = Table(
+        "model", "version", "counter", "signed by", "expires in", "variants", "stages", box=None
+    )
+    for model in models:
+        if model.problem:
+            table.add_row(escaped(model.name), "[red]invalid[/red]", "", escaped(model.problem))
+            continue
+        days = (model.expires_ms - wall_ms()) / DAY_MS
+        table.add_row(
+            escaped(model.name),
+            escaped(model.version),
+            str(model.counter),
+            escaped(model.signed_by),
+            f"{days:.0f} days" if days > 0 else "[red]expired[/red]",
+            ", ".join(f"{kind} {size:,} bytes" for kind, size in model.files.items()),
+            ", ".join(model.stages),
+        )
+    _print_table(table, "no models; publish one with `flockmq model publish`")
+
+
+def _read_model(topic: str, payload: bytes, target: Target) -> PublishedModel:
+    name = parse(topic).get("name", topic)
+    try:
+        manifest, signer = read_signed_manifest(payload, topic, target.identity)
+    except (SignatureInvalid, ManifestInvalid) as error:
+        return PublishedModel(name, problem=str(error))
+    return PublishedModel(
+        name,
+        manifest.version,
+        manifest.counter,
+        signer,
+        manifest.expires_ms,
+        {variant.kind: variant.content.size_bytes for variant in manifest.variants},
+        tuple(stage.name for stage in manifest.stages),
+    )
+
+
+def status(
+    target: Target,
+    name: str | None,
+    devices: int = 0,
+    wait_s: float = 0.0,
+    *,
+    as_json: bool = False,
+) -> None:
+    """Print which version each device runs.
+
+    Args:
+        target: A device of the fleet.
+        name: Show only this model and its stages; None: all.
+        devices: First wait until this many devices run the published version.
+        wait_s: For how long to wait.
+        as_json: Print JSON, with the published versions.
+
+    Raises:
+        NoDevice: No device answers.
+        ModelUnusable: Too few devices run the version in time.
+    """
+    if devices:
+        if name is None:
+            raise ModelUnusable("--wait-for needs the name of a model")
+        asyncio.run(wait_for_version(target, name, devices, wait_s))
+    fleet = asyncio.run(fetch_retained(target, [MODELS, STATUSES]))
+    names = {name, *_stages_of(name, fleet, target)} if name is not None else None
+    statuses = _read_statuses(fleet, names, _others_manifests(name, fleet))
+    published = [
+        (topic, payload)
+        for topic, payload in sorted(fleet.retained.items())
+        if classify(topic).name == "model" and name in {None, parse(topic)["name"]}
+    ]
+    if as_json:
+        models = [_read_model(*item, target) for item in published]
+        print_json({"devices": statuses, "models": models})
+        return
+    table = Table("device", "model", "runs", "last change", "state", "", box=None)
+    for each in statuses:
+        refused = (f"refused: {count} {reason}" for reason, count in each.refused.items())
+        table.add_row(
+            escaped(each.device),
+            each.model,
+            escaped(each.running or "none"),
+            escaped(each.version),
+            each.state if each.state == "active" else f"[yellow]{each.state}[/yellow]",
+            escaped("; ".join(filter(None, (each.reason, *refused)))),
+        )
+    which = "a model" if name is None else f"model {name}; `flockmq model list` shows all"
+    _print_table(table, f"no device has published the status of {which}")
+    for topic, payload in published:
+        _print_current(topic, payload, statuses, target)
+
+
+def _read_statuses(
+    fleet: FleetSnapshot, names: set[str] | None, others: set[str]
+) -> list[DeviceModel]:
+    """Return the valid statuses of these models, except those about the manifests `others`; None: of all models."""
+    found = []
+    for topic, payload in sorted(fleet.retained.items()):
+        try:
+            each = decode("model-status", payload)
+        except PayloadInvalid:
+            continue
+        if not isinstance(each, ModelStatus) or each.manifest in others:
+            continue
+        if names is None or each.name in names:
+            running = each.running or (each.version if each.state == "active" else None)
+            found.append(
+                DeviceModel(
+                    parse(topic)["device"],
+                    each.name,
+                    running,
+                    each.version,
+                    each.state,
+                    each.reason,
+                    each.refused,
+                )
+            )
+    return found
+
+
+def _stages_of(name: str, fleet: FleetSnapshot, target: Target) -> list[str]:
+    """Return what the stages of a model are called in reports."""
+    for topic, payload in fleet.retained.items():
+        if classify(topic).name == "model" and parse(topic)["name"] == name:
+            with contextlib.suppress(SignatureInvalid, ManifestInvalid):
+                manifest = read_signed_manifest(payload, topic, target.identity).manifest
+                return [status_name(name, stage.name) for stage in manifest.stages]
+    return []
+
+
+def _others_manifests(name: str | None, fleet: FleetSnapshot) -> set[str]:
+    """Return the digests of all other models' manifests: one of these models may be named like a stage of this one."""
+    found = set()
+    for topic, payload in fleet.retained.items():
+        if classify(topic).name == "model" and name not in {None, parse(topic)["name"]}:
+            with contextlib.suppress(ManifestRefused):
+                found.add(manifest_digest(payload))
+    return found
+
+
+def _print_current(topic: str, payload: bytes, statuses: list[DeviceModel], target: Target) -> None:
+    """Print the published version if a device does not run it, or if it replaced one of this operator."""
+    try:
+        current, signer = read_signed_manifest(payload, topic, target.identity)
+    except (SignatureInvalid, ManifestInvalid):
+        return  # `flockmq model list` shows the reason
+    running = (current.version, "active")
+    behind = any(s.model == current.name and (s.version, s.state) != running for s in statuses)
+    own = find_superseded(target.identity, current) if target.identity is not None else None
+    if behind or own is not None:
+        print_line(
+            f"{current.name}: version {printable(current.version)} is current, counter {current.counter}, "
+            f"signed by {signer}"
+        )
+    if own is not None:
+        print_line(
+            f"it replaced version {own.version}, which {target.identity} published at the same time; to use that one, "
+            "publish it again"
+        )
+
+
+def _print_table(table: Table, if_empty: str) -> None:
+    if table.row_count:
+        console_for_tables().print(table)
+    else:
+        print_line(if_empty)

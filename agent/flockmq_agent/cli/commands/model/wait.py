@@ -1,0 +1,150 @@
+"""Waits until devices run the published version, for `--wait-for` of `flockmq model status` and `publish`.
+
+A device counts if its status is `active` with the manifest that is published now. Manifest and statuses are retained,
+so none is missed. If another version is published during the wait, the wait continues for that one. It ends early if a
+device has rejected the version and no device is still adopting it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.cli.connection.connect import connect
+from flockmq_agent.cli.output.progress import progress
+from flockmq_agent.cli.output.text import printable
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
+from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest
+from flockmq_broker.security.signing.model_envelope import (
+    SignatureInvalid,
+    manifest_in,
+    read_envelope,
+)
+from flockmq_broker.topics.contract import classify, parse
+
+if TYPE_CHECKING:
+    from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.inference.models.manifest import Manifest
+
+__all__ = ["wait_for_version"]
+
+
+GIVE_UP_S: Final = 5.0
+"""Time for other devices to report that they are adopting the version. Guess."""
+ADOPTING: Final = {"missing": "fetching", "waiting": "waiting", "watched": "testing"}
+"""States of a device that may still run the version, and what it is doing."""
+
+
+class _Rollout:
+    """Collects the published manifest of a model, and the status of each device."""
+
+    def __init__(self) -> None:
+        self.manifest: Manifest | None = None
+        self.digest = ""
+        """Digest of the encoded manifest."""
+        self.statuses: dict[str, ModelStatus] = {}
+
+    def update(self, topic: str, payload: bytes) -> None:
+        """Store a received value; invalid ones are ignored."""
+        kind = classify(topic).name
+        try:
+            if kind == "model":
+                data = manifest_in(read_envelope(payload))
+                self.manifest, self.digest = read_manifest(data), sha256_of(data)
+            elif kind == "model-status":
+                status = decode(kind, payload)
+                if isinstance(status, ModelStatus):
+                    self.statuses[parse(topic)["device"]] = status
+        except (SignatureInvalid, ManifestInvalid, PayloadInvalid):
+            pass
+
+    def running(self) -> set[str]:
+        """Return the devices that run the published version."""
+        return {device for device, status in self._current_statuses() if status.state == "active"}
+
+    def check_manifest(self, digest: str) -> None:
+        """Raise `ModelUnusable` if the published manifest has another digest; an empty one matches any."""
+        if digest and digest != self.digest and self.manifest is not None:
+            raise ModelUnusable(
+                f"devices run version {printable(self.manifest.version)} of {self.manifest.name}, which another "
+                "operator published later or at the same time; to use yours, publish it again"
+            )
+
+    def has_failed(self) -> bool:
+        """Return whether a device has rejected the version, and no device is still adopting it."""
+        states = {status.state for _, status in self._current_statuses()}
+        return bool(states - {"active"}) and not states & ADOPTING.keys()
+
+    def describe(self, name: str, devices: int) -> tuple[str, float]:
+        """Describe the rollout, and return its share."""
+        running = len(self.running())
+        doing = Counter(ADOPTING.get(status.state, "") for _, status in self._current_statuses())
+        others = "".join(f", {count} {what}" for what, count in doing.items() if what)
+        return f"{name}: {running} of {devices} devices run it{others}", min(1, running / devices)
+
+    def _current_statuses(self) -> list[tuple[str, ModelStatus]]:
+        """Return the statuses that refer to the published manifest."""
+        statuses = self.statuses.items()
+        return [
+            (device, status) for device, status in list(statuses) if status.manifest == self.digest
+        ]
+
+    def describe_others(self) -> str:
+        """Return the statuses of all devices that do not run the published version, as text."""
+        running = self.running()
+        return "; ".join(
+            f"{device}: {status.version} {status.state} {printable(status.reason)}".rstrip()
+            for device, status in sorted(self.statuses.items())
+            if device not in running
+        )
+
+
+async def wait_for_version(
+    target: Target, name: str, devices: int, wait_s: float, manifest: str = ""
+) -> int:
+    """Wait until enough devices run the published version.
+
+    Args:
+        target: The device to connect to.
+        name: Name of the model.
+        devices: Number of devices to wait for.
+        wait_s: For how long to wait.
+        manifest: Digest of the manifest that must be published; empty: any.
+
+    Returns:
+        The number of devices that run the version.
+
+    Raises:
+        ModelUnusable: There were too few in time, or they run another version.
+        NoDevice: No device answers, or the connection breaks.
+    """
+    rollout = _Rollout()
+    async with connect(target) as client:
+        await client.subscribe(f"flock/v1/+/model/{name}", f"flock/v1/+/model-status/+/{name}")
+        try:
+            with progress(lambda: rollout.describe(name, devices)):
+                clock = asyncio.get_running_loop().time
+                until_s = clock() + wait_s
+                async with asyncio.timeout_at(until_s) as limit:
+                    async for message in client.messages:
+                        rollout.update(message.topic, message.payload)
+                        running = len(rollout.running())
+                        if running >= devices:
+                            rollout.check_manifest(manifest)
+                            return running
+                        give_up_at_s = clock() + GIVE_UP_S if rollout.has_failed() else until_s
+                        limit.reschedule(min(until_s, give_up_at_s))
+        except TimeoutError:
+            pass
+    published = rollout.manifest
+    version = f"version {printable(published.version)}" if published else "no version"
+    raise ModelUnusable(
+        f"{version} of {name} is published, and {len(rollout.running())} of {devices} devices run it; "
+        + (
+            rollout.describe_others()
+            or f"no other device has reported a status within {wait_s:g} s"
+        )
+    )

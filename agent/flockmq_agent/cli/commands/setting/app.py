@@ -1,0 +1,73 @@
+"""Names and options of the commands `flockmq setting ...`."""
+# ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; each command imports what it needs when called
+
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import Json
+from flockmq_agent.cli.connection.options import ConnectionOptions, connects_to_any_device
+
+__all__ = ["setting_app"]
+
+setting_app = typer.Typer(
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    help="Change settings that all devices read.",
+)
+
+OnlyName = Annotated[str | None, typer.Argument(help="Show only this setting.")]
+
+
+@setting_app.command("set", context_settings={"ignore_unknown_options": True})
+@connects_to_any_device
+def set_setting(
+    name: Annotated[str, typer.Argument(help="Name of the setting: 1 to 32 of a-z, 0-9 and -.")],
+    value: Annotated[
+        str, typer.Argument(help="Any JSON, such as 5, true or '\"slow\"'; null takes it back.")
+    ],
+    connection: ConnectionOptions,
+    after: Annotated[
+        int | None,
+        typer.Option(min=0, help="Only if this is still the current counter; 0: if it is not set."),
+    ] = None,
+    site: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Set it in this site through the broker where sites meet, at --host; all: in every site. May be "
+            "repeated."
+        ),
+    ] = None,
+    device: Annotated[
+        str,
+        typer.Option(
+            help="Set it for this device only, which then ignores the value for all; null brings that one back."
+        ),
+    ] = "",
+    json: Json = False,
+) -> None:
+    """Set something for all devices, or for one. With --identity it is signed by that operator."""
+    from flockmq_agent.cli.commands.setting.settings import set_for_all
+    from flockmq_agent.cli.output.text import print_result
+    from flockmq_agent.fleet.settings.publishing import Change
+
+    change, target = Change(name, value, after, device), connection.target()
+    print_result(lambda: set_for_all(target, change, tuple(site or ())), as_json=json)
+
+
+@setting_app.command()
+@connects_to_any_device
+def show(connection: ConnectionOptions, name: OnlyName = None, json: Json = False) -> None:
+    """Show the settings that a device uses."""
+    from flockmq_agent.cli.commands.setting.settings import show as show_settings
+
+    show_settings(connection.target(), name, as_json=json)
+
+
+@setting_app.command()
+@connects_to_any_device
+def history(connection: ConnectionOptions, name: OnlyName = None, json: Json = False) -> None:
+    """Show who has set what, and when."""
+    from flockmq_agent.cli.commands.setting.settings import history as setting_history
+
+    setting_history(connection.target(), name, as_json=json)

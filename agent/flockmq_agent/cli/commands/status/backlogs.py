@@ -1,0 +1,60 @@
+"""The part of `flockmq status` about who waits for messages, and who has lost some."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from flockmq_agent.cli.output.tables import escaped
+from flockmq_broker.storage.delivery_log.losses import Kind
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from flockmq_broker.storage.delivery_log.losses import LogStatistics, Loss, Waiting
+
+__all__ = ["render_backlogs"]
+
+
+def render_backlogs(log: LogStatistics, console: Console) -> None:
+    """Print what waits, what was lost, and which sessions can move; nothing if there is none of it."""
+    for each in log.waiting:
+        title = "kept for" if each.kind == Kind.PAST else "waiting for"
+        console.print(
+            f"{title} {_who(each)}: {_messages(each)}, {each.size_bytes / 1e6:,.1f} MB, since {_time(each.since_ms)}"
+        )
+    for loss in log.lost:
+        console.print(
+            f"[yellow]lost to {_who(loss)}:[/yellow] {_messages(loss)} from {_time(loss.from_ms)} "
+            f"to {_time(loss.to_ms)}, as {escaped(loss.cause)}"
+        )
+    if (movable := log.movable).sessions:
+        copies = f"{movable.copied:,} with a copy on {escaped(movable.keeper)}"
+        console.print(
+            f"sessions that can move: {movable.sessions:,}, {copies if movable.copied else 'none with a copy'}"
+        )
+    if movable.copies:
+        console.print(f"copies of neighbours' sessions: {movable.copies:,}")
+    if log.size_bytes:
+        console.print(f"delivery log: {log.size_bytes / 1e6:,.1f} of {log.bytes_max / 1e6:,.0f} MB")
+
+
+def _who(each: Waiting | Loss) -> str:
+    if each.kind == Kind.PAST:
+        return escaped(each.name or "late subscribers")
+    return escaped(f"{each.kind} {each.name}")
+
+
+def _messages(each: Waiting | Loss) -> str:
+    if not each.messages:
+        return "an unknown number of messages"
+    return "1 message" if each.messages == 1 else f"{each.messages:,} messages"
+
+
+def _time(at_ms: int) -> str:
+    if not at_ms:
+        return "before the start"
+    try:
+        return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at_ms // 1000))
+    except (OverflowError, ValueError, OSError):
+        return f"{at_ms} ms"

@@ -1,0 +1,360 @@
+"""What `flockmq status` prints: whether everything is fine, then a device's links, peers, sensor and models."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from rich.table import Table
+
+from flockmq_agent.cli.commands.status.backlogs import render_backlogs
+from flockmq_agent.cli.output.problem_text import answer, duration, in_full
+from flockmq_agent.cli.output.tables import escaped
+from flockmq_agent.cli.output.text import count_of, hour_text
+from flockmq_agent.core.problems.report_problems import report_problems
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from flockmq_agent.core.reports.fields import (
+        BridgeStatus,
+        ContentState,
+        DeviceReport,
+        HistoryStatus,
+        HourlyStatus,
+        HttpStatus,
+        HubStatus,
+        IdentityState,
+        SensorState,
+        TogetherStatus,
+        WorkerStatus,
+    )
+
+__all__ = ["render", "render_problems"]
+
+SOURCES: Final = {"configured": "configuration", "seed": "asking a seed", "mdns": "mDNS"}
+"""How a device learned of another, in words."""
+ROUTINE: Final = frozenset({
+    "announced", "commits", "digests_resynced", "duplicates", "grafts", "incarnation_raised", "log_bundles",
+    "log_bytes", "optimised", "prunes", "rebuilt", "reconciled", "reconciliations", "restamped", "resumed",
+    "retained_asserted", "superseded", "syncs", "tags_waiting", "unicast_acked", "unicast_duplicates",
+    "unicast_relayed", "unicast_sent", "values_requested", "values_sent", "wants",
+})  # fmt: skip
+"""Counters of the mesh's normal work, which only `--json` and the metrics have."""
+
+
+def render_problems(report: DeviceReport, console: Console) -> None:
+    """Print who answers, whether everything is fine, and each problem with its cause and remedy."""
+    problems = report_problems(report)
+    console.print(f"{escaped(report.device)} reports:", answer(problems))
+    for each in problems:
+        console.print(in_full(each))
+
+
+def render(report: DeviceReport, console: Console) -> None:
+    """Print a report as text and tables."""
+    render_problems(report, console)
+    kind = ", only a broker" if report.site is None else f" of site {escaped(report.site)}"
+    console.print(f"[bold]{escaped(report.device)}[/bold]{kind}, up {duration(report.uptime_s)}")
+    if report.identity is not None:
+        _render_identity(report.identity, console)
+    else:
+        console.print(
+            "[yellow]no identity:[/yellow] messages are not authenticated, so anyone who reaches this device's ports, "
+            "and any relay, can forge them; `flockmq fleet enroll` gives the device an identity"
+        )
+    if report.users is not None:
+        console.print(f"users with a password: {report.users}")
+    if report.links or report.dial_failures or _revoked(report):
+        console.print(_link_table(report))
+    elif report.site is not None and not (report.known or report.hubs or _discovers(report)):
+        console.print(
+            "no links: device.toml names no other device; add "
+            + escaped("[[neighbour]] or [discovery]")
+        )
+    elif report.site is not None:
+        console.print("[yellow]no links:[/yellow] nothing reaches other devices now")
+    else:
+        console.print("no links")
+    for hub in report.hubs:
+        console.print(_hub_line(hub))
+    for bridge in report.bridges:
+        console.print(_bridge_line(bridge))
+    render_backlogs(report.delivery_log, console)
+    if report.http is not None:
+        console.print(_http_line(report.http))
+    if report.history is not None:
+        console.print(_history_line(report.history))
+    if report.site is not None:
+        _render_agent(report, console)
+    _render_counters(report, console)
+    if report.last_problem:
+        ago_s = report.last_problem_ago_s
+        ago = "" if ago_s is None else f" ({duration(ago_s)} ago)"
+        console.print(f"last event of links or disk: {escaped(report.last_problem)}{ago}")
+
+
+def _render_counters(report: DeviceReport, console: Console) -> None:
+    """Print the counters that are not zero, and tell a user something."""
+    counted = [
+        f"{escaped(name)} {n}"
+        for name, n in sorted(report.counters.items())
+        if n and name not in ROUTINE
+    ]
+    console.print(f"counters: {', '.join(counted) or 'all zero'}")
+
+
+def _render_identity(identity: IdentityState, console: Console) -> None:
+    colour = "yellow" if identity.standing != "good" or identity.expiring else "green"
+    console.print(
+        f"identity: {escaped(identity.name)} of fleet {escaped(identity.fleet)}, certificate "
+        f"[{colour}]{escaped(identity.standing)}, {identity.days_left:.0f} days left[/{colour}]; "
+        f"{identity.revoked} revoked by list {identity.revocations}"
+    )
+    if identity.tags is not None:
+        tags = identity.tags
+        key = (
+            f"fleet key {tags.fleet_key}"
+            if tags.fleet_key
+            else "no fleet key yet, so every message is signed"
+        )
+        console.print(
+            f"tags: {escaped(tags.strength)}, {key}, {count_of(tags.signers, 'other signer')} known"
+        )
+    if identity.graced:
+        console.print(
+            f"[yellow]accepted expired certificates in their grace period:[/yellow] {identity.graced}"
+        )
+    if identity.refused_notices:
+        console.print(
+            f"[yellow]invalid certificates and revocation lists received:[/yellow] {identity.refused_notices}, "
+            f"the last: {escaped(identity.last_refused_notice)}"
+        )
+
+
+def _link_table(report: DeviceReport) -> Table:
+    table = Table(box=None, pad_edge=False)
+    for column in ("link", "state", "round trip", "queued", "dropped", "bad frames"):
+        table.add_column(column)
+    for link in report.links:
+        rtt = "-" if link.rtt_ms is None else f"{link.rtt_ms:.2f} ms"
+        state = "[green]up[/green]" if link.established else "[yellow]connecting[/yellow]"
+        numbers = (link.queued_bundles, link.dropped, link.bad_frames)
+        table.add_row(escaped(link.name), state, rtt, *map(str, numbers))
+    for name, reason in report.dial_failures.items():
+        table.add_row(escaped(name), "[red]down[/red]", escaped(reason))
+    for name in _revoked(report):
+        if name not in report.dial_failures:
+            table.add_row(escaped(name), "revoked")
+    return table
+
+
+def _revoked(report: DeviceReport) -> list[str]:
+    """Return the other devices of the site that are revoked."""
+    names = report.identity.revoked_devices if report.identity is not None else []
+    return [name for name in names if name != report.device]
+
+
+def _discovers(report: DeviceReport) -> bool:
+    return report.discovery.mdns != "off" or bool(report.discovery.seeds)
+
+
+def _hub_line(hub: HubStatus) -> str:
+    parts = [f"hub {escaped(hub.name)}:"]
+    if hub.connected:
+        peers = ", ".join(escaped(peer) for peer, linked in hub.peers.items() if linked)
+        parts.append(f"[green]connected[/green], carries links to {peers or 'no device'}")
+    else:
+        parts.append(f"[red]disconnected[/red], {escaped(hub.last_failure)}")
+    if hub.integrity == "none":
+        parts.append("[yellow](integrity: none)[/yellow]")
+    return " ".join(parts) + _counters(hub.counters)
+
+
+def _bridge_line(bridge: BridgeStatus) -> str:
+    colour = {"active": "green", "standby": "yellow"}.get(bridge.state, "red")
+    text = (
+        f"bridge {escaped(bridge.name)} to {escaped(bridge.address)}: "
+        f"[{colour}]{escaped(bridge.state)}[/{colour}]"
+    )
+    if bridge.last_failure:
+        text += f", {escaped(bridge.last_failure)}"
+    if bridge.waiting:
+        text += f", {bridge.waiting} waiting"
+    return text + _counters(bridge.counters)
+
+
+def _http_line(http: HttpStatus) -> str:
+    if http.problem:
+        return "no HTTP server"
+    text = f"HTTP server: {escaped(http.address)}, {count_of(http.connections, 'connection')}"
+    return f"{text}; closed or refused{_counters(http.refused)}" if http.refused else text
+
+
+def _history_line(history: HistoryStatus) -> str:
+    return f"history: {count_of(history.values, 'value')}"
+
+
+def _counters(counters: dict[str, int]) -> str:
+    counted = ", ".join(f"{escaped(name)} {count}" for name, count in counters.items())
+    return f" ({counted})" if counted else ""
+
+
+def _render_neighbourhood(report: DeviceReport, console: Console) -> None:
+    topology, discovery = report.topology, report.discovery
+    size = f", {topology.near} near and {topology.far} far" if topology.kind == "nearest" else ""
+    console.print(f"topology: {escaped(topology.kind)}{size}")
+    for source in sorted({known.source for known in report.known.values()}):
+        names = sorted(
+            escaped(name) + ("" if known.dialled else " (not linked)")
+            for name, known in report.known.items()
+            if known.source == source
+        )
+        console.print(f"known by {SOURCES.get(source, escaped(source))}: {', '.join(names)}")
+    for seed, result in discovery.seeds.items():
+        console.print(f"seed {escaped(seed)}: {escaped(result)}")
+    if discovery.mdns != "off":
+        console.print(f"mDNS: {escaped(discovery.mdns)}")
+    if discovery.mqtt_name:
+        console.print(f"name for clients: {escaped(discovery.mqtt_name)}")
+    if discovery.malformed or discovery.passed_over or discovery.no_room:
+        console.print(
+            f"[yellow]announcements:[/yellow] {discovery.malformed} malformed, "
+            f"{discovery.passed_over} ignored, {discovery.no_room} dropped as the table was full"
+        )
+    if discovery.last_malformed:
+        console.print(f"[yellow]the last:[/yellow] {escaped(discovery.last_malformed)}")
+
+
+def _render_agent(report: DeviceReport, console: Console) -> None:
+    _render_neighbourhood(report, console)
+    alive = [escaped(name) for name, lives in report.peers.items() if lives]
+    console.print(f"other devices up: {', '.join(alive) or 'none'}")
+    strangers = [
+        link.name for link in report.links if link.established and link.name not in report.peers
+    ]
+    if strangers:
+        console.print(
+            f"linked, but of another site or only a broker: {escaped(', '.join(strangers))}"
+        )
+    console.print(f"objects known: {report.obstacles}")
+    for title, sensor in report.titled_sensors():
+        _render_sensor(title, sensor, console)
+    for name, rule in report.rules.items():
+        acts = "acts" if rule.acts else "stands by"
+        console.print(
+            f"rule {escaped(name)}: {acts}, {count_of(rule.values, 'value')}, {rule.on} on"
+        )
+    if report.hourly is not None:
+        _render_hourly(report.hourly, console)
+    _render_models(report, console)
+    if report.learning is not None:
+        learning = report.learning
+        now = f", now {escaped(learning.now)}" if learning.now else ""
+        problem = f", [yellow]{escaped(learning.problem)}[/yellow]" if learning.problem else ""
+        console.print(f"labels known: {learning.labels}{now}{problem}")
+    _render_content(report.content, console)
+    if report.runtime:
+        console.print(_worker_line(report.runtime, report.worker))
+        if report.edge_tpu:
+            console.print(f"no Edge TPU in use: {escaped(report.edge_tpu)}")
+    if report.together is not None:
+        _render_together(report.together, console)
+
+
+def _render_hourly(hourly: HourlyStatus, console: Console) -> None:
+    latest = "" if hourly.last_ms is None else f", the latest for {hour_text(hourly.last_ms)}"
+    for name, problem in hourly.values.items():
+        state = f"[yellow]{escaped(problem)}[/yellow]" if problem else f"counts{latest}"
+        console.print(f"hourly {escaped(name)}: {state}")
+
+
+def _render_models(report: DeviceReport, console: Console) -> None:
+    for name, model in report.models.items():
+        version, state = escaped(model.version or "none"), escaped(model.state)
+        if model.about not in {None, model.version}:
+            state = f"and version {escaped(model.about or '')} is {state}"
+        reason = f", {escaped(model.reason)}" if model.reason else ""
+        console.print(f"model {escaped(name)}: version {version}, {state}{reason}")
+        if model.errors:
+            errors = [
+                f"{error:g} by version {escaped(made)}" for made, error in model.errors.items()
+            ]
+            console.print(f"mean error of its forecasts: {', '.join(errors)}")
+        if model.refused:
+            console.print(
+                f"[yellow]rejected versions of {escaped(name)}:[/yellow]{_counters(model.refused)}, "
+                f"the last: {escaped(model.last_refused)}"
+            )
+
+
+def _render_content(content: ContentState, console: Console) -> None:
+    """Print the downloads of model files, and the results of deltas."""
+    for sha256, download in content.fetching.items():
+        peers = ", ".join(map(escaped, download.peers)) or "no neighbour yet"
+        console.print(
+            f"downloading {escaped(sha256[:12])}: {download.chunks_there} of {download.chunks} chunks, from {peers}"
+        )
+    deltas = content.deltas
+    if deltas.applied:
+        console.print(f"deltas: {deltas.applied} applied, {deltas.saved_bytes:,} bytes saved")
+    if deltas.failed:
+        last = f", the last: {escaped(deltas.last_failure)}" if deltas.last_failure else ""
+        console.print(
+            f"[yellow]deltas that failed, so the full file is used:[/yellow]{_counters(deltas.failed)}{last}"
+        )
+
+
+def _render_sensor(title: str, sensor: SensorState, console: Console) -> None:
+    colour = "green" if sensor.state == "delivering" else "yellow"
+    state = "silent" if sensor.state == "away" else sensor.state
+    console.print(
+        f"{escaped(title)}: [{colour}]{escaped(state)}[/{colour}]"
+        + (
+            f", last observation {duration(sensor.quiet_s)} ago"
+            if sensor.quiet_s and sensor.state != "starting"
+            else ""
+        )
+        + _counters(sensor.counters)
+    )
+    if sensor.runs_on:
+        console.print(f"its model runs on {escaped(sensor.runs_on)}")
+    if sensor.last_problem:
+        console.print(f"[yellow]its last problem:[/yellow] {escaped(sensor.last_problem)}")
+
+
+def _render_together(together: TogetherStatus, console: Console) -> None:
+    """Print which devices infer for each other, and why not."""
+    for name, served in together.serves.items():
+        if served.why_not:
+            console.print(f"{escaped(name)} is not offered to others: {escaped(served.why_not)}")
+        elif served.version is not None:
+            console.print(
+                f"shares {escaped(name)}: version {escaped(served.version)}, {served.waiting} waiting"
+                + (f", refused{_counters(served.refused)}" if served.refused else "")
+            )
+    for device, answers in together.helped.items():
+        console.print(f"helps {escaped(device)}: {count_of(answers, 'answer')}")
+    for device, helper in together.helpers.items():
+        if helper.answered:
+            console.print(f"helped by {escaped(device)}: {count_of(helper.answered, 'answer')}")
+        if helper.left_alone_s:
+            console.print(
+                f"[yellow]does not ask {escaped(device)} for {helper.left_alone_s} s:[/yellow] {escaped(helper.reason)}"
+            )
+    for name, wanted in together.asks.items():
+        if wanted.why_not:
+            console.print(f"nobody helps with {escaped(name)}: {escaped(wanted.why_not)}")
+    if together.privacy_left is not None:
+        console.print(f"privacy budget left for today: {together.privacy_left:g}")
+
+
+def _worker_line(runtime: str, worker: WorkerStatus) -> str:
+    text = (
+        f"inference: {escaped(runtime)}, {worker.inferences} done, {worker.superseded} readings superseded, "
+        f"{worker.late} later than {worker.deadline_ms} ms, {worker.stale} on state older than "
+        f"{worker.state_age_max_ms} ms, {worker.failed} failed, "
+        f"{worker.workers_lost} worker processes lost"
+    )
+    if worker.last_failure:
+        text += f"\n[yellow]the last without a result:[/yellow] {escaped(worker.last_failure)}"
+    return text

@@ -1,0 +1,140 @@
+"""`flockmq status --world`: shows what a device knows of other devices, obstacles, models, counts and tasks.
+
+Reads the topic `local/flockmq/world`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from rich.table import Table
+
+from flockmq_agent.cli.commands.status.world_fields import WorldView
+from flockmq_agent.cli.connection.connect import WAIT_S, decoded, first_payload
+from flockmq_agent.cli.output.tables import console_for_tables, escaped
+from flockmq_agent.cli.output.text import hour_text, print_line
+from flockmq_agent.contract.errors import NoDevice
+from flockmq_agent.contract.local_topics import WORLD_TOPIC
+from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.core.interfaces.sensor import silent_sensors
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from flockmq_agent.cli.connection.connect import Target
+
+__all__ = ["WorldView", "read_world", "render", "world"]
+
+JUNCTION_FIELDS: Final = frozenset({*JunctionReading.__struct_fields__, "age_ms"})
+VALUES_CHARACTERS_MAX: Final = 200
+"""Characters of a reading or result that are shown; `--json` shows all of it."""
+
+
+async def world(target: Target, *, as_json: bool) -> None:
+    """Print a device's world.
+
+    Raises:
+        NoDevice: No broker answers, or it does not belong to a flockmq device.
+    """
+    payload = await first_payload(target, [WORLD_TOPIC], WAIT_S)
+    if payload is None:
+        raise NoDevice(
+            f"the broker on {target} has published nothing on {WORLD_TOPIC} within {WAIT_S:.0f} s; choose a device "
+            "started by `flockmq run` with --host and --port, and update it if it is older than this program"
+        )
+    if as_json:
+        print_line(payload.decode())
+        return
+    render(read_world(target, payload), console_for_tables())
+
+
+def read_world(target: Target, payload: bytes) -> WorldView:
+    """Decode a device's world.
+
+    Raises:
+        NoDevice: It is invalid.
+    """
+    problem = f"{WORLD_TOPIC} on {target} is not a device's world: {{}}; does another program publish there?"
+    return decoded(payload, WorldView, problem)
+
+
+def render(view: WorldView, console: Console) -> None:
+    """Print a device's world as text and tables."""
+    console.print(f"world of [bold]{escaped(view.device)}[/bold], site {escaped(view.site)}")
+    devices = Table("device", "", "cpu", "memory", "models", box=None, pad_edge=False)
+    for name, device in view.devices.items():
+        gone = escaped(device.state) or "lost"
+        state = "[green]up[/green]" if device.alive else f"[red]{gone}[/red]"
+        running = (f"{model} {each.running or each.state}" for model, each in device.models.items())
+        devices.add_row(
+            escaped(name),
+            state,
+            _number(device.resources.cpu_percent, " %"),
+            _number(device.resources.rss_mb, " MB"),
+            escaped(", ".join(running)),
+        )
+    console.print(devices)
+    for name, device in view.devices.items():
+        sensors = device.resources.sensors if device.alive else {}
+        for sensor in silent_sensors(sensors):
+            console.print(f"[red]{escaped(sensor)} of {escaped(name)} is silent[/red]")
+    _render_values(view, console)
+    if view.obstacles:
+        obstacles = Table("object", "seen by", "where", "distance", box=None, pad_edge=False)
+        for each in view.obstacles:
+            what = escaped(f"{each.kind} {each.id}")
+            obstacles.add_row(
+                what, escaped(each.device), escaped(each.approach), _number(each.distance_m, " m")
+            )
+        console.print(obstacles)
+    else:
+        console.print("no objects")
+    for alert in view.alerts:
+        if alert.state == "on":
+            about = f"{alert.device}/{alert.name} is {msgspec.json.encode(alert.value).decode()}"
+            console.print(f"[red]alert {escaped(alert.rule)}:[/red] {escaped(about)}")
+    for name, count in view.counts.items():
+        console.print(f"{escaped(name)}, total: {count}")
+    for hourly in view.hourly:
+        about = f"{hourly.name} of {hourly.device}: {hourly.count} ± {hourly.noise:.0f}"
+        console.print(f"hourly {escaped(about)} from {hour_text(hourly.from_ms)}")
+    for name, tasks in view.tasks.items():
+        console.print(f"tasks {escaped(name)}: {escaped(', '.join(tasks)) or 'none'}")
+
+
+def _render_values(view: WorldView, console: Console) -> None:
+    """Print what sensors have measured, and what models have made of it."""
+    readings = Table("reading", "of", "age", "values", box=None, pad_edge=False)
+    results = Table("result", "of", "age", "values", box=None, pad_edge=False)
+
+    def add(table: Table, about: str, device: str, age_ms: float, values: object) -> None:
+        text = msgspec.json.encode(values).decode()[:VALUES_CHARACTERS_MAX]
+        table.add_row(escaped(about), escaped(device), _number(age_ms / 1000, " s"), escaped(text))
+
+    for name, device in view.devices.items():
+        for about, reading in device.measurements.items():
+            add(readings, about, name, reading.age_ms, reading.values)
+        for about, counted in device.readings.items():
+            add(readings, about, name, _age_ms(counted), _shown(counted))
+        for model, result in device.inferences.items():
+            values = result.outputs if len(result.outputs) > 1 else result.forecast
+            add(results, f"{model} {result.version}", name, result.age_ms, values)
+    for table in (readings, results):
+        if table.row_count:
+            console.print(table)
+
+
+def _shown(counted: dict[str, Any]) -> dict[str, Any]:
+    """Return what people want to see of a junction's reading: what it counts, and fields of its own."""
+    own = {key: value for key, value in counted.items() if key not in JUNCTION_FIELDS}
+    return {"vehicles": counted.get("vehicles"), "standing": counted.get("standing"), **own}
+
+
+def _age_ms(counted: dict[str, Any]) -> float:
+    age_ms = counted.get("age_ms")
+    return age_ms if isinstance(age_ms, int | float) else 0.0
+
+
+def _number(value: float | None, unit: str) -> str:
+    return "" if value is None else f"{value:.0f}{unit}"

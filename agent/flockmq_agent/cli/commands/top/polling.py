@@ -1,0 +1,136 @@
+"""Asks a device once a second for its report and its world, and counts the messages that it delivers."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.cli.commands.status.report import read_report
+from flockmq_agent.cli.commands.status.world import read_world
+from flockmq_agent.cli.commands.top.topic_rates import INTERVALS, TopicRates
+from flockmq_agent.cli.commands.top.view_model import draw
+from flockmq_agent.cli.connection.connect import listen
+from flockmq_agent.contract.errors import NoDevice, NotAccepted
+from flockmq_agent.contract.local_topics import NODE_TOPIC, STATUS_TOPIC, WORLD_TOPIC
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from paho.mqtt.client import MQTTMessage
+
+    from flockmq_agent.cli.commands.status.world_fields import WorldView
+    from flockmq_agent.cli.commands.top.view_model import Picture
+    from flockmq_agent.cli.connection.connect import Target
+    from flockmq_agent.core.reports.fields import DeviceReport
+
+__all__ = ["follow"]
+
+SILENCE_S: Final = 10.0
+"""A device publishes its report every second, unless it is very busy."""
+
+
+async def follow(target: Target, show: Callable[[Picture], bool], *, quiet: bool = False) -> None:
+    """Call `show` with a new picture about once a second, until it returns False.
+
+    Args:
+        target: The device.
+        show: Gets the pictures.
+        quiet: Something else is on the terminal, so do not show there that connecting takes long.
+
+    Raises:
+        NoDevice: No flockmq broker answers, or the connection breaks.
+        NotAccepted: The broker does not show its report to this user.
+    """
+    async with listen(target, quiet=quiet) as client:
+        refused = await client.subscribe_all([STATUS_TOPIC, NODE_TOPIC], 1)
+        if refused:
+            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
+        seen = _Arrivals(target)
+        client.passes = seen.count
+        seen.topics_problem = await client.subscribe_all(["#"], 0, live_only=True)
+        clock = asyncio.get_running_loop().time
+        try:
+            async with asyncio.timeout(SILENCE_S) as limit:
+                async for message in client.received():
+                    topic, payload = str(message.topic), bytes(message.payload)
+                    if topic != WORLD_TOPIC:
+                        limit.reschedule(clock() + SILENCE_S)
+                        seen.on_report(payload)
+                        if seen.asks_for_world():  # subscribing again brings the present one
+                            await client.subscribe(WORLD_TOPIC, 1)
+                            continue
+                    else:
+                        seen.on_world(payload)
+                    if not show(seen.picture()):
+                        return
+        except TimeoutError:
+            raise NoDevice(
+                f"the broker on {target} has published no {STATUS_TOPIC} for {SILENCE_S:.0f} s; is it flockmq's, and "
+                "does the device still run?"
+            ) from None
+
+
+class _Arrivals:
+    """What has arrived from a device."""
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+        self.topics_problem = ""
+        """Why topics are not counted."""
+        self._rates = TopicRates(time.monotonic())
+        self._topics = self._rates.busiest(time.monotonic())
+        self._report: DeviceReport | None = None
+        self._delivered: deque[tuple[float, int]] = deque(maxlen=INTERVALS)
+        """The device's uptime in seconds, and how many messages it had delivered."""
+        self._world: WorldView | None = None
+        self._world_s = 0.0
+        """When the world arrived."""
+        self._passed_ms = 1_000.0
+        """Between the last two worlds."""
+        self._is_asking = False
+
+    def count(self, message: MQTTMessage) -> bool:
+        """Count a message; return whether it is a report, or the world that was asked for."""
+        topic = message.topic
+        if not message.retain:
+            self._rates.count(topic, len(message.payload))
+        return topic in {STATUS_TOPIC, NODE_TOPIC} or (topic == WORLD_TOPIC and self._is_asking)
+
+    def on_report(self, payload: bytes) -> None:
+        """Store a report."""
+        report, before = read_report(self._target, payload), self._report
+        if before is None or before.incarnation != report.incarnation:
+            self._delivered.clear()
+        self._report = report
+        self._delivered.append((report.uptime_s, report.counters.get("delivered", 0)))
+        self._topics = self._rates.busiest(time.monotonic())
+
+    def asks_for_world(self) -> bool:
+        """Return whether to ask for the world now. A device that is slow to answer is not asked again meanwhile."""
+        if self._is_asking or self._report is None or self._report.site is None:
+            return False
+        self._is_asking = True
+        return True
+
+    def on_world(self, payload: bytes) -> None:
+        """Store the world."""
+        now_s = time.monotonic()
+        self._is_asking = False
+        if self._world is not None:
+            self._passed_ms = (now_s - self._world_s) * 1_000
+        self._world, self._world_s = read_world(self._target, payload), now_s
+
+    def picture(self) -> Picture:
+        """Return the present picture."""
+        assert self._report is not None  # the world is asked for after it
+        (first_s, first), (last_s, last) = self._delivered[0], self._delivered[-1]
+        return draw(
+            self._report,
+            self._world,
+            self._topics,
+            messages_per_s=round((last - first) / (last_s - first_s)) if last_s > first_s else 0,
+            passed_ms=self._passed_ms,
+            topics_problem=self.topics_problem,
+        )

@@ -1,0 +1,156 @@
+"""`flockmq status --watch`: shows the fleet live, or prints it once if the output is no terminal.
+
+If the device goes away, the last picture stays, with the reason, until it is back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.cli.commands.top.layout import as_text, on_screen
+from flockmq_agent.cli.commands.top.polling import follow
+from flockmq_agent.cli.commands.top.tables import fill, sheets
+from flockmq_agent.cli.commands.top.terminal import Terminal
+from flockmq_agent.cli.output.progress import waiting
+from flockmq_agent.cli.output.tables import console_for_tables
+from flockmq_agent.cli.output.text import print_line
+from flockmq_agent.contract.errors import NoDevice
+
+if TYPE_CHECKING:
+    from flockmq_agent.cli.commands.top.view_model import Picture
+    from flockmq_agent.cli.connection.connect import Target
+
+__all__ = ["top"]
+
+PICTURES: Final = 3
+"""Pictures until rates are known: two seconds."""
+RETRY_S: Final = 1.0
+"""Between attempts to connect again."""
+PAGE_ROWS: Final = 10
+
+
+async def top(target: Target, *, as_json: bool) -> int:
+    """Show the fleet; return the exit status.
+
+    Raises:
+        NoDevice: No flockmq broker answers.
+        NotAccepted: The broker does not show its report to this user.
+    """
+    if as_json or not sys.stdout.isatty() or os.environ.get("TERM") in {None, "", "dumb"}:
+        await _print_once(target, as_json=as_json)
+        return 0
+    return await LiveView(target).run()
+
+
+async def _print_once(target: Target, *, as_json: bool) -> None:
+    pictures: list[Picture] = []
+
+    def keep(picture: Picture) -> bool:
+        pictures.append(picture)
+        return len(pictures) < PICTURES
+
+    with waiting("measuring for two seconds"):
+        await follow(target, keep, quiet=True)
+    if as_json:
+        print_line(msgspec.json.encode(pictures[-1]).decode())
+    else:
+        tables = sheets()
+        fill(tables, pictures[-1])
+        console_for_tables().print(as_text(pictures[-1], tables))
+
+
+class LiveView:
+    """The live view of a device."""
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+        self._sheets = sheets()
+        self._active = 0
+        """The table that the user has chosen."""
+        self._picture: Picture | None = None
+        self._problem = ""
+        """Why the picture is old."""
+        self._status: int | None = None
+        """The exit status, once the user or a signal has ended the program."""
+        self._following: asyncio.Task[None] | None = None
+        self._terminal = Terminal(self._on_key, self._draw, self._end)
+
+    async def run(self) -> int:
+        """Run until the user or a signal ends it; return the exit status.
+
+        Raises:
+            NoDevice: No device answers at first.
+            NotAccepted: The broker does not show its report to this user.
+        """
+        self._following = asyncio.create_task(self._follow())
+        try:
+            await self._following
+        except asyncio.CancelledError:
+            if self._status is None:
+                raise
+        finally:
+            self._terminal.close()
+        return self._status or 0
+
+    async def _follow(self) -> None:
+        while True:
+            try:
+                await follow(self._target, self._show, quiet=self._picture is not None)
+            except NoDevice as error:
+                if self._picture is None:
+                    raise
+                self._problem = str(error)
+                self._draw()
+                await asyncio.sleep(RETRY_S)
+
+    def _show(self, picture: Picture) -> bool:
+        self._picture, self._problem = picture, ""
+        fill(self._sheets, picture)
+        self._terminal.open()
+        self._draw()
+        return True
+
+    def _draw(self) -> None:
+        if self._picture is None:
+            return
+        console = self._terminal.console
+        self._terminal.show(
+            on_screen(
+                self._picture,
+                self._sheets,
+                self._active,
+                console.size,
+                problem=self._problem,
+                overflow="crop" if console.options.ascii_only else "ellipsis",
+            )
+        )
+
+    def _on_key(self, key: str) -> None:
+        sheet = self._sheets[self._active]
+        match key:
+            case "q":
+                self._end(0)
+            case "left" | "right":
+                sheet.sort(1 if key == "right" else -1)
+            case "up" | "down":
+                sheet.scroll(1 if key == "down" else -1)
+            case "page up" | "page down":
+                sheet.scroll(PAGE_ROWS if key == "page down" else -PAGE_ROWS)
+            case "tab" | "back tab":
+                step = 1 if key == "tab" else -1
+                self._active = (self._active + step) % len(self._sheets)
+            case _:
+                return
+        self._draw()
+
+    def _end(self, status: int) -> None:
+        """Give the terminal back at once; disconnecting may take a while."""
+        self._status = status
+        self._terminal.close()
+        if self._following is not None:
+            self._following.cancel()

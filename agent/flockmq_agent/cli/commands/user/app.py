@@ -1,0 +1,60 @@
+"""Names and options of the commands `flockmq user ...`."""
+# ruff: noqa: FBT002 - typer makes flags of boolean parameters
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from flockmq_agent.cli.arguments import Json, path_option
+from flockmq_agent.cli.commands.ca.app import RoleName
+
+__all__ = ["user_app"]
+
+user_app = typer.Typer(
+    no_args_is_help=True,
+    rich_markup_mode=None,
+    help="Manage the users that can log in to a device with a password.",
+)
+
+File = Annotated[Path, path_option(help="Users file, as set in [users] of device.toml.")]
+Name = Annotated[str, typer.Argument(help="Name of the user.")]
+USERS = Path("users")
+
+
+@user_app.command()
+def add(
+    name: Name,
+    role: Annotated[
+        RoleName | None,
+        typer.Option(
+            help="device: same rights as programs on the device; operator: manages the fleet; viewer: only reads. "
+            "A new user is `device`."
+        ),
+    ] = None,
+    file: File = USERS,
+) -> None:
+    """Add a user, or change a user's password.
+
+    The password is prompted for, or read from standard input.
+    """
+    from flockmq_agent.cli.commands.user import users as user
+    from flockmq_broker.security.identity.member import Role
+
+    user.add(file, name, None if role is None else Role(role))
+
+
+@user_app.command()
+def remove(name: Name, file: File = USERS) -> None:
+    """Remove a user; open connections are closed within a second."""
+    from flockmq_agent.cli.commands.user import users as user
+
+    user.remove(file, name)
+
+
+@user_app.command("list")
+def list_users(file: File = USERS, json: Json = False) -> None:
+    """List the users and their roles."""
+    from flockmq_agent.cli.commands.user import users as user
+
+    user.list_users(file, as_json=json)

@@ -1,0 +1,1 @@
+"""How a command connects to a device: options, defaults, TLS, passwords and MQTT clients."""

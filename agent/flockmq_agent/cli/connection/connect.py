@@ -1,0 +1,347 @@
+"""Connects a command to the MQTT broker of a device.
+
+Over TLS, the device must have a valid certificate of the fleet, and be the one that `--expect` names, if given. This is
+checked before any MQTT packet is sent. Without TLS, nothing proves which device answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from contextlib import ExitStack, asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
+
+import msgspec
+
+from flockmq_agent.cli.arguments import TLS_PORT, address_of
+from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEnded, DeviceClient
+from flockmq_agent.cli.connection.session import NEVER_S, ONE_CONNECTION, Session
+from flockmq_agent.cli.output.progress import progress, waiting
+from flockmq_agent.cli.output.text import printable
+from flockmq_agent.contract.errors import ConfigError, NoDevice, NotAccepted
+from flockmq_agent.core.config.addresses import is_loopback
+from flockmq_broker.base.files.os_errors import error_text
+from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+from flockmq_broker.security.identity.tls import explain
+from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Sequence
+    from contextlib import AbstractAsyncContextManager, AbstractContextManager
+    from pathlib import Path
+
+    from flockmq_agent.cli.connection.fleet_tls import BackboneTls, FleetTls
+    from flockmq_agent.cli.connection.listening_client import ListeningClient
+    from flockmq_agent.cli.connection.password import Login
+    from flockmq_broker.security.trust import Trust
+
+__all__ = ["WAIT_S", "Target", "connect", "decoded", "first_payload", "listen", "target_of"]
+
+
+class _Client(Protocol):
+    closing_reason: str
+
+
+T = TypeVar("T")
+ClientT = TypeVar("ClientT", bound=_Client)
+
+TIMEOUT_S: Final = 10.0
+"""Time to connect. A device on the same network answers at once, unless it is very busy."""
+NO_DELAY: Final = (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+"""Many messages in a row are published in three quarters of the time (measured)."""
+LOGIN_TIMEOUT_S: Final = 30.0
+"""Time to connect with a password, which is slow to verify (`admission_s` in flockmq_broker/server/limits.py)."""
+_VERSION_TOPIC: Final = "$SYS/broker/version"
+"""Where flockmq since 0.2.0, Mosquitto and others say at once what they are."""
+WAIT_S: Final = 10.0
+"""A device answers at once, and publishes its report every second, unless it is very busy."""
+UNNAMED_S: Final = 3.0
+"""How long a broker that does not say this may take for a device's report. Release 0.1.0 has it at once."""
+_UNSUPPORTED_VERSION: Final = 132
+_WRONG_PASSWORD: Final = 134
+_NOT_AUTHORIZED: Final = 135
+_ADVICE: Final = {
+    133: "it does not accept this client id; use another --id",
+    _WRONG_PASSWORD: "wrong user name or password",
+    _NOT_AUTHORIZED: "it requires a user name, or does not accept this client; use --user or --identity",
+    136: "it cannot accept clients at the moment; try again",
+}
+"""By reason code; `device_client.py` and paho translate the return codes of MQTT 3.1.1."""
+
+
+class Target(NamedTuple):
+    """A device to connect to, and the credentials for it."""
+
+    host: str
+    port: int
+    tls: FleetTls | BackboneTls | None = None
+    """None: plain MQTT."""
+    login: Login | None = None
+    """None: no user name."""
+    identity: Path | None = None
+    """The identity folder that `tls` uses. Operators also sign models with it."""
+
+    def __str__(self) -> str:
+        """Return the address, for messages."""
+        return f"{self.host}:{self.port}"
+
+    @property
+    def timeout_s(self) -> float:
+        """Time to connect."""
+        return TIMEOUT_S if self.login is None else LOGIN_TIMEOUT_S
+
+    def connect(self) -> AbstractAsyncContextManager[DeviceClient]:
+        """Connect; see `connect`."""
+        return connect(self)
+
+    def at_backbone(self) -> Target:
+        """Return the same address and identity for the broker where sites meet."""
+        if self.identity is None:
+            return self
+        from flockmq_agent.cli.connection.fleet_tls import BackboneTls
+
+        return self._replace(tls=BackboneTls(_trust_of(self.identity)))
+
+    def progress(
+        self, describe: Callable[[], tuple[str, float | None]]
+    ) -> AbstractContextManager[None]:
+        """Show on the terminal how far something is."""
+        return progress(describe)
+
+
+def target_of(
+    host: str,
+    port: int | None,
+    identity: Path | None,
+    user: str | None,
+    password_file: Path | None,
+    device: str | None = None,
+) -> Target:
+    """Return the target that a command's options describe; asks for the user's password.
+
+    Raises:
+        FlockmqError: The identity folder or the password file cannot be used.
+        ConfigError: Options are invalid, or contradict each other.
+    """
+    address = address_of(host, port, identity)
+    tls = None
+    if identity is not None:
+        from flockmq_agent.cli.connection.fleet_tls import FleetTls
+
+        tls = FleetTls(_trust_of(identity), device)
+    elif device is not None:
+        raise ConfigError("--expect is checked by TLS; add --identity with your identity folder")
+    login = None
+    if user is not None or password_file is not None:
+        from flockmq_agent.cli.connection.password import read_login
+
+        login = read_login(user, password_file)
+    return Target(*address, tls, login, identity)
+
+
+def _trust_of(identity: Path) -> Trust:
+    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.services.credentials import system_moment
+
+    return Trust(identity, system_moment)
+
+
+@asynccontextmanager
+async def connect(
+    target: Target, *, mqtt5_for: str = "", client_id: str | None = None
+) -> AsyncIterator[DeviceClient]:
+    """Connect a client that asks the device, or publishes.
+
+    Args:
+        target: The device.
+        mqtt5_for: What requires MQTT 5, for the message if the device does not support it; empty: nothing.
+        client_id: None: a random one.
+
+    Raises:
+        NoDevice: Nothing answers, the wrong device answers, it refuses the client, or the connection breaks later.
+        NotAccepted: The device does not support MQTT 5, but something requires it.
+    """
+
+    def client(mqtt5: bool, password: str | None) -> DeviceClient:  # noqa: FBT001 - as called below
+        return DeviceClient(
+            target.host,
+            target.port,
+            identifier=client_id or _random_id(),
+            mqtt5=mqtt5,
+            timeout=target.timeout_s,
+            tls=target.tls,
+            username=None if target.login is None else target.login.name,
+            password=password,
+        )
+
+    async with _connected(target, client, mqtt5=True, mqtt5_for=mqtt5_for) as connected:
+        yield connected
+
+
+@asynccontextmanager
+async def listen(
+    target: Target,
+    *,
+    mqtt5: bool = True,
+    mqtt5_for: str = "",
+    session: Session = ONE_CONNECTION,
+    quiet: bool = False,
+) -> AsyncIterator[ListeningClient]:
+    """Connect a client that gets many messages, or has a kept session; see `connect`.
+
+    Args:
+        target: The device.
+        mqtt5: Use MQTT 5 if the device supports it. Devices of release 0.1.0 do not.
+        mqtt5_for: As in `connect`.
+        session: The client's session at the device.
+        quiet: Never show on the terminal that this takes long.
+    """
+    from flockmq_agent.cli.connection.listening_client import listening
+
+    if session.kept_s not in {None, NEVER_S}:
+        mqtt5_for = "--session-expiry-interval"
+
+    def client(mqtt5: bool, password: str | None) -> AbstractAsyncContextManager[ListeningClient]:  # noqa: FBT001 - as called below
+        return listening(
+            mqtt5=mqtt5,
+            hostname=target.host,
+            port=target.port,
+            identifier=session.client_id or _random_id(),
+            kept_s=session.kept_s,
+            timeout=target.timeout_s,
+            tls_context=None if target.tls is None else target.tls.context,
+            username=None if target.login is None else target.login.name,
+            password=password,
+            socket_options=[NO_DELAY],
+        )
+
+    async with _connected(
+        target, client, mqtt5=mqtt5, mqtt5_for=mqtt5_for, quiet=quiet
+    ) as connected:
+        yield connected
+
+
+def _random_id() -> str:
+    return f"{COMMANDS_PREFIX}{os.urandom(8).hex()}"
+
+
+@asynccontextmanager
+async def _connected(
+    target: Target,
+    create: Callable[[bool, str | None], AbstractAsyncContextManager[ClientT]],
+    *,
+    mqtt5: bool,
+    mqtt5_for: str,
+    quiet: bool = False,
+) -> AsyncIterator[ClientT]:
+    """Connect with the first password and the latest version of MQTT that the device accepts.
+
+    Args:
+        target: The device.
+        create: Creates the client, for MQTT 5 or 3.1.1, and for a password.
+        mqtt5: As in `connect`.
+        mqtt5_for: As in `connect`.
+        quiet: As in `connect`.
+    """
+    login = target.login
+    mqtt5 = mqtt5 or bool(mqtt5_for)
+    passwords = [None] if login is None else [each.decode() for each in login.passwords]
+    while True:
+        connected = False
+        shown = ExitStack()
+        if not quiet:
+            shown.enter_context(waiting(f"connecting to {target}"))
+        try:
+            async with create(mqtt5, passwords[0]) as client:
+                shown.close()
+                connected = True
+                yield client
+                return
+        except ConnectionEnded as error:
+            if connected:
+                raise _closed(target, error, client.closing_reason, mqtt5=mqtt5) from None
+            if mqtt5 and error.code == _UNSUPPORTED_VERSION:
+                if mqtt5_for:
+                    raise NotAccepted(
+                        f"the broker on {target} does not support MQTT 5, which {mqtt5_for} requires"
+                    ) from None
+                mqtt5 = False
+            elif error.code == _WRONG_PASSWORD and len(passwords) > 1:
+                del passwords[0]
+            else:
+                raise _no_device(target, error) from None
+        finally:
+            shown.close()
+
+
+async def first_payload(target: Target, topics: Sequence[str], wait_s: float) -> bytes | None:
+    """Return the first payload that a device's broker sends on these topics; None after `wait_s`.
+
+    Raises:
+        NoDevice: There is no connection to the device, or another program's broker answers.
+    """
+    async with connect(target) as client:
+        await client.subscribe(*topics, _VERSION_TOPIC)
+        name = ""
+        with suppress(TimeoutError), waiting(f"waiting for the report of {target}"):
+            async with asyncio.timeout(min(wait_s, UNNAMED_S)) as limit:
+                async for message in client.messages:
+                    if message.topic != _VERSION_TOPIC:
+                        return message.payload
+                    name = printable(message.payload[:100].decode(errors="replace"))
+                    if not name.startswith("flockmq "):
+                        break
+                    limit.reschedule(asyncio.get_running_loop().time() + wait_s)
+    if name.startswith("flockmq "):
+        return None
+    raise NoDevice(
+        f"the broker on {target} is {name or 'no device'}, so it is not flockmq's; "
+        "set the address of the device with --host and --port"
+    )
+
+
+def decoded(payload: bytes, kind: type[T], problem: str) -> T:
+    """Decode a device's answer, or raise `NoDevice` with `problem`, in which `{}` stands for the reason."""
+    try:
+        return msgspec.json.decode(payload, type=kind)
+    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
+        raise NoDevice(problem.replace("{}", str(error))) from None
+
+
+def _closed(target: Target, error: ConnectionEnded, reason: str, *, mqtt5: bool) -> NoDevice:
+    if mqtt5 and error.code > FAILURE:  # paho uses FAILURE itself if the broker gives no reason
+        why = printable(reason) or reason_text(error.code)
+        return NoDevice(f"the broker on {target} closed the connection: {why}")
+    return NoDevice(f"the broker on {target} closed the connection; is the device still running?")
+
+
+def _no_device(target: Target, error: ConnectionEnded) -> NoDevice:
+    tls = target.tls
+    if tls is not None and tls.refused:
+        return NoDevice(
+            f"the device on {target} is not accepted: {tls.refused}; check --host, --port and --expect"
+        )
+    if error.code == _NOT_AUTHORIZED and target.identity is not None:
+        return NoDevice(
+            f"the broker on {target} does not accept the certificate in {target.identity}; its log says why, and "
+            f"`flockmq fleet renew --out {target.identity}` renews an expired one"
+        )
+    if error.code >= FAILURE:
+        advice = _ADVICE.get(error.code) or reason_text(error.code)
+        return NoDevice(f"the broker on {target} refuses the connection: {advice}")
+    if "[SSL" in str(error):
+        return NoDevice(
+            f"no TLS connection to {target}: {explain(error)}; check --host, --port and --identity"
+        )
+    hint = ""
+    if tls is None and str(error) == HUNG_UP:
+        hint = " (if this is its TLS port, add --identity)"
+    elif tls is not None and target.port != TLS_PORT:
+        hint = f" (the identity in {target.identity} needs a port for TLS, usually {TLS_PORT})"
+    elif tls is None and not is_loopback(target.host):
+        hint = " (devices let other machines in by TLS only: add --identity)"
+    return NoDevice(
+        f"no MQTT broker answers on {target} ({error_text(error)}); "
+        f"start a device, or set its address with --host and --port{hint}"
+    )

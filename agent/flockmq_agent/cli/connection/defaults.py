@@ -1,0 +1,53 @@
+"""Reads which device commands connect to, and as whom, so that nobody types it each time.
+
+    # ~/.config/flockmq.toml
+    host = "192.0.2.7"
+    identity = "~/identity-anna"
+
+Each key is a command's option. The command line comes first, then the environment (`FLOCKMQ_HOST`), then this file.
+"""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.text.typed_values import exists, expanded, whole_numbers
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["use_defaults"]
+
+FILE: Final = "flockmq.toml"
+
+
+class _Defaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    host: str = ""
+    port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
+    identity: str = ""
+    user: str = ""
+    password_file: str = ""
+
+
+def use_defaults(path: Path | None = None) -> None:
+    """Add what the file says to the environment, which the options read.
+
+    Raises:
+        ConfigError: The file is invalid.
+    """
+    path = path or expanded(os.environ.get("XDG_CONFIG_HOME") or "~/.config") / FILE
+    if not exists(path):
+        return
+    from flockmq_agent.core.config.errors import Explainer  # noqa: PLC0415 - many people have no such file
+    from flockmq_agent.core.config.file import read_table  # noqa: PLC0415 - the same
+
+    try:
+        found = msgspec.convert(whole_numbers(read_table(path)), _Defaults)
+    except msgspec.ValidationError as error:
+        raise ConfigError(f"{path}: {Explainer({'': _Defaults}, {}).explain(str(error))}") from None
+    for name, value in msgspec.to_builtins(found).items():
+        os.environ.setdefault(f"FLOCKMQ_{name.upper()}", str(value))

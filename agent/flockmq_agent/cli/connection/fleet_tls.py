@@ -1,0 +1,76 @@
+"""Checks, for a command, the certificate of the device that it has reached, or of the broker where sites meet."""
+
+from __future__ import annotations
+
+import ssl
+from typing import TYPE_CHECKING, Any
+
+from flockmq_broker.base.errors import NotAdmitted
+
+if TYPE_CHECKING:
+    from flockmq_broker.security.trust import Trust
+
+__all__ = ["BackboneTls", "FleetTls"]
+
+
+class FleetTls:
+    """Connects with TLS to devices of a fleet, and checks their certificates.
+
+    Args:
+        trust: Your identity, and the certificates that are accepted.
+        expected: Id of the only device to accept; None: any device of the fleet.
+    """
+
+    def __init__(self, trust: Trust, expected: str | None = None) -> None:
+        self.context = trust.client
+        self.device = ""
+        """Id of the device that answered, from its certificate."""
+        self.refused = ""
+        """Why the device that answered was not accepted."""
+        self._trust = trust
+        self._expected = expected
+        tls = self
+
+        class CheckedSocket(ssl.SSLSocket):
+            def do_handshake(self, *arguments: Any) -> None:
+                super().do_handshake(*arguments)
+                try:
+                    tls.check(self.getpeercert(), str(self.getpeername()[0]))
+                except ConnectionError:
+                    self.close()  # paho would leave it open
+                    raise
+
+        self.context.sslsocket_class = CheckedSocket
+
+    def check(self, certificate: Any, where: str) -> None:
+        """Check the certificate of the device at an address, after the handshake.
+
+        Raises:
+            ConnectionError: It is not accepted.
+        """
+        try:
+            holder = (
+                self._trust.admit(certificate, where)
+                if self._expected is None
+                else self._trust.admit_neighbour(certificate, self._expected, where)
+            )
+        except NotAdmitted as error:
+            self.refused = str(error)
+            raise ConnectionError(str(error)) from None
+        self.device = holder.identity.name
+
+
+class BackboneTls:
+    """Takes the place of `FleetTls` for a broker whose certificate the fleet's authority has signed.
+
+    Args:
+        trust: Your identity.
+    """
+
+    device = refused = ""
+
+    def __init__(self, trust: Trust) -> None:
+        self.context = trust.client_for_brokers()
+
+    def check(self, certificate: Any, where: str) -> None:
+        """Accept the broker: the handshake has checked its certificate and host name."""

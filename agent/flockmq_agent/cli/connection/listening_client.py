@@ -1,0 +1,146 @@
+"""The MQTT client of the commands that print or save messages: aiomqtt's, for many messages and for kept sessions."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+import aiomqtt
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+from paho.mqtt.subscribeoptions import SubscribeOptions
+
+from flockmq_agent.cli.connection.device_client import HUNG_UP, ConnectionEnded
+from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+
+    from paho.mqtt.client import MQTTMessage
+    from paho.mqtt.reasoncodes import ReasonCode
+
+__all__ = ["ListeningClient", "listening"]
+
+
+@asynccontextmanager
+async def listening(*, mqtt5: bool, **options: Any) -> AsyncIterator[ListeningClient]:
+    """Connect a `ListeningClient` with these options. Raises `ConnectionEnded`."""
+    try:
+        async with ListeningClient(mqtt5=mqtt5, **options) as client:
+            yield client
+    except aiomqtt.MqttError as error:
+        code = _reason_code(error) or _reason_code(error.__cause__)
+        raise ConnectionEnded(str(error), code) from None
+
+
+def _reason_code(error: BaseException | None) -> int:
+    """Return the reason code that an error of aiomqtt has; 0 without one."""
+    code = getattr(error, "rc", None)
+    return int(getattr(code, "value", code) or 0)
+
+
+class ListeningClient(aiomqtt.Client):
+    """An MQTT client that subscribes.
+
+    Args:
+        mqtt5: Whether to use MQTT 5.
+        kept_s: As in `Session`. The caller must `acknowledge` the messages of a kept session.
+        options: Those of aiomqtt's client.
+    """
+
+    def __init__(
+        self,
+        *,
+        mqtt5: bool,
+        kept_s: int | None = None,
+        **options: Any,
+    ) -> None:
+        self._mqtt5 = mqtt5
+        self._is_kept = kept_s is not None
+        if self._is_kept and self._mqtt5:
+            properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # paho has no types there
+            properties.SessionExpiryInterval = kept_s
+            options |= {"clean_start": False, "properties": properties}
+        elif self._is_kept:
+            options["clean_session"] = False
+        super().__init__(protocol=aiomqtt.ProtocolVersion.V5 if mqtt5 else None, **options)
+        self._client.manual_ack_set(self._is_kept)
+        self.passes: Callable[[MQTTMessage], bool] | None = None
+        """Sees each message first; only those for which it returns True are queued, which takes much longer."""
+        self.closing_reason = ""
+        """The text with which the broker has closed the connection, if it uses MQTT 5."""
+        self.remark = ""
+        """The text of the last SUBACK: why a filter is refused, or gets less than it asks for."""
+
+    async def subscribe_all(
+        self,
+        topic_filters: Sequence[str],
+        qos: int,
+        *,
+        as_published: bool = False,
+        live_only: bool = False,
+    ) -> str:
+        """Subscribe. Returns the first filter that the broker refuses, with its reason; empty if there is none.
+
+        Args:
+            topic_filters: What to subscribe to.
+            qos: The highest QoS of the messages.
+            as_published: Get the retained flag as it was published, not only on values from before the subscription.
+                MQTT 3.1.1 does not offer that.
+            live_only: Do not get values from before the subscription. MQTT 3.1.1 does not offer that either, and sends
+                them again to a kept session.
+        """
+        wanted: Any = qos
+        if self._mqtt5:
+            handling = (
+                SubscribeOptions.RETAIN_DO_NOT_SEND
+                if live_only
+                else SubscribeOptions.RETAIN_SEND_IF_NEW_SUB
+                if self._is_kept
+                else SubscribeOptions.RETAIN_SEND_ON_SUBSCRIBE
+            )
+            wanted = SubscribeOptions(qos, retainAsPublished=as_published, retainHandling=handling)
+        codes: Iterable[int | ReasonCode] = await self.subscribe(
+            [(topic_filter, wanted) for topic_filter in topic_filters]
+        )
+        for topic_filter, code in zip(topic_filters, codes, strict=True):
+            value = code if isinstance(code, int) else code.value
+            if value >= FAILURE:
+                return f"{topic_filter}: {reason_text(value)}"
+        return ""
+
+    async def received(self) -> AsyncIterator[aiomqtt.Message]:
+        """Yield messages as they arrive.
+
+        Takes all waiting messages at once. aiomqtt needs several turns of the event loop for each message, but reads
+        another one in every turn, so its queue would grow.
+        """
+        async for message in self.messages:
+            yield message
+            while not self._queue.empty():
+                yield self._queue.get_nowait()
+
+    def acknowledge(self, message: aiomqtt.Message) -> None:
+        """Acknowledge a message of a kept session, which the broker keeps until then.
+
+        The messages of other sessions are acknowledged when they arrive.
+        """
+        self._client.ack(message.mid, message.qos)
+
+    def _on_message(self, client: Any, userdata: Any, message: MQTTMessage) -> None:
+        if self.passes is None or self.passes(message):
+            super()._on_message(client, userdata, message)
+
+    def _on_subscribe(
+        self, client: Any, userdata: Any, mid: int, reason_codes: Any, properties: Any = None
+    ) -> None:
+        self.remark = getattr(properties, "ReasonString", "")
+        super()._on_subscribe(client, userdata, mid, reason_codes, properties)
+
+    def _on_disconnect(
+        self, client: Any, userdata: Any, flags: Any, reason_code: Any, properties: Any = None
+    ) -> None:
+        self.closing_reason = getattr(properties, "ReasonString", "")
+        if not self._connected.done():  # aiomqtt would wait for its time-out
+            self._connected.set_exception(aiomqtt.MqttError(HUNG_UP))
+        super()._on_disconnect(client, userdata, flags, reason_code, properties)

@@ -1,0 +1,123 @@
+"""The options with which commands connect to a device, and how several options become one parameter."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from flockmq_agent.cli.arguments import (
+    LOOPBACK,
+    Device,
+    EarlierDevice,
+    Host,
+    IdentityFolder,
+    PasswordFile,
+    Port,
+    UserName,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+    from pathlib import Path
+
+    from flockmq_agent.cli.connection.connect import Target
+
+__all__ = [
+    "ConnectionOptions",
+    "connects_to_any_device",
+    "connects_to_device",
+    "run_async",
+    "with_options",
+]
+
+ResultT = TypeVar("ResultT")
+
+
+class ConnectionOptions(NamedTuple):
+    """The options with which a command connects to a device."""
+
+    host: str
+    port: int | None
+    identity: Path | None
+    user: str | None
+    password_file: Path | None
+    device: str | None = None
+
+    def target(self) -> Target:
+        """Return the device to connect to; asks for the user's password.
+
+        Raises:
+            FlockmqError: The identity folder or the password file cannot be used.
+            ConfigError: Options are invalid, or contradict each other.
+        """
+        from flockmq_agent.cli.connection.connect import target_of  # noqa: PLC0415 - slow to import, and `--help` does not need it
+
+        return target_of(*self)
+
+
+def _to_device(
+    host: Host = LOOPBACK,
+    port: Port = None,
+    identity: IdentityFolder = None,
+    expect: Device = None,
+    device: EarlierDevice = None,
+    user: UserName = None,
+    password_file: PasswordFile = None,
+) -> ConnectionOptions:
+    return ConnectionOptions(host, port, identity, user, password_file, expect or device)
+
+
+def _to_any_device(
+    host: Host = LOOPBACK,
+    port: Port = None,
+    identity: IdentityFolder = None,
+    user: UserName = None,
+    password_file: PasswordFile = None,
+) -> ConnectionOptions:
+    return ConnectionOptions(host, port, identity, user, password_file)
+
+
+def with_options(
+    **groups: Callable[..., Any],
+) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Replace parameters of a command by options.
+
+    Args:
+        groups: For the name of each such parameter, a function that has the options, and returns the parameter's value.
+    """
+
+    def replace(command: Callable[..., None]) -> Callable[..., None]:
+        options = {
+            name: inspect.signature(collect, eval_str=True).parameters
+            for name, collect in groups.items()
+        }
+        signature = inspect.signature(command, eval_str=True)
+        parameters: list[inspect.Parameter] = []
+        for name, parameter in signature.parameters.items():
+            parameters += options[name].values() if name in options else [parameter]
+        # So that those without a default value may follow others: `--help` shows them in this order.
+        parameters = [each.replace(kind=each.KEYWORD_ONLY) for each in parameters]
+
+        @functools.wraps(command)
+        def run(**values: Any) -> None:
+            for name, collect in groups.items():
+                values[name] = collect(**{option: values.pop(option) for option in options[name]})
+            command(**values)
+
+        vars(run)["__signature__"] = signature.replace(parameters=parameters)
+        return run
+
+    return replace
+
+
+connects_to_device = with_options(connection=_to_device)
+connects_to_any_device = with_options(connection=_to_any_device)
+"""For a command that any device of the fleet can serve: without `--expect`."""
+
+
+def run_async(command: Coroutine[Any, Any, ResultT]) -> ResultT:
+    """Run a command that waits for a device."""
+    import asyncio  # noqa: PLC0415 - takes 30 ms, and neither `--help` nor shell completion needs it
+
+    return asyncio.run(command)

@@ -1,0 +1,92 @@
+"""The session that a command's MQTT client has at the broker, and the options for it."""
+# ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; `--help` does not need what checks their values
+
+from __future__ import annotations
+
+from typing import Annotated, Final, NamedTuple
+
+import typer
+
+from flockmq_agent.contract.errors import ConfigError
+
+__all__ = ["NEVER_S", "ONE_CONNECTION", "ClientId", "Session", "session_options"]
+
+NEVER_S: Final = 2**32 - 1
+"""A session expiry interval: the session does not expire."""
+
+
+class Session(NamedTuple):
+    """A session at the broker."""
+
+    client_id: str | None = None
+    """None: a random one."""
+    kept_s: int | None = None
+    """How long the broker keeps it after the connection, with the messages that arrive; None: not at all."""
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether it continues an earlier connection's session, and outlives this one."""
+        return self.kept_s is not None
+
+
+ONE_CONNECTION: Final = Session()
+
+
+def checked_client_id(client_id: str) -> str:
+    """Return a client id, or raise `ConfigError` if devices do not accept it."""
+    from flockmq_broker.mqtt.limits import CLIENT_ID_BYTES_MAX
+    from flockmq_broker.topics.topic_names import unfit_character
+
+    if not client_id:
+        raise ConfigError("--id is empty; give at least one character")
+    if unfit := unfit_character(client_id):
+        raise ConfigError(f"--id has the character {unfit}, which MQTT does not allow; take it out")
+    if len(client_id.encode()) > CLIENT_ID_BYTES_MAX:
+        raise ConfigError(f"--id is too long; devices accept {CLIENT_ID_BYTES_MAX} bytes")
+    return client_id
+
+
+ClientId = Annotated[
+    str | None,
+    typer.Option(
+        "--id",
+        "-i",
+        parser=checked_client_id,
+        metavar="ID",
+        help="Client id; by default a random one.",
+    ),
+]
+
+
+def session_options(
+    client_id: ClientId = None,
+    disable_clean_session: Annotated[
+        bool,
+        typer.Option(
+            "--disable-clean-session",
+            "-c",
+            help="Let the device keep messages for this --id while you are away.",
+        ),
+    ] = False,
+    session_expiry_interval: Annotated[
+        int | None,
+        typer.Option(
+            "--session-expiry-interval",
+            "-x",
+            min=0,
+            max=NEVER_S,
+            metavar="SECONDS",
+            help="How long the device keeps them; by default for ever.",
+        ),
+    ] = None,
+) -> Session:
+    """Return the session that the options describe."""
+    if not disable_clean_session:
+        if session_expiry_interval is not None:
+            raise ConfigError("--session-expiry-interval requires --disable-clean-session")
+        return Session(client_id)
+    if client_id is None:
+        raise ConfigError("--disable-clean-session requires --id, by which the device knows you")
+    return Session(
+        client_id, NEVER_S if session_expiry_interval is None else session_expiry_interval
+    )

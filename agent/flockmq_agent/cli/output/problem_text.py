@@ -1,0 +1,58 @@
+"""How commands answer "is everything fine?": one line, then each problem with its cause and remedy."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from rich.text import Text
+
+from flockmq_agent.cli.output.text import count_of, printable
+from flockmq_agent.contract.payloads.problem import NOTE
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.contract.payloads.problem import Problem
+
+__all__ = ["answer", "duration", "headline", "in_full", "in_one_line"]
+
+
+def answer(problems: Sequence[Problem]) -> Text:
+    """Return the answer in a few words."""
+    if not problems:
+        return Text("All is well", "bold green")
+    colour = "yellow" if all(each.level == NOTE for each in problems) else "red"
+    return Text(count_of(len(problems), "problem"), f"bold {colour}")
+
+
+def headline(problem: Problem) -> Text:
+    """Return what is wrong, and for how long, in one line."""
+    device = f"{problem.device}: " if problem.device else ""
+    text = Text(printable(device + problem.what), "yellow" if problem.level == NOTE else "red")
+    if problem.for_s:
+        text.append(f" (for {duration(problem.for_s)})", "default")
+    return text
+
+
+def in_full(problem: Problem) -> Text:
+    """Return a problem with its cause and remedy, in up to three lines."""
+    text = headline(problem)
+    for line in (problem.why, problem.do and f"-> {problem.do}"):
+        if line:
+            text.append(f"\n   {printable(line)}", "default")
+    return text
+
+
+def in_one_line(problem: Problem) -> Text:
+    """Return a problem with its cause and remedy, in one line."""
+    text = headline(problem)
+    about = "; ".join(filter(None, (problem.why, problem.do)))
+    return text.append(f": {printable(about)}" if about else "", "default")
+
+
+def duration(seconds: float) -> str:
+    """Return a time in its largest unit, such as `5 min`."""
+    for unit, length_s in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length_s:
+            return f"{seconds / length_s:.0f} {unit}"
+    return f"{seconds:.0f} s"

@@ -1,0 +1,110 @@
+"""Shows what takes longer than a second, in a line on standard error that disappears afterwards.
+
+Nothing is shown unless standard error is a terminal. Nothing else may be printed meanwhile.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, TextIO
+
+from flockmq_agent.cli.output.text import printable
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from rich.console import RenderableType
+    from rich.live import Live
+
+__all__ = ["progress", "waiting"]
+
+SHOWN_AFTER_S: Final = 1.0
+UPDATES_PER_S: Final = 4.0
+BAR_COLUMNS: Final = 20
+
+
+@contextmanager
+def waiting(text: str | Callable[[], str], stream: TextIO | None = None) -> Iterator[None]:
+    """Show a text while something of unknown duration happens; see `progress`."""
+    with progress(lambda: (text if isinstance(text, str) else text(), None), stream):
+        yield
+
+
+@contextmanager
+def progress(
+    describe: Callable[[], tuple[str, float | None]], stream: TextIO | None = None
+) -> Iterator[None]:
+    """Show how far something is.
+
+    Args:
+        describe: Returns a text, and the share that is done, from 0 to 1; None: unknown. Is called by another thread.
+        stream: Standard error, if `sys.stderr` leads elsewhere at the moment.
+    """
+    stream = stream or sys.stderr
+    if not stream.isatty():
+        yield
+        return
+    line = _Line(describe, stream)
+    timer = threading.Timer(SHOWN_AFTER_S, line.show)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()
+        line.remove()
+
+
+class _Line:
+    """The line on the terminal."""
+
+    def __init__(self, describe: Callable[[], tuple[str, float | None]], stream: TextIO) -> None:
+        self._describe = describe
+        self._stream = stream
+        self._began_s = time.monotonic()
+        self._live: Live | None = None
+
+    def show(self) -> None:
+        """Show the line until it is removed."""
+        from rich.console import Console  # noqa: PLC0415 - most commands are done before they need it
+        from rich.live import Live  # noqa: PLC0415 - as above
+
+        self._live = Live(
+            console=Console(file=self._stream),
+            get_renderable=self._render,
+            refresh_per_second=UPDATES_PER_S,
+            transient=True,
+            redirect_stdout=False,  # it would lead to standard error
+            redirect_stderr=False,
+        )
+        self._live.start(refresh=True)
+
+    def remove(self) -> None:
+        """Remove the line, if it is shown."""
+        if self._live is not None:
+            self._live.stop()
+
+    def _render(self) -> RenderableType:
+        from rich.progress_bar import ProgressBar  # noqa: PLC0415 - as above
+        from rich.table import Table  # noqa: PLC0415 - as above
+        from rich.text import Text  # noqa: PLC0415 - as above
+
+        text, share = self._describe()
+        passed_s = time.monotonic() - self._began_s
+        row: list[RenderableType] = [Text(printable(text))]
+        if share is None:
+            row.append(f"{passed_s:.0f} s")
+        else:
+            row.append(ProgressBar(total=1.0, completed=share, width=BAR_COLUMNS))
+            row.append(f"{share:.0%}")
+            if share:
+                row.append(f"{passed_s * (1 - share) / share:.0f} s left")
+        line = Table.grid(padding=(0, 1))
+        for _ in row:
+            line.add_column(no_wrap=True)
+        line.add_row(*row)
+        return line

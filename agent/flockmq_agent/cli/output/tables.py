@@ -1,0 +1,28 @@
+"""Prints tables and marked-up text with rich."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from rich.console import Console
+from rich.markup import escape
+
+from flockmq_agent.cli.output.text import printable
+
+__all__ = ["console_for_tables", "escaped"]
+
+PIPE_COLUMNS: Final = 10_000
+"""Wider than any row: a row has a few reasons of at most 200 characters each."""
+
+
+def console_for_tables() -> Console:
+    """Return a console for standard output. Terminals get lines broken between words, and pipes none broken."""
+    console = Console(highlight=False, emoji=False)
+    if not console.is_terminal:
+        console.width, console.soft_wrap = PIPE_COLUMNS, True
+    return console
+
+
+def escaped(text: str) -> str:
+    """Escape text from other devices, so that it contains neither markup nor control characters."""
+    return escape(printable(text))

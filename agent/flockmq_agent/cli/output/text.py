@@ -1,0 +1,51 @@
+"""Formats and prints lines of text, and JSON for programs."""
+
+import sys
+import time
+from collections.abc import Callable
+from contextlib import redirect_stdout
+
+import msgspec
+
+from flockmq_agent.contract.text.printable import printable
+
+__all__ = ["count_of", "hour_text", "print_json", "print_line", "print_result", "printable"]
+
+
+def print_line(text: str) -> None:
+    """Print a line and flush it, so that a pipe gets it at once."""
+    sys.stdout.write(text + "\n")
+    sys.stdout.flush()
+
+
+def print_json(document: object) -> None:
+    """Print a JSON document in one line."""
+    print_line(msgspec.json.encode(document).decode())
+
+
+def print_result(command: Callable[[], object], *, as_json: bool) -> None:
+    """Run a command that prints text.
+
+    Args:
+        command: Returns its result.
+        as_json: Print the result as JSON, and the text on standard error.
+    """
+    if not as_json:
+        command()
+        return
+    with redirect_stdout(sys.stderr):
+        result = command()
+    print_json(result)
+
+
+def count_of(number: int, noun: str) -> str:
+    """Return a number with its noun: "1 device", "2 devices"."""
+    return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
+
+
+def hour_text(from_ms: int) -> str:
+    """Return the hour that began at a time in milliseconds since 1970."""
+    try:
+        return time.strftime("%Y-%m-%d %H:00 UTC", time.gmtime(from_ms // 1000))
+    except (OverflowError, ValueError, OSError):
+        return f"{from_ms} ms"

@@ -1,0 +1,96 @@
+"""Starts the program `flockmq`, and reports its errors.
+
+An error that the user can correct is printed as one line on standard error, with exit status 2. Anything else is a
+defect and shows its traceback.
+
+A device needs no typer, which takes 2 MB and a tenth of the processor time until it serves (measured). So the usual
+ways to write `flockmq run` are recognised here, and typer handles all others.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import sys
+
+from flockmq_agent.contract.errors import AgentError
+from flockmq_agent.contract.text.typed_values import expanded
+from flockmq_agent.inference.engine.worker.fork_server.bootstrap import fork_template
+from flockmq_broker.base.errors import FlockmqError
+
+__all__ = ["main"]
+
+
+def main() -> None:
+    """Run the program."""
+    # OpenBLAS threads spin for 0.13 s each when they start (measured), and the matrices here are small.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    _repair_streams()
+    try:
+        match sys.argv[1:]:
+            case ["run"]:
+                _run("device.toml")
+            case ["run", "--config", path]:
+                _run(path)
+            case ["help", *words]:
+                _run_command([*words, "--help"])
+            case arguments:
+                _run_command(arguments)
+    except (AgentError, FlockmqError) as error:
+        sys.stderr.write(f"flockmq: {error}\n")
+        sys.exit(2)
+    except KeyboardInterrupt:
+        sys.exit(130)
+    except OSError as error:
+        _report_full_disk(error)
+        sys.exit(2)
+
+
+def _run_command(arguments: list[str]) -> None:
+    """Run any command."""
+    from flockmq_agent.cli.connection.defaults import use_defaults  # noqa: PLC0415 - a device needs none
+    from flockmq_agent.cli.program import program  # noqa: PLC0415 - typer
+
+    if arguments[-1:] == ["-h"] and "--" not in arguments:  # --host has a value behind it
+        arguments = [*arguments[:-1], "--help"]
+    use_defaults()
+    program(arguments[0] if arguments else "")(arguments, prog_name="flockmq")
+
+
+def _run(config: str) -> None:
+    """Run a device until it is stopped."""
+    path = expanded(config)
+    fork_template(path)
+    from flockmq_agent.cli.commands.device.serve import run_device  # noqa: PLC0415 - after the fork
+
+    run_device(path)
+    sys.exit(0)
+
+
+def _report_full_disk(error: OSError) -> None:
+    """Say which file a disk does not take: one that has no name is standard output. Raises other errors again."""
+    from flockmq_broker.base.files.disk_faults import is_disk_fault  # noqa: PLC0415 - its imports
+
+    if not is_disk_fault(error):
+        raise error
+    if error.filename is None:  # Python writes what is left when it ends
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    name = error.filename or "the output"
+    sys.stderr.write(f"flockmq: {name} cannot be written: {error.strerror}\n")
+
+
+def _repair_streams() -> None:
+    """Make standard streams usable, however the program was started. Raises `OSError` without /dev/null.
+
+    A closed stream is opened on /dev/null. Otherwise the next file or socket would get its number: error messages would
+    then be written into that file, and libuv aborts the process when it closes such a socket. So call this before any
+    other file is opened. A character that the encoding of standard output or error lacks is written as an escape.
+    """
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        stream = getattr(sys, name)
+        if stream is None:
+            number = os.open(os.devnull, os.O_RDWR)
+            os.set_inheritable(number, True)  # noqa: FBT003 - child processes get it, like any standard stream
+            setattr(sys, name, os.fdopen(number, mode))
+        elif mode == "w" and isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors="backslashreplace")

@@ -1,0 +1,476 @@
+"""Payloads of the topic contract: their types, the table of topic classes, a JSON decoder and an encoder.
+
+Decides whether a payload is valid for its topic class. Field names include their unit and types their range. Unknown
+fields are ignored, so that newer versions can add some.
+Assumes nothing about a payload: NaN, huge numbers, deep nesting, wrong types and invalid UTF-8 are all rejected.
+On failure: `PayloadInvalid`, one line that names the field. Writers get it too, before they publish.
+"""
+
+from codecs import BOM_UTF8
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+import orjson
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import (
+    COUNT_MAX,
+    DOTS_MAX,
+    LABEL_CHARACTERS_MAX,
+    PAYLOAD_BYTES_MAX,
+    READING_LEVELS_MAX,
+    REASON_CHARACTERS_MAX,
+    REPLICAS_MAX,
+    TASKS_MAX,
+)
+from flockmq_agent.contract.payloads.alert import Alert
+from flockmq_agent.contract.payloads.base import (
+    AtMs,
+    DurationMs,
+    Id,
+    Incarnation,
+    Payload,
+    SensorSecond,
+    Sha256,
+    Tally,
+    Version,
+    is_deeper,
+)
+from flockmq_agent.contract.payloads.counted import Count, Hourly
+from flockmq_agent.contract.payloads.junction import JunctionReading
+from flockmq_agent.contract.payloads.lesson import Lesson
+from flockmq_agent.contract.payloads.resources import Offer, Resources
+from flockmq_agent.contract.text.long_numbers import may_have_long_number, read_json
+from flockmq_agent.contract.text.printable import one_line
+from flockmq_agent.contract.text.typed_values import is_in_seconds, whole_numbers
+from flockmq_broker.base.values.json_text import to_builtins, write_json
+from flockmq_broker.security.signing.model_envelope import ENVELOPE_BYTES_MAX
+from flockmq_broker.topics.contract import COUNTER_MAX, REFUTATION_BITS, TTL_MS_MAX
+
+__all__ = [
+    "CLASSES",
+    "OF_A_DEVICE",
+    "Alert",
+    "Count",
+    "Heartbeat",
+    "Hourly",
+    "Inference",
+    "JunctionReading",
+    "Lesson",
+    "Link",
+    "Measurement",
+    "Message",
+    "MessageClass",
+    "Model",
+    "ModelState",
+    "ModelStatus",
+    "Obstacle",
+    "Offer",
+    "Payload",
+    "PayloadInvalid",
+    "Reading",
+    "Resources",
+    "SensorReading",
+    "SignedModel",
+    "Status",
+    "TaskSet",
+    "decode",
+    "encode",
+    "encode_reading",
+    "read_fields",
+]
+
+
+Message = Payload
+"""The name of `Payload` in release 0.1.0."""
+
+
+class PayloadInvalid(ValueError):
+    """A payload is not valid for its topic class; the text is one line with the reason."""
+
+
+ModelState: TypeAlias = Literal[
+    "missing", "waiting", "held", "watched", "active", "failed", "rolled-back", "refused"
+]
+Coordinate: TypeAlias = Annotated[float, Meta(ge=-1e8, le=1e8)]
+"""Metres; the range includes coordinates from the Earth's centre."""
+
+
+Output: TypeAlias = Annotated[float, Meta(ge=-3.5e38, le=3.5e38)]
+"""The range of float32. Release 0.1.0 refuses values beyond a million."""
+
+
+class Heartbeat(Payload, frozen=True):
+    """Shows that a device is running."""
+
+    at_ms: AtMs
+    """Wall time of the writer, milliseconds since 1970."""
+    incarnation: Incarnation
+    """Number of the device's current start."""
+    uptime_s: Annotated[float, Meta(ge=0, le=1e10)]
+    """Seconds since the device started."""
+    links: Annotated[int, Meta(ge=0, le=1_000)]
+    """Number of connected neighbours."""
+    sequence: Tally
+    """Counts the heartbeats of this incarnation."""
+
+
+class Status(Payload, frozen=True):
+    """Whether a device is up, ranked by (incarnation, refutation)."""
+
+    state: Literal["up", "down", "lost"]
+    """`down`: the device has stopped. `lost`: a neighbour cannot reach it; the device may refute that."""
+    incarnation: Incarnation
+    """The incarnation that this is about."""
+    refutation: Annotated[int, Meta(ge=0, lt=2**REFUTATION_BITS)]
+    """How often the device has refuted `lost` in this incarnation."""
+    at_ms: AtMs
+    """Wall time of the writer, milliseconds since 1970."""
+    by: Id
+    """The device that published it."""
+
+
+class Obstacle(Payload, frozen=True, omit_defaults=True):
+    """An obstacle appears, is still present, or is gone."""
+
+    kind: Annotated[str, Meta(min_length=1, max_length=32)]
+    """What it is, in the observer's words."""
+    state: Literal["present", "gone"]
+    """`gone` removes the obstacle."""
+    approach: Annotated[str, Meta(max_length=8)]
+    """Which way it lies, in the observer's words; may be empty."""
+    distance_m: Annotated[float, Meta(ge=0, le=10_000)]
+    """Distance from the observer, metres."""
+    version: Annotated[int, Meta(ge=0, le=COUNTER_MAX)]
+    """Increases with every event of this obstacle; the highest wins. Starts above those of earlier incarnations."""
+    at_ms: AtMs
+    """Wall time of the observation, milliseconds since 1970."""
+    ttl_ms: Annotated[int, Meta(ge=1, le=TTL_MS_MAX)]
+    """Time from publish to expiry. The latest expiry among an obstacle's events counts: see topics.md."""
+    x_m: Coordinate | None = None
+    y_m: Coordinate | None = None
+    z_m: Coordinate | None = None
+    """Position, metres, if the observer knows it."""
+    frame: Annotated[str, Meta(max_length=32)] = ""
+    """Coordinate frame of `x_m`, `y_m` and `z_m`, in the observer's words."""
+    zones: Annotated[tuple[Id, ...], Meta(max_length=32)] = ()
+    """The observer's zones that it is in."""
+
+
+Replica: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}:(0|[1-9][0-9]{0,9})\Z")]
+Dot: TypeAlias = tuple[Replica, Annotated[int, Meta(ge=1, le=COUNT_MAX)]]
+
+
+class TaskSet(Payload, frozen=True):
+    """One device's replica of an observed-remove set of tasks."""
+
+    elements: Annotated[
+        dict[
+            Annotated[str, Meta(min_length=1, max_length=64)],
+            Annotated[tuple[Dot, ...], Meta(min_length=1, max_length=DOTS_MAX)],
+        ],
+        Meta(max_length=TASKS_MAX),
+    ]
+    """Task to the dots of its additions. A replica is written `device:incarnation`."""
+    context: Annotated[
+        dict[Replica, Annotated[int, Meta(ge=1, le=COUNT_MAX)]], Meta(max_length=REPLICAS_MAX)
+    ]
+    """Replica to the number of its additions that this device has seen, removed ones included."""
+
+    def __post_init__(self) -> None:
+        """Reject a dot outside the context: a join could neither keep nor drop it."""
+        for dots in self.elements.values():
+            for replica, number in dots:
+                if number > self.context.get(replica, 0):
+                    raise ValueError(f"dot {replica} {number} is missing from the context")
+
+
+class Model(Payload, frozen=True):
+    """The identity of a model's current version; `agent.models.package.manifest` has the rest of the manifest."""
+
+    site: Id
+    """The site, as in the topic."""
+    name: Id
+    """The model's name, as in the topic."""
+    version: Version
+    """Version name for people."""
+    counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
+    """Increases with every publish. Devices reject a counter below the highest that they have seen."""
+
+
+class SignedModel(Payload, frozen=True):
+    """A manifest with its signature (`broker.signing.model_envelope`), ranked by its counter."""
+
+    manifest: Model
+
+
+class ModelStatus(Payload, frozen=True, omit_defaults=True):
+    """The state of a model version on a device."""
+
+    name: Id
+    """The model's name, as in the topic."""
+    version: Version
+    """The version that this is about."""
+    manifest: Sha256
+    """SHA-256 of the manifest that this is about, hexadecimal; two manifests may have the same version."""
+    sha256: Sha256
+    """SHA-256 of the version's file for this device, hexadecimal."""
+    state: ModelState
+    """`missing`: the files are not here yet. `waiting`: canaries run it first. `held`: a canary rolled it back.
+    `watched`: it runs and is being checked. `active`: it runs and has passed. `failed`: it could not be started.
+    `rolled-back`: it ran and was replaced by the version before. `refused`: the manifest is not valid here.
+    """
+    reason: Annotated[str, Meta(max_length=REASON_CHARACTERS_MAX)]
+    """Why it is not active; empty when it is."""
+    at_ms: AtMs
+    """Wall time of the writer, milliseconds since 1970."""
+    running: Version | None
+    """The version that runs now; null if none."""
+    refused: Annotated[dict[Annotated[str, Meta(max_length=32)], Tally], Meta(max_length=64)]
+    """How many versions were refused, not fetched, failed or rolled back since the device started, by reason."""
+    errors: dict[Version, Annotated[float, Meta(ge=0)]] = msgspec.field(default_factory=dict)
+    """Mean error of the forecasts of each version on this device, if it measures what came true."""
+
+
+class Inference(Payload, frozen=True, omit_defaults=True):
+    """The output of a device's model."""
+
+    name: Id
+    """The model's name, as in the topic."""
+    version: Version
+    """The version that ran."""
+    tick_s: SensorSecond
+    """Second of the observation, on the sensor's clock."""
+    horizon_s: Annotated[float, Meta(ge=0, le=86_400)]
+    """How many seconds after `tick_s` the forecast is for."""
+    forecast: Annotated[tuple[Output, ...], Meta(max_length=16)]
+    """The model's outputs, in its own units and order."""
+    latency_ms: DurationMs
+    """From the capture of the reading to the decision."""
+    state_age_ms: DurationMs
+    """Age of the oldest value from another device that was used."""
+    at_ms: AtMs
+    """Wall time of the writer, milliseconds since 1970."""
+    by: Annotated[str, Meta(max_length=32)] = ""
+    """The device whose worker answered; empty if it was this one."""
+    kind: Literal["full", "student", "cached"] = "full"
+    """`student`: a smaller model answered. `cached`: an earlier answer to the same input."""
+    outputs: dict[str, Any] = msgspec.field(default_factory=dict)
+    """All outputs by name, complete and not rounded, as arrays in the model's shapes; see topics.md."""
+    label: Annotated[str, Meta(max_length=LABEL_CHARACTERS_MAX)] = ""
+    """What people have taught that such outputs show; empty without `[learn]`."""
+
+    def __post_init__(self) -> None:
+        """Reject outputs that the world's report could not show."""
+        if is_deeper(self.outputs, READING_LEVELS_MAX):
+            raise ValueError("outputs are nested too deep")
+
+
+class Link(Payload, frozen=True):
+    """The state of a device's link to a neighbour."""
+
+    state: Literal["up", "down"]
+    """Whether the link is established."""
+    rtt_ms: DurationMs | None
+    """Round-trip time; null while unknown."""
+    at_ms: AtMs
+    """Wall time of the writer, milliseconds since 1970."""
+
+
+class SensorReading(Payload, frozen=True):
+    """A sensor's reading: any JSON object. One with all fields of a `JunctionReading` is decoded as that."""
+
+    values: Mapping[str, Any]
+
+
+Measurement = SensorReading
+Reading = JunctionReading
+"""Their names up to release 0.3.0."""
+
+
+class MessageClass(NamedTuple):
+    """What the agent does with a class of topics. `flockmq_broker/topics/contract.py` says how it travels."""
+
+    payload: type[Payload]
+    field: str
+    """That of `Snapshot` with its values; empty if there is none."""
+    held: Literal["kept", "fresh", "expiring"]
+    """In the digest until it is replaced; only the newest, and not in the digest; or until it expires."""
+    room_kib: int
+    """What the messages of one device may take in a world (`world/writer_quotas.py`). All classes together have 16
+    MiB."""
+    is_free: bool = False
+    """Whether its fields are free, so that a decoded value can be much larger than its payload."""
+    by_programs: bool = False
+    """Whether users' programs write it. Only flockmq writes the others."""
+    path: str = ""
+    """What follows the class in the paths of its values (`values/paths.py`); empty if there are none."""
+    is_regular: bool = False
+    """Whether its values are published again and again, so that silence means something."""
+    goes_with_device: bool = False
+    """Whether it is deleted if its device is removed, or no longer uses its name."""
+
+
+_NAMED: Final = "DEVICE/NAME/FIELD"
+# fmt: off
+CLASSES: Final[Mapping[str, MessageClass]] = {
+    # 256 readings, a dozen of them windows of 64 KB
+    "sensor": MessageClass(JunctionReading, "all_readings", "fresh", 6144,
+                           is_free=True, by_programs=True, path=_NAMED, is_regular=True),
+    # 16 results of 4,096 values
+    "inference": MessageClass(Inference, "inferences", "fresh", 3072,
+                              is_free=True, by_programs=True, path=_NAMED, is_regular=True),
+    "link": MessageClass(Link, "links", "fresh", 192, path=_NAMED),
+    "model-status": MessageClass(ModelStatus, "model_status", "kept", 192, path=_NAMED, goes_with_device=True),
+    "hourly": MessageClass(Hourly, "hourly", "kept", 256, path=_NAMED, goes_with_device=True),
+    # A device may report 300 others as lost.
+    "status": MessageClass(Status, "status", "kept", 768, path="DEVICE/FIELD"),
+    "resources": MessageClass(Resources, "resources", "fresh", 192, path="DEVICE/FIELD", is_regular=True),
+    "count": MessageClass(Count, "counts", "kept", 512, by_programs=True, path="NAME"),
+    "heartbeat": MessageClass(Heartbeat, "", "fresh", 192),
+    # The 512 that a device reports
+    "obstacle": MessageClass(Obstacle, "obstacles", "expiring", 1280, by_programs=True),
+    "task": MessageClass(TaskSet, "tasks", "kept", 768, is_free=True, by_programs=True),
+    # Ten of the largest manifests
+    "model": MessageClass(SignedModel, "models", "kept", 768),
+    # 700 values, since one device acts for the rules of all
+    "alert": MessageClass(Alert, "alerts", "kept", 1536),
+    "lesson": MessageClass(Lesson, "lessons", "kept", 512, goes_with_device=True),
+}
+"""The classes with typed payloads, by name. The comments say what their room is for."""
+# fmt: on
+OF_A_DEVICE: Final = tuple(name for name, row in CLASSES.items() if row.goes_with_device)
+_ANY_NUMBERS: Final = frozenset({"inference", "alert"})
+"""Topic classes with whole numbers that have no range. Long ones in readings are rounded."""
+_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+"""Finds long numbers faster than a pattern."""
+_NAMES: Final = {row.payload: name for name, row in CLASSES.items()}
+_JUNCTION_FIELDS: Final = frozenset(JunctionReading.__struct_fields__)
+_READERS: Final = {name: msgspec.json.Decoder(row.payload).decode for name, row in CLASSES.items()}
+
+
+def decode(class_name: str, payload: bytes) -> Payload:
+    """Decode and validate a payload.
+
+    Args:
+        class_name: The topic class, `broker.topics.TopicClass.name`.
+        payload: The payload as published.
+
+    Raises:
+        PayloadInvalid: It is not valid for that class.
+        KeyError: The class has no typed payload: calls, chunks and everything outside `flock/`.
+    """
+    read = _READERS[class_name]
+    bytes_max = ENVELOPE_BYTES_MAX if class_name == "model" else PAYLOAD_BYTES_MAX
+    if len(payload) > bytes_max:
+        raise PayloadInvalid(f"{class_name}: {len(payload)} bytes; send at most {bytes_max}")
+    if class_name == "sensor":
+        values = read_fields(payload, _JUNCTION_FIELDS)
+        if values is not None:
+            return SensorReading(MappingProxyType(values))
+    try:
+        if not payload.isascii():
+            payload.decode()  # msgspec does not check the text of fields that it skips
+        try:
+            message = read(payload)
+        except msgspec.ValidationError as error:
+            # Raised here, since an exception that a function got as an argument would keep all values in memory.
+            if not CLASSES[class_name].by_programs or "`int`, got `float`" not in str(error):
+                raise
+            message = _read_whole_numbers(class_name, payload)
+    except UnicodeDecodeError:
+        raise PayloadInvalid(f"{class_name}: not UTF-8; send JSON in UTF-8") from None
+    except msgspec.MsgspecError as error:
+        if payload.startswith(BOM_UTF8):
+            raise PayloadInvalid(
+                f"{class_name}: it begins with a byte-order mark; save the file as UTF-8 without one"
+            ) from None
+        reason = _reason(error)
+        if "$.at_ms" in reason:
+            reason += "; send milliseconds since 1970"
+        raise PayloadInvalid(f"{class_name}: {reason}") from None
+    except RecursionError:
+        raise PayloadInvalid(f"{class_name}: nested too deep; send a flat object") from None
+    at_ms = getattr(message, "at_ms", None) if CLASSES[class_name].by_programs else None
+    if at_ms is not None and is_in_seconds(at_ms):
+        raise PayloadInvalid(f"{class_name}: at_ms is in seconds; send milliseconds since 1970")
+    if class_name in _ANY_NUMBERS and b"0" * 19 in payload.translate(_ZEROS):
+        try:
+            orjson.dumps(message, default=to_builtins)
+        except TypeError:  # nor could the page and `flockmq world` show the values of others
+            raise PayloadInvalid(f"{class_name}: a number has over 64 bits; send text") from None
+    return message
+
+
+def _read_whole_numbers(class_name: str, payload: bytes) -> Payload:
+    """Decode a refused payload of a user's program again, in which `60000.0` and `6e4` count as whole numbers."""
+    value = whole_numbers(msgspec.json.decode(payload))
+    try:
+        return msgspec.convert(value, CLASSES[class_name].payload)
+    except msgspec.ValidationError as error:
+        if "`int`, got `float`" not in str(error):
+            raise
+        raise msgspec.ValidationError(f"{error}; round it to a whole number") from None
+
+
+def read_fields(payload: bytes, unless: frozenset[str] = frozenset()) -> dict[str, Any] | None:
+    """Return all fields of a reading; None if it is no JSON object, or has all names of `unless`.
+
+    Raises:
+        PayloadInvalid: It is nested too deep.
+    """
+    try:
+        values = orjson.loads(payload)
+    except orjson.JSONDecodeError:
+        return None
+    if not isinstance(values, dict) or (unless and values.keys() >= unless):
+        return None
+    if len(payload) <= 2 * READING_LEVELS_MAX:  # each level takes two brackets
+        return values
+    brackets = payload.count(b"{") + payload.count(b"[")
+    if brackets > READING_LEVELS_MAX and is_deeper(values, READING_LEVELS_MAX):
+        raise PayloadInvalid(f"sensor: nested deeper than {READING_LEVELS_MAX} levels")
+    return values
+
+
+def encode(message: Payload) -> bytes:
+    """Return the JSON payload of a message.
+
+    Raises:
+        PayloadInvalid: The message is outside its own ranges, which is a defect of its writer.
+    """
+    if isinstance(message, SensorReading):
+        return encode_reading(message.values)
+    name = _NAMES[type(message)]
+    try:
+        # A copy: what orjson returns keeps the page that it was written into for as long as it lives (measured: 4 KB).
+        payload = bytes(memoryview(orjson.dumps(message, default=to_builtins)))
+    except TypeError as error:
+        raise PayloadInvalid(f"{name}: {_reason(error)}") from None
+    decode(name, payload)
+    if b'_m":null' in payload:
+        raise PayloadInvalid(f"{name}: a coordinate is NaN or infinite")  # orjson writes null
+    return payload
+
+
+def encode_reading(reading: object) -> bytes:
+    """Return the JSON payload of a sensor's reading: a mapping, msgspec struct or dataclass.
+
+    Raises:
+        PayloadInvalid: It is no JSON object, is too large, or holds NaN or infinity.
+    """
+    try:
+        text = write_json(reading)
+        if may_have_long_number(text):
+            text = write_json(read_json(text))
+        payload = text.encode()
+    except (TypeError, ValueError, RecursionError) as error:
+        raise PayloadInvalid(f"sensor: {_reason(error)}") from None
+    decode("sensor", payload)
+    return payload
+
+
+def _reason(error: Exception) -> str:
+    return one_line(error)[:REASON_CHARACTERS_MAX]

@@ -1,0 +1,65 @@
+"""The payload of a rule's alert, which is also the body of its webhook."""
+
+from typing import Annotated, Final, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.payloads.base import AtMs, Id, Payload
+
+__all__ = ["VALUE_CHARACTERS_MAX", "Alert", "Call", "State", "Value", "number_of"]
+
+VALUE_CHARACTERS_MAX: Final = 200
+"""Longer text is cut."""
+CALLS_MAX: Final = 16
+"""Earlier alerts about one value whose webhook has not answered. The oldest are dropped first. Guess."""
+
+State: TypeAlias = Literal["on", "off"]
+Value: TypeAlias = bool | int | float | Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] | None
+AlertId: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}-(0|[1-9][0-9]{0,18})\Z")]
+
+
+class Call(msgspec.Struct, frozen=True, gc=False):
+    """An earlier alert whose webhook has not answered."""
+
+    id: AlertId
+    state: State
+    value: Value
+    at_ms: AtMs
+
+
+class Alert(Payload, frozen=True, omit_defaults=True):
+    """The condition of a rule has become true or false for one value."""
+
+    rule: Id
+    device: Id
+    """Whose value it is; `fleet` for the total of a count."""
+    name: Id
+    """That of the reading, model or count."""
+    state: State
+    id: AlertId
+    """`{rule}-{number}`; the greater number is newer."""
+    value: Value
+    """The value that decided; null if it was an array or an object."""
+    by: Id
+    """The device that acted."""
+    at_ms: AtMs
+    """Wall time of the alert, milliseconds since 1970."""
+    webhook: Literal["", "waiting", "done", "failed"] = ""
+    """`waiting` until the webhook has answered, then `done`; empty without a webhook. `failed`: a device of an earlier
+    release gave up after an hour."""
+    again: bool = False
+    """Whether this only updates an alert that was published before, such as its `webhook`."""
+    earlier: Annotated[tuple[Call, ...], Meta(max_length=CALLS_MAX)] = ()
+    """Earlier alerts about the same value whose webhook is still waiting."""
+    field: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
+    """The field of the reading; empty for a count, as in alerts of earlier releases."""
+    limit: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
+    """The rule's limit in words, such as `above 40`."""
+    done: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
+    """What was published, in words."""
+
+
+def number_of(alert_id: str) -> int:
+    """Return the number of an alert, by which those of one rule are ordered."""
+    return int(alert_id.rpartition("-")[2])

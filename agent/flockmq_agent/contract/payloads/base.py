@@ -1,0 +1,54 @@
+"""The base class of typed payloads, and the ranges that several of them share."""
+
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import AT_MS_MAX, COUNT_MAX
+from flockmq_broker.topics.contract import INCARNATION_MAX
+
+__all__ = [
+    "AtMs",
+    "DurationMs",
+    "Id",
+    "Incarnation",
+    "Megabytes",
+    "Payload",
+    "SensorSecond",
+    "Sha256",
+    "Tally",
+    "Version",
+    "is_deeper",
+]
+
+# Patterns end in \Z since $ would let a newline follow.
+Id: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}\Z")]
+AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=AT_MS_MAX)]
+Incarnation: TypeAlias = Annotated[int, Meta(ge=0, le=INCARNATION_MAX)]
+Tally: TypeAlias = Annotated[int, Meta(ge=0, le=COUNT_MAX)]
+Version: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32)]
+Sha256: TypeAlias = Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
+DurationMs: TypeAlias = Annotated[float, Meta(ge=0, le=3_600_000)]
+SensorSecond: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
+Megabytes: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
+_NESTED: Final = (dict, list)
+
+
+class Payload(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    """Base class of the payload types."""
+
+
+def is_deeper(value: object, levels: int) -> bool:
+    """Return whether objects and arrays are nested deeper than `levels`."""
+    found = [value]
+    for _ in range(levels):
+        parts = [
+            each.values() if isinstance(each, dict) else each
+            for each in found
+            if isinstance(each, _NESTED)
+        ]
+        found = [part for each in parts for part in each if isinstance(part, _NESTED)]
+        if not found:
+            return False
+    return isinstance(found[0], _NESTED)

@@ -1,0 +1,94 @@
+"""Helpers for values as people type them: paths with `~`, `60000.0` for a whole number, times in seconds."""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+import time
+from pathlib import Path
+from typing import Any, Final
+
+from flockmq_agent.contract.errors import ConfigError
+
+__all__ = ["beside", "exists", "expanded", "find_nan", "is_in_seconds", "whole_numbers"]
+
+_VARIABLE: Final = re.compile(r"\$([A-Za-z_]\w*|\{\w+\})", re.ASCII)
+_YEAR_S: Final = 366 * 86_400
+_SECONDS_MAX: Final = 100_000_000_000
+"""In seconds the year 5138, in milliseconds 1973. So most times need no look at the clock."""
+
+
+def expanded(path: Path | str) -> Path:
+    """Return a path with `~` and variables such as `$HOME` expanded, which no shell does within quotes or files.
+
+    Raises:
+        ConfigError: There is no such home directory or variable.
+    """
+    is_literal = exists(Path(path))
+    text = str(path) if is_literal else os.path.expandvars(path)
+    if not is_literal and (unset := _VARIABLE.search(text)):
+        raise ConfigError(
+            f"{path}: the variable {unset[0]} is not set; set it, or write the path in full"
+        )
+    if not is_literal and re.search(r"\$[{(]", text):
+        raise ConfigError(
+            f"{path}: only $NAME and ${{NAME}} are replaced, nothing else that a shell knows; write the path in full"
+        )
+    try:
+        return Path(text).expanduser()
+    except RuntimeError:
+        raise ConfigError(
+            f"{path}: there is no such home directory; write the path in full"
+        ) from None
+
+
+def exists(path: Path) -> bool:
+    """Return whether a path exists; False in a folder that this user may not read."""
+    try:
+        return path.exists()
+    except OSError:
+        return False
+
+
+def beside(folder: Path, name: str) -> Path:
+    """Return a path from device.toml, relative to the folder of device.toml.
+
+    A folder that is literally called `~` or `$HOME`, as earlier versions created it, is still used.
+    """
+    literal = folder / name
+    return literal if exists(literal) else folder / expanded(name)
+
+
+def find_nan(table: dict[str, Any]) -> str:
+    """Return where a configuration has `nan`, at any depth; empty if it is nowhere."""
+    for key, value in table.items():
+        for each in value if isinstance(value, list) else [value]:
+            if isinstance(each, float) and math.isnan(each):
+                return key
+            if isinstance(each, dict) and (inner := find_nan(each)):
+                return f"{key}.{inner}"
+    return ""
+
+
+def whole_numbers(value: Any) -> Any:
+    """Return the value with `60000.0` and `6e4` as integers, at any depth."""
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    if isinstance(value, dict):
+        return {key: whole_numbers(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [whole_numbers(each) for each in value]
+    return value
+
+
+def is_in_seconds(at_ms: int) -> bool:
+    """Return whether a time in milliseconds since 1970 was probably given in seconds.
+
+    As seconds it is within a year of now; as milliseconds it is in January or February 1970. That is right for a device
+    without a battery for its clock, until it gets the time.
+    """
+    if at_ms > _SECONDS_MAX:
+        return False
+    now_s = time.time()
+    return now_s > _YEAR_S and abs(at_ms - now_s) < _YEAR_S

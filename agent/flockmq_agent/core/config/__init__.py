@@ -1,0 +1,1 @@
+"""Reads and checks device.toml, and reports mistakes with their place."""

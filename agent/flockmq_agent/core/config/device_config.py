@@ -1,0 +1,525 @@
+"""device.toml: the settings of one device, with their defaults and ranges.
+
+Unknown keys are errors, so that a misspelt one is not silently ignored. Each error is one line with the file, the key
+and what to do.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any, Final, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.limits import RULES_MAX
+from flockmq_agent.contract.text.printable import one_line
+from flockmq_agent.contract.text.typed_values import exists
+from flockmq_agent.core.config.addresses import is_loopback, parse_address
+from flockmq_agent.core.config.file import read_table
+from flockmq_agent.core.config.normalisation import normalize_values
+from flockmq_agent.core.config.short_forms import SHORT_FORMS
+from flockmq_agent.core.config.tables.brokers import (
+    BridgeConfig,
+    CrossingConfig,
+    HubConfig,
+    foreign_problem,
+)
+from flockmq_agent.core.config.tables.hourly import HOURLY_MAX, HourlyConfig, hourly_problem
+from flockmq_agent.core.config.tables.models import EDGE_TPU_PATTERN, LearnConfig, ModelConfig
+from flockmq_agent.core.config.tables.offload import (
+    SHARED_PATTERN,
+    AskConfig,
+    PrivacyConfig,
+    ShareConfig,
+    sharing_problem,
+)
+from flockmq_agent.core.config.tables.rules import CommandConfig, RuleConfig, rules_problem
+from flockmq_agent.core.config.tables.sensors import (
+    FACTORY_PATTERN,
+    SENSOR_NAME_PATTERN,
+    SENSOR_NAME_WORDS,
+    SensorConfig,
+    SensorsConfig,
+    sensor_problem,
+)
+from flockmq_agent.core.config.tables.store import StoreConfig, store_problem
+from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS, ConfigTable, FarPort, Id
+from flockmq_broker.server.links.padding import KBIT_S_MAX, KBIT_S_MIN
+from flockmq_broker.server.links.topology import FAR_MAX, NEAR_MAX, Kind
+from flockmq_broker.topics.topic_names import TopicError, check_topic_name
+
+__all__ = [
+    "BridgeConfig",
+    "BrokerConfig",
+    "Config",
+    "DiscoveryConfig",
+    "HistoryConfig",
+    "HomeAssistantConfig",
+    "HttpConfig",
+    "HubConfig",
+    "LearnConfig",
+    "ModelConfig",
+    "NeighbourConfig",
+    "RuleConfig",
+    "SensorConfig",
+    "StoreConfig",
+    "TlsConfig",
+    "TopologyConfig",
+    "UsersConfig",
+    "load",
+]
+
+HOST_NAME_PATTERN: Final = r"^[A-Za-z0-9-][A-Za-z0-9.-]{0,252}\Z"
+MQTT_NAME_PATTERN: Final = r"^([A-Za-z0-9][A-Za-z0-9-]{0,62}(\.local)?)?\Z"
+
+Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
+HostName: TypeAlias = Annotated[str, Meta(pattern=HOST_NAME_PATTERN)]
+
+NEIGHBOURS_MAX: Final = 64
+"""The limit of links of a node (flockmq_broker/server/links/manager.py)."""
+HUBS_MAX: Final = 4
+"""Two hubs with a spare each. Guess."""
+BRIDGES_MAX: Final = 8
+"""Every message is looked up once for each of them. Guess."""
+HOST_NAMES_MAX: Final = 16
+"""A proxy has one or two. Guess."""
+SEEDS_MAX: Final = 16
+"""Two or three are enough; each is asked every minute."""
+
+
+class BrokerConfig(ConfigTable, frozen=True):
+    """`[broker]`: where this device's broker listens."""
+
+    host: str = "127.0.0.1"
+    """Address for plain MQTT. Any other than loopback needs `plain_listen`; use [tls] for other machines."""
+    port: Port = 1883
+    """0 chooses a free one."""
+    websocket_port: Port | None = None
+    """Port for MQTT over WebSocket; default: none."""
+    plain_listen: bool = False
+    """Allow unencrypted connections from and to other machines. Only for closed networks."""
+    plugins: dict[str, dict[str, Any]] = msgspec.field(default_factory=dict)
+    """amqtt plugins that authenticate plain clients or check their topics: class path to its options."""
+
+
+class TlsConfig(ConfigTable, frozen=True):
+    """`[tls]`: this device's identity, and its listener for neighbours and remote clients with mutual TLS 1.3."""
+
+    identity: str = "identity"
+    """Folder with ca.pem, own.pem and own.key, from `flockmq fleet enroll` or `flockmq fleet issue`."""
+    host: str = "0.0.0.0"  # noqa: S104 - only certificates of the fleet are accepted
+    """Address to listen on."""
+    port: Port = 8883
+    """0 chooses a free one."""
+    tags: Literal["mac", "signed"] = "mac"
+    """How bundles prove their origin, except on the control lane, which is always signed. The same on all devices."""
+    tls_1_2: bool = False
+    """Accept clients with TLS 1.2 too, such as microcontrollers. Links between devices always use 1.3."""
+    steady_kbit_s: Annotated[int, Meta(ge=KBIT_S_MIN, le=KBIT_S_MAX)] | None = None
+    """What each link sends all the time, to hide when something happens; default: only what there is to send."""
+
+
+class UsersConfig(ConfigTable, frozen=True):
+    """`[users]`: names and passwords for the unencrypted listeners."""
+
+    file: str = "users"
+    """Created by `flockmq user add`; mode 0600."""
+    anonymous: Literal["refused", "viewer", "device"] = "refused"
+    """Rights of clients without a name: none, read only, or those of any program on the device."""
+
+
+class TopologyConfig(ConfigTable, frozen=True):
+    """`[topology]`: which known devices this one dials."""
+
+    kind: Kind | None = None
+    """Default: `nearest` if devices are discovered, else `static`, which dials all in [[neighbour]]."""
+    near: Annotated[int, Meta(ge=0, le=NEAR_MAX)] = 3
+    """For `nearest`: links to the devices with the shortest round-trip time."""
+    far: Annotated[int, Meta(ge=0, le=FAR_MAX)] = 2
+    """For `nearest`: links to other devices, chosen at random."""
+
+
+class DiscoveryConfig(ConfigTable, frozen=True):
+    """`[discovery]`: how this device finds others of its site, besides [[neighbour]]."""
+
+    mdns: bool = False
+    """Announce this device, and find others, on the networks that its broker listens on."""
+    seeds: Annotated[tuple[str, ...], Meta(max_length=SEEDS_MAX)] = ()
+    """`host:port` of devices whose ids are unknown."""
+    mqtt_name: Annotated[str, Meta(pattern=MQTT_NAME_PATTERN)] | None = None
+    """By which name, with `.local`, MQTT clients find a living device; empty: by none. Default: `mqtt` if boards can
+    connect."""
+
+    def __post_init__(self) -> None:
+        """Accept the name as clients write it."""
+        if self.mqtt_name:
+            msgspec.structs.force_setattr(self, "mqtt_name", self.mqtt_name.removesuffix(".local"))
+
+
+class NeighbourConfig(ConfigTable, frozen=True):
+    """`[[neighbour]]`: a known device, which a `static` topology dials."""
+
+    name: Id
+    """The device's id; each only once, and never this device's own."""
+    host: str
+    """Address or name of its broker."""
+    port: FarPort | None = None
+    """TCP port of its broker; default: 8883 with [tls], else 1883."""
+
+
+class HomeAssistantConfig(ConfigTable, frozen=True):
+    """`[home_assistant]`: Home Assistant discovers this device over MQTT."""
+
+    prefix: Annotated[str, Meta(max_length=64)] = "homeassistant"
+    """The discovery prefix that is set in Home Assistant."""
+
+
+class HttpConfig(ConfigTable, frozen=True):
+    """`[http]`: the device's HTTP server."""
+
+    host: str = "127.0.0.1"
+    """Address to listen on. Any other than loopback needs [tls]."""
+    port: Port = 8080
+    """0 chooses a free one."""
+    grpc_port: Port | None = None
+    """Port for the Open Inference Protocol over gRPC, with [share] or [ask]; default: none."""
+    operator: str | None = None
+    """Identity folder of an operator, with which the page rolls models back; default: none."""
+    names: Annotated[tuple[HostName, ...], Meta(max_length=HOST_NAMES_MAX)] = ()
+    """Host names by which a reverse proxy serves the page."""
+
+
+class HistoryConfig(ConfigTable, frozen=True):
+    """`[history]`: readings and events are kept for the page, and survive restarts."""
+
+    days: Annotated[int, Meta(ge=1, le=3_650)] = 7
+    """For how long."""
+    mb: Annotated[int, Meta(ge=1, le=100_000)] = 100
+    """Room on the disk; the oldest hours go if it is full."""
+    pictures_mb: Annotated[int, Meta(ge=1, le=1_000_000)] = 200
+    """The same for pictures of cameras, which are kept for `days` as well. Also counts without `[history]`."""
+
+
+class Config(ConfigTable, frozen=True):
+    """The configuration of one device."""
+
+    device: Id
+    """The device's id, unique in the fleet."""
+    site: Id = "home"
+    """Part of every topic of the contract; devices ignore those of other sites."""
+    state: str = ""
+    """Folder for the device's state; default: `state/{device}` beside device.toml."""
+    broker: BrokerConfig = BrokerConfig()
+    tls: TlsConfig | None = None
+    """Without it links are unencrypted, and only on loopback unless plain_listen allows more."""
+    users: UsersConfig | None = None
+    """Without it names and passwords are not checked."""
+    store: StoreConfig = StoreConfig()
+    topology: TopologyConfig = TopologyConfig()
+    discovery: DiscoveryConfig = DiscoveryConfig()
+    neighbour: Annotated[tuple[NeighbourConfig, ...], Meta(max_length=NEIGHBOURS_MAX)] = ()
+    hub: Annotated[tuple[HubConfig, ...], Meta(max_length=HUBS_MAX)] = ()
+    """Third-party brokers through which this device reaches others."""
+    bridge: Annotated[tuple[BridgeConfig, ...], Meta(max_length=BRIDGES_MAX)] = ()
+    """Third-party brokers whose clients take part in the mesh."""
+    sensor: SensorsConfig = None
+    """One, or several with names. Without any the device only relays and knows the world."""
+    model: ModelConfig | None = None
+    """Without it the device runs no model."""
+    share: ShareConfig | None = None
+    """Without it this device infers for no other."""
+    ask: AskConfig | None = None
+    """Without it no other device infers for this one."""
+    learn: LearnConfig | None = None
+    """Without it nobody can teach this device labels."""
+    rule: Annotated[tuple[RuleConfig, ...], Meta(max_length=RULES_MAX)] = ()
+    """What happens when a value of the fleet passes a limit."""
+    hourly: Annotated[tuple[HourlyConfig, ...], Meta(max_length=HOURLY_MAX)] = ()
+    """What is counted for each hour and published with noise."""
+    home_assistant: HomeAssistantConfig | None = None
+    """Without it nothing is published for Home Assistant."""
+    http: HttpConfig | None = None
+    """Without it there is no HTTP server."""
+    history: HistoryConfig | None = None
+    """Without it nothing is recorded."""
+
+    @property
+    def sensors(self) -> tuple[SensorConfig, ...]:
+        """All sensors."""
+        if self.sensor is None:
+            return ()
+        return self.sensor if isinstance(self.sensor, tuple) else (self.sensor,)
+
+    @property
+    def links_port(self) -> int:
+        """The default port of a neighbour."""
+        return 1883 if self.tls is None else 8883
+
+    @property
+    def kind(self) -> Kind:
+        """The kind of topology; the default depends on the discovery."""
+        found = self.discovery.mdns or self.discovery.seeds
+        return self.topology.kind or ("nearest" if found else "static")
+
+    def listeners(self) -> dict[str, tuple[str, int]]:
+        """Return address and port of each listener, by its key in device.toml."""
+        broker, tls, http = self.broker, self.tls, self.http
+        found = {"port in [broker]": (broker.host, broker.port)}
+        if broker.websocket_port is not None:
+            found["websocket_port in [broker]"] = (broker.host, broker.websocket_port)
+        if tls is not None:
+            found["port in [tls]"] = (tls.host, tls.port)
+        if http is not None:
+            found["port in [http]"] = (http.host, http.port)
+            if http.grpc_port is not None:
+                found["grpc_port in [http]"] = (http.host, http.grpc_port)
+        return found
+
+
+def load(path: Path | str | Mapping[str, Any]) -> Config:
+    """Read a device.toml, for `Device`. The modules that it names may be in the same folder.
+
+    Args:
+        path: Its path, or its tables as a dictionary, where paths begin at the working folder.
+
+    Raises:
+        ConfigError: It cannot be used.
+    """
+    if isinstance(path, Mapping):
+        table, path = _copied(path), Path("the configuration")
+    else:
+        path = Path(path)
+        table = read_table(path)
+    try:
+        config = msgspec.convert(normalize_values(table, path.parent), Config)
+    except msgspec.ValidationError as error:
+        raise ConfigError(f"{path}: {one_line(_explain(str(error)))}") from None
+    except ConfigError as error:
+        raise ConfigError(f"{path}: {one_line(error)}") from None
+    problem = _problem(config)
+    if problem:
+        raise ConfigError(f"{path}: {one_line(problem)}")
+    here = str(path.parent.resolve())
+    if here not in sys.path:
+        sys.path.append(here)
+    state = Path(config.state) if config.state else Path("state") / config.device
+    if config.model is not None:
+        model = config.model
+        if model.directory:
+            model = msgspec.structs.replace(model, directory=str(path.parent / model.directory))
+        library = model.edge_tpu_library
+        # The linker finds a name without a slash. Release 0.1.0 looked in the working folder.
+        if "/" in library and not exists(Path(library)):
+            library = str(path.parent.absolute() / library)
+            model = msgspec.structs.replace(model, edge_tpu_library=library)
+        config = msgspec.structs.replace(config, model=model)
+    hubs = tuple(hub.beside(path.parent) for hub in config.hub)
+    bridges = tuple(bridge.beside(path.parent) for bridge in config.bridge)
+    rules = tuple(rule.beside(path.parent) for rule in config.rule)
+    state = path.parent / state
+    tls = config.tls
+    if tls is not None:
+        tls = msgspec.structs.replace(tls, identity=str(path.parent / tls.identity))
+    users = config.users
+    if users is not None:
+        users = msgspec.structs.replace(users, file=str(path.parent / users.file))
+    http = config.http
+    if http is not None and http.operator:
+        http = msgspec.structs.replace(http, operator=str(path.parent / http.operator))
+    return msgspec.structs.replace(
+        config,
+        state=str(state),
+        tls=tls,
+        users=users,
+        hub=hubs,
+        bridge=bridges,
+        http=http,
+        rule=rules,
+    )
+
+
+def _copied(value: Any) -> Any:
+    """Return tables from a program as a TOML file would have them."""
+    if isinstance(value, Mapping):
+        return {name: _copied(each) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_copied(each) for each in value]
+    return str(value) if isinstance(value, Path) else value
+
+
+def _problem(config: Config) -> str:
+    """Return what is wrong that types cannot express; empty if nothing is."""
+    if config.learn is not None and config.model is None:
+        return "[learn] uses the features that a model gives, and there is no [model]; add it, or remove [learn]"
+    names = [neighbour.name for neighbour in config.neighbour]
+    if config.device in names:
+        return f"[[neighbour]] {config.device} is this device itself; remove it"
+    twice = [name for name in names if names.count(name) > 1]
+    if twice:
+        return f"[[neighbour]] {twice[0]} is configured twice; remove one"
+    if config.kind == "static" and (config.discovery.mdns or config.discovery.seeds):
+        return (
+            "[topology] kind static only dials the devices in [[neighbour]]; "
+            "choose nearest, ring or full, or remove [discovery]"
+        )
+    if config.discovery.mqtt_name and not config.discovery.mdns:
+        return "mqtt_name in [discovery] is announced by mDNS; add mdns = true, or remove it"
+    for name, table in (("model", config.model), ("share", config.share)):
+        if config.tls is not None and table is not None and table.unsigned:
+            return (
+                f"unsigned in [{name}] is for fleets without identities, but there is [tls]; remove it, and sign "
+                "versions with `flockmq model publish --identity`"
+            )
+    return (
+        sensor_problem(config.sensor)
+        or store_problem(config.store)
+        or _port_problem(config)
+        or _loop_problem(config)
+        or _listening_problem(config)
+        or _http_problem(config)
+        or foreign_problem(config.hub, config.bridge, config.site)
+        or _prefix_problem(config.home_assistant)
+        or rules_problem(config.rule)
+        or hourly_problem(config.hourly, config.device)
+        or sharing_problem(
+            config.share, config.ask, config.model.name if config.model is not None else None
+        )
+    )
+
+
+def _prefix_problem(config: HomeAssistantConfig | None) -> str:
+    if config is None:
+        return ""
+    where = f"prefix in [home_assistant], {config.prefix!r}"
+    try:
+        check_topic_name(config.prefix)
+    except TopicError as error:
+        return f"{where}: {error}"
+    if config.prefix != config.prefix.strip():
+        return f"{where}, begins or ends with a space; remove it"
+    levels = config.prefix.split("/")
+    if "" in levels:
+        return f"{where}, has an empty level; remove the extra /"
+    if levels[0] in {"flock", "local", "mesh"} or levels[0].startswith("$"):
+        return f"{where}, is below {levels[0]}/, which flockmq uses itself; choose another"
+    return ""
+
+
+def _port_problem(config: Config) -> str:
+    keys: dict[int, str] = {}
+    for key, (_, port) in config.listeners().items():
+        if port and port in keys:
+            return f"{keys[port]} and {key} are both {port}; change one"
+        keys[port] = key
+    return ""
+
+
+def _loop_problem(config: Config) -> str:
+    """Find a bridge to a device of this mesh, which would repeat its messages without end."""
+    own = {(_numeric(host), port): key for key, (host, port) in config.listeners().items()}
+    neighbours = {
+        (_numeric(each.host), each.port or config.links_port): each.name
+        for each in config.neighbour
+    }
+    for bridge in config.bridge:
+        host, port = bridge.host, bridge.port_of(secured=config.tls is not None)
+        where = f"[[bridge]] {host}:{port}"
+        if name := neighbours.get((_numeric(host), port)):
+            return f"{where} is [[neighbour]] {name} as well; remove one"
+        everywhere = ("0.0.0.0", "::", "") if is_loopback(host) else ()  # noqa: S104 - compared only
+        for address in (_numeric(host), *everywhere):
+            if key := own.get((address, port)):
+                return f"{where} is this device itself ({key}); change one of the ports"
+    return ""
+
+
+def _numeric(host: str) -> str:
+    return "127.0.0.1" if host == "localhost" else host
+
+
+def _listening_problem(config: Config) -> str:
+    broker, tls = config.broker, config.tls
+    if broker.plain_listen:
+        return ""
+    if not is_loopback(broker.host):
+        return (
+            f"[broker] host {broker.host or '(empty)'} can be reached from other machines, and plain MQTT is not "
+            "encrypted; listen on 127.0.0.1 and use [tls] for other machines, or write plain_listen = true if the "
+            "network is closed"
+        )
+    if tls is None:
+        far = [f"[[neighbour]] {n.name}" for n in config.neighbour if not is_loopback(n.host)]
+        far += [
+            f'seed "{s}"' for s in config.discovery.seeds if not is_loopback(parse_address(s).host)
+        ]
+        if far:
+            return (
+                f"{far[0]} is on another machine, and without [tls] links are not encrypted; get an identity with "
+                "`flockmq fleet enroll`, or write plain_listen = true in [broker] if the network is closed"
+            )
+    return ""
+
+
+def _http_problem(config: Config) -> str:
+    http = config.http
+    if http is None:
+        return ""
+    if config.tls is None and not is_loopback(http.host):
+        return (
+            f"[http] host {http.host or '(empty)'} can be reached from other machines, which needs [tls]; get an "
+            "identity with `flockmq fleet enroll`, or listen on 127.0.0.1"
+        )
+    if http.grpc_port is not None and config.share is None and config.ask is None:
+        return "grpc_port in [http] is for inference, and there is no [share] or [ask]; add one, or remove grpc_port"
+    if http.operator and config.tls is None:
+        return "operator in [http] signs models, which needs [tls]; run `flockmq fleet enroll`, or remove it"
+    return ""
+
+
+def _explain(error: str) -> str:
+    """Return a message of msgspec in terms of device.toml."""
+    from flockmq_agent.core.config.errors import Explainer  # noqa: PLC0415 - few files have errors
+
+    explainer = Explainer(
+        tables={
+            "": Config,
+            "broker": BrokerConfig,
+            "tls": TlsConfig,
+            "users": UsersConfig,
+            "store": StoreConfig,
+            "topology": TopologyConfig,
+            "discovery": DiscoveryConfig,
+            "neighbour": NeighbourConfig,
+            "hub": HubConfig,
+            "bridge": BridgeConfig,
+            "in": CrossingConfig,
+            "out": CrossingConfig,
+            "sensor": SensorConfig,
+            "model": ModelConfig,
+            "learn": LearnConfig,
+            "share": ShareConfig,
+            "ask": AskConfig,
+            "privacy": PrivacyConfig,
+            "rule": RuleConfig,
+            "hourly": HourlyConfig,
+            "publish": CommandConfig,
+            "home_assistant": HomeAssistantConfig,
+            "http": HttpConfig,
+            "history": HistoryConfig,
+        },
+        patterns={
+            ID_PATTERN: ID_WORDS,
+            SHARED_PATTERN: 'the name of a model, or "model/stage"',
+            SENSOR_NAME_PATTERN: SENSOR_NAME_WORDS,
+            HOST_NAME_PATTERN: 'a host name alone, such as "flock.example.org"',
+            MQTT_NAME_PATTERN: 'one word of letters, digits and hyphens, such as "mqtt"',
+            FACTORY_PATTERN: 'written as "module:callable"',
+            EDGE_TPU_PATTERN: '"auto", "off", or which one: "usb", "pci", "usb:0", ...',
+        },
+        more_keys=SHORT_FORMS,
+    )
+    return explainer.explain(error)

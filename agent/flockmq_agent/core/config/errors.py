@@ -1,0 +1,184 @@
+"""Translates the error messages of TOML's parser and of msgspec about device.toml, and adds what to do.
+
+It matches the messages of the pinned version of msgspec; an unknown message is passed on unchanged.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+from typing import TYPE_CHECKING, Any, Final, Literal, get_args, get_origin
+
+import msgspec
+
+from flockmq_agent.contract.text.written_values import TableNotation
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+__all__ = ["Explainer", "explain_syntax", "number_meant"]
+
+_KINDS: Final = {
+    "int": "a whole number",
+    "str": 'text in "quotes"',
+    "bool": "true or false",
+    "float": "a number with a point",
+    "array": "a list",
+    "object": "a table",
+}
+"""By msgspec's name of a type: how a message calls it. Dates and times keep msgspec's name."""
+_PLACE: Final = re.compile(r" - at `\$\.?(?P<place>[^`]*)`$")
+_UNKNOWN: Final = re.compile(r"unknown field `(?P<key>.*)`$", re.DOTALL)
+_ABSENT: Final = re.compile(r"missing required field `(?P<key>.*)`$")
+_CHOICE: Final = re.compile(r"Invalid enum value '.*'$", re.DOTALL)
+_WRONG: Final = re.compile(
+    r"Expected `(?P<want>[^`]*)`"
+    r"(?:, got `(?P<got>.*)`| matching regex (?P<pattern>.*)|(?P<range>.*))$"
+)
+
+_QUOTES: Final = re.compile("[\u00ab\u00bb\u2018-\u201f\u2032\u2033]")
+"""Typographic quotes, from word processors and web pages."""
+_SPACES: Final = re.compile("[\u00a0\u2000-\u200f\u202f\u2060\u3000\ufeff]")
+"""Characters that look like a space or are invisible, but that TOML does not accept."""
+_COMMA: Final = re.compile(r"=\s*[+-]?\d+[, ']\d")
+"""A number as many people write it: 30,5 or 10,000."""
+_NUMBER: Final = re.compile(r"(?<=[=\[,])\s*([+-]?(?:\.\d+|\d+\.|0\d+(?:\.\d*)?))\s*(?=[,\]}#]|$)")
+"""A number without a digit before or after its point, or with zeros before it."""
+_BARE_NAME: Final = re.compile(r"(?<![\w-])[\w-]*[^\x00-\x7f][\w-]*(?=\s*=)")
+"""A key without quotes, with letters such as umlauts."""
+
+
+def explain_syntax(text: str, error: str) -> str:
+    """Return what is wrong and what to do, from the line that the parser names."""
+    if error.startswith("Cannot overwrite"):
+        return f"{error}: the same key is there twice; remove one"
+    place = re.search(r"line (\d+)", error)
+    if place is None:
+        is_open = error.startswith(("Unclosed", "Unterminated"))
+        what = (
+            "close the quote or bracket that is still open" if is_open else "complete the last line"
+        )
+        return f"{error}; {what}"
+    line = text.split("\n")[int(place[1]) - 1]
+    if line.lstrip().startswith("```"):
+        return f"line {place[1]} is Markdown around an example, not TOML; remove it"
+    if quote := _QUOTES.search(line):
+        return f'line {place[1]} has {quote[0]} where a quote should be; write " instead'
+    if _SPACES.search(line):
+        return f"line {place[1]} has a character that only looks like a space; retype the spaces"
+    if _COMMA.search(line):
+        return (
+            f"line {place[1]} has a number with a comma or space; write a point before decimals, as in 30.5, "
+            "and nothing between thousands"
+        )
+    if number := _NUMBER.search(line):
+        return f'line {place[1]} has the number {number[1]}; write {number_meant(number[1])}, or "{number[1]}" for text'
+    if name := _BARE_NAME.search(line):
+        return f'line {place[1]} has a name with letters that need quotes; write "{name[0]}"'
+    if error.startswith("Invalid value"):
+        return (
+            f'{error}; correct that line: write text in "quotes", and true and false in lower case'
+        )
+    return f"{error}; correct that line"
+
+
+def number_meant(word: str) -> str:
+    """Return how TOML and JSON write a number such as `.5`, `5.` or `007`; empty if it is none."""
+    number = TableNotation(is_local=False).number(word)
+    return "" if number is None else repr(number)
+
+
+class Explainer:
+    """Explains errors of a configuration.
+
+    Args:
+        tables: The struct of each TOML table, by name; "" for the whole file.
+        patterns: By regular expression: what it asks for, in words.
+        above: The tables above these in device.toml, such as `sensor.`.
+        more_keys: By table: keys that it may have beside those of its struct.
+    """
+
+    def __init__(
+        self,
+        tables: Mapping[str, type[msgspec.Struct]],
+        patterns: Mapping[str, str],
+        above: str = "",
+        more_keys: Mapping[str, Iterable[str]] | None = None,
+    ) -> None:
+        self._above = above
+        self._more_keys = more_keys or {}
+        self._tables = tables
+        self._patterns = {repr(pattern): words for pattern, words in patterns.items()}
+
+    def explain(self, text: str) -> str:
+        """Return a message of msgspec in terms of device.toml, with what to do."""
+        found = _PLACE.search(text)
+        place = found["place"].replace("[...]", ".NAME") if found else ""  # a key that users choose
+        text = _PLACE.sub("", text)
+        if unknown := _UNKNOWN.search(text):
+            key = unknown["key"]
+            return f'unknown key "{key}"{_table(place)}; {self._advice(key, place)}'
+        if absent := _ABSENT.search(text):
+            return f'the key "{absent["key"]}" is missing{_table(place)}; add it'
+        table, _, key = place.rpartition(".")
+        what = f'"{key}"{_table(table)}'
+        if _CHOICE.match(text):
+            return f"{what} must be one of {', '.join(self._choices(key, table))}"
+        wrong = _WRONG.match(text)
+        if wrong is None:
+            return f"{what}: {text}"
+        wanted = _in_words(wrong["want"])
+        if wrong["pattern"]:
+            return f"{what} must be {self._patterns.get(wrong['pattern'], wrong['pattern'])}"
+        if wrong["got"]:
+            is_single = not table and (wrong["want"], wrong["got"]) == ("array", "object")
+            hint = f"; write [[{self._above}{key}]]" if is_single and key in self._tables else ""
+            return f"{what} must be {wanted}, not {_KINDS.get(wrong['got'], wrong['got'])}{hint}"
+        return f"{what} must be {wanted}{wrong['range'].removesuffix('.0')}"
+
+    def _struct(self, place: str) -> type[msgspec.Struct]:
+        return self._tables[place.rpartition(".")[2].partition("[")[0]]
+
+    def _choices(self, key: str, place: str) -> tuple[str, ...]:
+        fields = msgspec.structs.fields(self._struct(place))
+        return _literals(next(field.type for field in fields if field.encode_name == key))
+
+    def _advice(self, key: str, place: str) -> str:
+        more = self._more_keys.get(place.partition("[")[0], ())
+        known = (*self._struct(place).__struct_encode_fields__, *more)
+        near = difflib.get_close_matches(key, known, n=1)
+        if near:
+            return f'did you mean "{near[0]}"?'
+        whole = self._tables[""].__struct_encode_fields__
+        is_above = place and key in whole and key not in self._tables
+        hint = "; write this device's own above the first [table]" if is_above else ""
+        return f"known keys: {', '.join(known)}{hint}"
+
+
+def _in_words(wanted: str) -> str:
+    """Return types as msgspec names them, such as `bool | int | null`, for people."""
+    types = [each for each in wanted.split(" | ") if each != "null"]
+    kinds = _KINDS | {"float": "a number"} | ({"int": "a number"} if "float" in types else {})
+    words = dict.fromkeys(kinds.get(each, each) for each in types)
+    return ", ".join(
+        sorted(words, key=_KINDS["bool"].__eq__)
+    )  # "true or false" sounds best at the end
+
+
+def _literals(hint: Any) -> tuple[str, ...]:
+    """Return the choices of the first `Literal` in a type."""
+    inner = get_args(hint)
+    if get_origin(hint) is Literal:
+        return inner
+    return next((found for each in inner if (found := _literals(each))), ())
+
+
+def _table(place: str) -> str:
+    """Return ` in [broker]`, ` in [[neighbour]] number 2`, or ` in entry 1 of in of [[bridge]] number 1`."""
+    outer, _, inner = place.partition(".")
+    name, _, index = outer.rstrip("]").partition("[")
+    text = f"[[{name}]] number {int(index) + 1}" if index else f"[{name}]"
+    if inner:
+        name, _, index = inner.rstrip("]").partition("[")
+        text = f"entry {int(index) + 1} of {name} of {text}" if index else f"{name} of {text}"
+    return f" in {text}" if place else ""

@@ -1,0 +1,42 @@
+"""Reads device.toml into a table."""
+
+from __future__ import annotations
+
+import tomllib
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.text.printable import one_line
+from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.files.text_file import read_text
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["read_table"]
+
+_BYTES_MAX: Final = 1024 * 1024
+"""Ten times the largest useful configuration."""
+
+
+def read_table(path: Path) -> dict[str, Any]:
+    """Return the contents of device.toml.
+
+    Raises:
+        ConfigError: It cannot be read, or is not TOML.
+    """
+    try:
+        text = read_text(path, "the configuration", bytes_max=_BYTES_MAX)
+    except OSError as error:
+        advice = "name your device.toml with --config"
+        if isinstance(error, PermissionError):
+            advice = "let the user who runs flockmq read it"
+        raise ConfigError(f"{path} cannot be read: {error.strerror}; {advice}") from None
+    except TextUnusable as error:
+        raise ConfigError(str(error)) from None
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        from flockmq_agent.core.config.errors import explain_syntax  # noqa: PLC0415 - few files have errors
+
+        raise ConfigError(f"{path} is not TOML: {explain_syntax(text, one_line(error))}") from None

@@ -1,0 +1,166 @@
+"""Normalizes the values of device.toml before their types are checked.
+
+A port in `host` sets `port`, paths may contain `~` and variables, and `60000.0` is a whole number. Paths in the
+`options` of shipped factories are relative to the working directory if the file exists there, else to the folder of
+device.toml. Values of a wrong type stay unchanged, for the type check to report.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq.earlier_names import current_name
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.contract.text.typed_values import (
+    beside,
+    exists,
+    expanded,
+    find_nan,
+    whole_numbers,
+)
+from flockmq_agent.core.config.addresses import AddressInvalid, asks_for_tls, parse_address
+from flockmq_agent.core.config.short_forms import expand_short_form
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["normalize_values"]
+
+_LISTENERS: Final = ("broker", "tls", "http")
+_FOREIGN: Final = ("hub", "bridge")
+_FAR: Final = ("neighbour", *_FOREIGN)
+_TLS_FILES: Final = frozenset({"ca_file", "certificate_file", "private_key_file"})
+_PATHS: Final = frozenset(
+    {"state", "identity", "file", "directory", "edge_tpu_library", "operator"}
+)
+"""Keys with the path of a file or folder, besides those that end in `_file`."""
+_PATH_OPTIONS: Final = {
+    "flockmq_agent.apps.traffic.sensor:make": ("directory",),
+    "flockmq_agent.sensors.camera.sensor:make": ("source", "model", "edge_tpu_model", "labels"),
+    "flockmq_agent.apps.traffic.forecast:make": ("network",),
+}
+"""By factory: its options that are paths of files or folders."""
+_NOT_A_PATH: Final = re.compile(r".*://|picamera(:|$)|\s*\d{1,3}\s*$")
+"""An address, a Raspberry Pi's camera module, or the number of a camera."""
+_DEFAULTS: Final = {
+    "sensor": ("factory", "flockmq_agent.apps.traffic.sensor:make"),
+    "model": ("features", "flockmq_agent.apps.traffic.forecast:make"),
+}
+"""By table: the key that names its factory, and the default factory."""
+
+
+def normalize_values(table: dict[str, Any], folder: Path) -> dict[str, Any]:
+    """Return the table with each value in the form that its type expects.
+
+    Args:
+        table: The contents of device.toml.
+        folder: The folder of device.toml.
+
+    Raises:
+        ConfigError: A host, a path, a number or a short form is invalid.
+    """
+    for name, entry in _tables(table, *_DEFAULTS):
+        expand_short_form(name, entry)
+    options = [entry.pop("options", None) for _, entry in _tables(table, *_DEFAULTS)]
+    plugins = [entry.pop("plugins", None) for _, entry in _tables(table, "broker")]
+    if place := find_nan(table):
+        raise ConfigError(f"{place} is nan, which is no number; correct it, or remove it")
+    table = whole_numbers(table)
+    for _, entry in [("", table), *_tables(table, *table)]:
+        _expand_paths(entry, folder)
+    has_tls = "tls" in table
+    for name, entry in _tables(table, *_LISTENERS, *_FAR):
+        if entry.get("host") != "" or name in _FAR:  # an empty host listens on all addresses
+            tls = _is_encrypted(entry) if name in _FOREIGN else has_tls and name != "broker"
+            _normalize_host(name, entry, tls=tls)
+    _normalize_seeds(table, tls=has_tls)
+    for _, entry in _tables(table, "broker"):
+        if plugins[0] is not None:
+            entry["plugins"] = plugins[0]
+    for (name, entry), given in zip(_tables(table, *_DEFAULTS), options, strict=True):
+        if given is not None:
+            entry["options"] = _with_paths(name, entry, given, folder)
+    return table
+
+
+def _tables(table: dict[str, Any], *names: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the existing tables, and entries of arrays of tables, with these names."""
+    for name in names:
+        found = table.get(name)
+        for entry in found if isinstance(found, list) else [found]:
+            if isinstance(entry, dict):
+                yield name, entry
+
+
+def _expand_paths(entry: dict[str, Any], folder: Path) -> None:
+    for key, value in entry.items():
+        is_path = key in _PATHS or key.endswith("_file")
+        if is_path and isinstance(value, str) and (value.startswith("~") or "$" in value):
+            entry[key] = str(beside(folder, value))
+
+
+def _is_encrypted(entry: dict[str, Any]) -> bool:
+    """Return whether the connection to a third-party broker is encrypted, by its keys or its address."""
+    host = entry.get("host")
+    if isinstance(host, str) and asks_for_tls(host):
+        entry.setdefault("tls", True)
+    return bool(entry.get("tls", _TLS_FILES & entry.keys()))
+
+
+def _normalize_host(name: str, entry: dict[str, Any], *, tls: bool) -> None:
+    host, port = entry.get("host"), entry.get("port")
+    if not isinstance(host, str):
+        return
+    where = f"host in [{name}]" if name in _LISTENERS else f"host in [[{name}]]"
+    try:
+        address = parse_address(host, tls=tls, port_behind_ipv6=False)
+    except AddressInvalid as error:
+        raise ConfigError(f'{where}: {error}; write something like "192.0.2.7"') from None
+    entry["host"] = address.host
+    if address.port and port is not None and port != address.port:
+        raise ConfigError(f"{where} has port {address.port}, but port is {port}; remove one")
+    if address.port:
+        entry["port"] = address.port
+
+
+def _normalize_seeds(table: dict[str, Any], *, tls: bool) -> None:
+    for _, entry in _tables(table, "discovery"):
+        seeds = entry.get("seeds")
+        if not isinstance(seeds, list) or not all(isinstance(seed, str) for seed in seeds):
+            continue
+        for number, seed in enumerate(seeds):
+            try:
+                address = parse_address(seed, tls=tls)
+            except AddressInvalid as error:
+                raise ConfigError(
+                    f'seeds in [discovery]: one is not host:port: {error}; write something like "192.0.2.7:1883"'
+                ) from None
+            if not address.port:
+                example = address._replace(port=1883)
+                raise ConfigError(
+                    f'seeds in [discovery]: "{seed}" is not host:port; write something like "{example}"'
+                )
+            seeds[number] = str(address)
+
+
+def _with_paths(name: str, entry: dict[str, Any], options: Any, folder: Path) -> Any:
+    """Return the options of a factory with their paths resolved."""
+    key, usual = _DEFAULTS[name]
+    if not isinstance(options, dict):
+        return options
+    found = dict(options)
+    module, _, function = str(entry.get(key, usual)).partition(":")
+    for option in _PATH_OPTIONS.get(f"{current_name(module)}:{function}", ()):
+        value = found.get(option)
+        if isinstance(value, str) and value and not _NOT_A_PATH.match(value):
+            found[option] = str(_option_path(value, folder))
+    return found
+
+
+def _option_path(value: str, folder: Path) -> Path:
+    path = Path(value)
+    if exists(path):
+        return path
+    return folder / expanded(path)

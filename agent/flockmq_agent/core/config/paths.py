@@ -1,0 +1,47 @@
+"""Checks whether files exist, creates temporary folders, and reports what prevents it as a user's error."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flockmq_agent.contract.errors import ConfigError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["path_exists", "temporary_folder"]
+
+
+def path_exists(path: Path) -> bool:
+    """Return whether a file or folder exists.
+
+    Raises:
+        ConfigError: The folder around it may not be read.
+    """
+    try:
+        return path.exists()
+    except OSError as error:
+        raise ConfigError(
+            f"{path} cannot be accessed: {error.strerror}; choose a folder that this user may read"
+        ) from None
+
+
+@contextmanager
+def temporary_folder(prefix: str = "flockmq-") -> Iterator[Path]:
+    """Create a folder, and delete it afterwards.
+
+    Raises:
+        ConfigError: The disk is full, or nothing may be written there.
+    """
+    import tempfile  # noqa: PLC0415 - devices do not need it
+
+    try:
+        folder = tempfile.TemporaryDirectory(prefix=prefix)
+    except OSError as error:
+        raise ConfigError(
+            f"no temporary folder can be created: {error.strerror}; free some space, or name another folder in TMPDIR"
+        ) from None
+    with folder as name:
+        yield Path(name)

@@ -1,0 +1,65 @@
+"""Reads the `options` that device.toml gives to a sensor."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import msgspec
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.text.typed_values import whole_numbers
+from flockmq_agent.core.config.errors import Explainer
+from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+__all__ = ["read_options"]
+
+_CHOSEN: Final = re.compile(r" - at `\$\.(?P<option>\w+)\[\.\.\.\]")
+_STRUCTURE: Final = re.compile(r"[][.`]")
+"""Characters with a meaning in the places that msgspec names."""
+_Options = TypeVar("_Options", bound=msgspec.Struct)
+
+
+def read_options(
+    options: Mapping[str, Any],
+    form: type[_Options],
+    page: str,
+    tables: Mapping[str, type[msgspec.Struct]] | None = None,
+) -> _Options:
+    """Return the options of a sensor as a struct.
+
+    Args:
+        options: From device.toml.
+        form: The struct.
+        page: Where they are documented.
+        tables: The structs of tables within the options, by name.
+
+    Raises:
+        SensorError: An option is unknown or invalid.
+    """
+    given = whole_numbers(dict(options))
+    try:
+        return msgspec.convert(given, form)
+    except msgspec.ValidationError as error:
+        structs: dict[str, type[msgspec.Struct]] = {"": form, **(tables or {})}
+        explainer = Explainer(structs, {ID_PATTERN: ID_WORDS}, "sensor.")
+        explained = explainer.explain(_with_name(str(error), given, form))
+        raise SensorError(f"[sensor]: {explained}; see {page}") from None
+
+
+def _with_name(problem: str, options: Mapping[str, Any], form: type[msgspec.Struct]) -> str:
+    """Return an error of msgspec with the key that the user has chosen, such as the name of a zone."""
+    found = _CHOSEN.search(problem)
+    if found is None:
+        return problem
+    option = found["option"]
+    for name, value in options[option].items():
+        try:
+            msgspec.convert({option: {name: value}}, form)
+        except msgspec.ValidationError as error:
+            if str(error) == problem and not _STRUCTURE.search(name):
+                return problem.replace("[...]", f".{name}", 1)
+    return problem

@@ -1,0 +1,65 @@
+"""Expands the short forms of `[sensor]` and `[model]`, which name no factory.
+
+    [[sensor]]                          [[sensor]]
+    name = "door"                       name = "door"
+    source = 0                means     factory = "flockmq_agent.sensors.camera.sensor:make"
+    model = "coco.tflite"               options = { source = 0, model = "coco.tflite" }
+
+One key chooses a shipped factory, and all keys that are not the table's own are its options. The factory refuses those
+that it does not know.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from flockmq.earlier_names import current_name
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.tables.sensors import SensorConfig
+
+__all__ = ["SHORT_FORMS", "expand_short_form"]
+
+SHORT_FORMS: Final = {
+    "sensor": {
+        "source": "flockmq_agent.sensors.camera.sensor:make",
+        "readings": "flockmq_agent.sensors.mqtt.sensor:make",
+    },
+    "model": {"inputs": "flockmq_agent.inference.local.field_inputs:make"},
+}
+"""By table: the keys that choose a factory."""
+
+
+def expand_short_form(name: str, entry: dict[str, Any]) -> None:
+    """Give a `[sensor]` or `[model]` its factory and options, if it is written in the short form.
+
+    Raises:
+        ConfigError: Its keys contradict each other.
+    """
+    factories = SHORT_FORMS[name]
+    chosen = [key for key in factories if key in entry]
+    if len(chosen) > 1:
+        raise ConfigError(
+            f"[{name}] has {' and '.join(chosen)}; write a [[{name}]] for each, with a name of its own"
+        )
+    if name == "model" and chosen and "name" not in entry:
+        raise ConfigError('the key "name" is missing in [model]; add it')
+    key = "factory" if name == "sensor" else "features"
+    if chosen:
+        entry.setdefault(key, factories[chosen[0]])
+    module, _, function = str(entry.get(key, "")).partition(":")
+    if f"{current_name(module)}:{function}" not in factories.values():
+        if chosen:
+            raise ConfigError(
+                f'[{name}] has "{chosen[0]}" and "{key}"; remove "{key}", or write "{chosen[0]}" below [{name}.options]'
+            )
+        return
+    given = [each for each in entry if each not in SensorConfig.__struct_fields__]
+    if name == "model":  # it has many keys of its own, and only this option
+        given = chosen
+    options = entry.setdefault("options", {})
+    if not isinstance(options, dict):
+        raise ConfigError(f'"options" in [{name}] must be a table')
+    for each in given:
+        if each in options:
+            raise ConfigError(f'"{each}" is in [{name}] and in its options; remove one')
+        options[each] = entry.pop(each)

@@ -1,0 +1,1 @@
+"""The tables of device.toml that are large enough for a module of their own."""

@@ -1,0 +1,296 @@
+"""`[[hub]]` and `[[bridge]]` of device.toml: third-party brokers that this device connects to.
+
+A hub without a key could publish in any device's name, so that needs explicit consent. Keys and passwords are in
+separate files that only their owner may read; they are read when the device is created. The modules that connect to
+such brokers are imported only then, since most devices have none.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.core.config.tables.types import ConfigTable, FarPort, Id
+from flockmq_broker.base.files.secret_file import (
+    SECRET_BYTES_MAX,
+    read_passwords,
+    read_private,
+    read_secret,
+)
+from flockmq_broker.base.values.durations import parse_duration
+from flockmq_broker.security.identity.member import NO_SITES
+from flockmq_broker.topics.topic_names import check_topic_filter
+
+if TYPE_CHECKING:
+    from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
+    from flockmq_broker.bridge.connection import BridgeAt
+    from flockmq_broker.bridge.hubs.hub import HubAt
+    from flockmq_broker.security.trust import Trust
+
+__all__ = ["BackboneAt", "BridgeConfig", "CrossingConfig", "HubConfig", "foreign_problem"]
+
+KEY_BYTES_MIN: Final = 16
+"""128 bits, if they are random."""
+CROSSINGS_MAX: Final = 64
+"""Filters in one direction; each new topic is compared with all of them once. Guess."""
+
+
+class ForeignBrokerConfig(ConfigTable, frozen=True, kw_only=True):
+    """Keys that `[[hub]]` and `[[bridge]]` have in common."""
+
+    tls: bool | None = None
+    """Whether the connection is encrypted; default: if there is a ca_file or a certificate_file."""
+    ca_file: str | None = None
+    """PEM file with the authorities that may have signed the broker's certificate; default: those of the system."""
+    certificate_file: str | None = None
+    """PEM file with this device's certificate for that broker."""
+    private_key_file: str | None = None
+    """The key of certificate_file; mode 0600."""
+
+    @property
+    def encrypted(self) -> bool:
+        """Whether the connection is encrypted."""
+        return (
+            bool(self.ca_file or self.certificate_file or self.private_key_file)
+            if self.tls is None
+            else self.tls
+        )
+
+
+class HubConfig(ForeignBrokerConfig, frozen=True):
+    """`[[hub]]`: a third-party broker through which devices communicate that cannot reach each other."""
+
+    host: str
+    """Address or name of the broker; with TLS the name in its certificate."""
+    port: FarPort = 0
+    """Default: 8883 with TLS, else 1883."""
+    key_file: str | None = None
+    """Key that all devices at the hub share and the hub does not know; mode 0600."""
+    integrity: Literal["tag", "none"] = "tag"
+    """`none`: nothing proves who wrote a frame, and there is no key_file."""
+    peers: tuple[Id, ...] = ()
+    """Devices to link to; empty: every device at the hub that has the key."""
+    username: str | None = None
+    password_file: str | None = None
+    """Mode 0600."""
+
+    def __post_init__(self) -> None:
+        """Set the default port."""
+        _set_default_port(self)
+
+    def at(self) -> HubAt:
+        """Return the node's settings, with the secrets read from their files.
+
+        Raises:
+            SecretUnusable: A file cannot be used.
+        """
+        from flockmq_broker.bridge.hubs.hub import HubAt
+
+        key = old_key = b""
+        if self.key_file is not None:
+            path, what = Path(self.key_file), "key of a hub"
+            key = read_secret(path, what, bytes_min=KEY_BYTES_MIN)
+            old_key = read_private(path, what, bytes_max=SECRET_BYTES_MAX).rstrip()
+        return HubAt(_address(self), key, self.peers, old_key if old_key != key else b"")
+
+
+class CrossingConfig(ConfigTable, frozen=True):
+    """An entry of `in` or `out`: messages that cross a bridge in that direction."""
+
+    filter: str
+    """MQTT topic filter."""
+    qos: Annotated[int, Meta(ge=0, le=1)] = 1
+    """The highest QoS that messages keep."""
+    retain: bool = False
+    """In `out`: whether the broker keeps the newest message on each topic for later subscribers, though the mesh does
+    not."""
+    keep: str | None = None
+    """In `out`: how long messages of any QoS wait for the broker, such as "7d"; default: only those of QoS 1 wait."""
+
+    @property
+    def keep_s(self) -> float:
+        """`keep` in seconds; 0 without. Raises ValueError."""
+        return 0.0 if self.keep is None else parse_duration(self.keep)
+
+
+Crossings: TypeAlias = Annotated[tuple[CrossingConfig, ...], Meta(max_length=CROSSINGS_MAX)]
+
+
+class BackboneAt(NamedTuple):
+    """The broker that sites share."""
+
+    name: str
+    """The same on all gateways of a site."""
+    address: BrokerAddress
+    bytes_s_max: float
+    """How much this site tells others in a second."""
+    by_certificate: bool = False
+    """Whether the device logs in with its identity."""
+
+
+class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "outward": "out"}):
+    """`[[bridge]]`: a third-party broker whose clients take part in the mesh."""
+
+    name: Id
+    """The same at every device that is connected to the same broker; only one of them is active."""
+    host: str
+    """Address or name of the broker; with TLS the name in its certificate."""
+    port: FarPort = 0
+    """Default: 8883 with TLS, else 1883."""
+    inward: Crossings = ()
+    """Messages from that broker into the mesh."""
+    outward: Crossings = ()
+    """Messages from the mesh to that broker."""
+    username: str | None = None
+    password_file: str | None = None
+    """Mode 0600."""
+    sites: bool = False
+    """Whether other sites are reached through this broker; then `in` and `out` belong to another bridge."""
+    mbit_s: Annotated[float, Meta(ge=0.01, le=1_000)] = 1.0
+    """How much this site sends to others, with `sites`. Beyond that, older readings are skipped."""
+
+    def __post_init__(self) -> None:
+        """Set the default port. That of a backbone depends on the device's identity, too."""
+        if not self.sites:
+            _set_default_port(self)
+
+    def port_of(self, *, secured: bool) -> int:
+        """Return the broker's port, for a device that has an identity or none."""
+        return self.port or (
+            8883 if self.encrypted or self.uses_identity(secured=secured) else 1883
+        )
+
+    def uses_identity(self, *, secured: bool) -> bool:
+        """Return whether a device with an identity uses that there."""
+        return self.sites and secured and self.tls is not False and not self.encrypted
+
+    def at(self, site: str, state: Path | None = None) -> BridgeAt:
+        """Return the node's settings, with the secrets read from their files.
+
+        Args:
+            site: The device's site.
+            state: The device's state folder; None: the bridge stores nothing.
+
+        Raises:
+            SecretUnusable: A file cannot be used.
+        """
+        from flockmq_broker.bridge.connection import BridgeAt, Filter
+
+        inward, outward = (
+            tuple(Filter(entry.filter, entry.qos, entry.retain, entry.keep_s) for entry in entries)
+            for entries in (self.inward, self.outward)
+        )
+        memory = None if state is None else state / f"bridge-{self.name}.json"
+        return BridgeAt(self.name, site, _address(self), inward, outward, memory)
+
+    def backbone(self, trust: Trust | None) -> BackboneAt:
+        """Return the same for a broker that sites share.
+
+        Args:
+            trust: The device's identity, which it also uses there, unless this table names files or refuses TLS.
+
+        Raises:
+            SecretUnusable: A file cannot be used.
+        """
+        secured = trust is not None
+        address = _address(self)._replace(port=self.port_of(secured=secured))
+        by_certificate = self.uses_identity(secured=secured)
+        if trust is not None and by_certificate:
+            address = address._replace(tls=trust.client_for_brokers())
+        return BackboneAt(self.name, address, self.mbit_s * 1e6 / 8, by_certificate)
+
+
+def _set_default_port(broker: HubConfig | BridgeConfig) -> None:
+    if not broker.port:
+        msgspec.structs.force_setattr(broker, "port", 8883 if broker.encrypted else 1883)
+
+
+def _address(broker: HubConfig | BridgeConfig) -> BrokerAddress:
+    """Return a broker's address, with the secrets read from their files.
+
+    Raises:
+        SecretUnusable: A file is missing or invalid, or others may read it.
+    """
+    from flockmq_broker.bridge.client.mqtt_client import BrokerAddress
+    from flockmq_broker.bridge.client.tls import foreign_context
+
+    passwords: list[bytes | None] = [None]
+    tls = None
+    if broker.password_file is not None:
+        found = read_passwords(Path(broker.password_file), f"password for {broker.host}")
+        passwords = [*sorted(found, key=len)]  # the one without trailing space first
+    if broker.encrypted:
+        files = (broker.ca_file, broker.certificate_file, broker.private_key_file)
+        tls = foreign_context(*(None if name is None else Path(name) for name in files))
+    password, *others = passwords
+    return BrokerAddress(broker.host, broker.port, broker.username, password, tls, tuple(others))
+
+
+def foreign_problem(
+    hubs: tuple[HubConfig, ...], bridges: tuple[BridgeConfig, ...], site: str
+) -> str:
+    """Return what is wrong that types cannot express; empty if nothing is."""
+    if site in NO_SITES and any(bridge.sites for bridge in bridges):
+        return f"site {site} cannot be joined with others, where that name means something else; choose another name"
+    return _hub_problem(hubs) or _bridge_problem(bridges)
+
+
+def _broker_problem(broker: HubConfig | BridgeConfig) -> str:
+    if broker.password_file is not None and broker.username is None:
+        return "has a password_file but no username; add one"
+    if (broker.certificate_file is None) is not (broker.private_key_file is None):
+        there, absent = "certificate_file", "private_key_file"
+        if broker.certificate_file is None:
+            there, absent = absent, there
+        return f"has a {there} but no {absent}; add it"
+    if broker.tls is False and (broker.ca_file or broker.certificate_file):
+        return "has files for TLS but tls = false; remove one of them"
+    return ""
+
+
+def _bridge_problem(bridges: tuple[BridgeConfig, ...]) -> str:
+    for bridge in bridges:
+        where = f"[[bridge]] {bridge.name}"
+        if bridge.sites and (bridge.inward or bridge.outward):
+            return f"{where} has sites = true, and in or out; use another [[bridge]] for those"
+        if not (bridge.sites or bridge.inward or bridge.outward):
+            return f'{where} has neither in nor out; add one, such as in = [{{ filter = "machines/#" }}]'
+        if any(entry.retain for entry in bridge.inward):
+            return f"{where}: retain is only for out; remove it from in"
+        if any(entry.keep is not None for entry in bridge.inward):
+            return f"{where}: keep is only for out; the broker decides how long messages wait for this device"
+        for entry in (*bridge.inward, *bridge.outward):
+            try:
+                check_topic_filter(entry.filter)
+                if entry.keep_s and not entry.qos:
+                    return f"{where}, filter {entry.filter!r}: keep needs QoS 1; remove qos = 0"
+            except ValueError as error:
+                return f"{where}, filter {entry.filter!r}: {error}"
+        if problem := _broker_problem(bridge):
+            return f"{where} {problem}"
+    if sum(bridge.sites for bridge in bridges) > 1:
+        return "several [[bridge]] have sites = true; keep one"
+    names = [bridge.name for bridge in bridges]
+    twice = [name for name in names if names.count(name) > 1]
+    return f"[[bridge]] {twice[0]} is configured twice; remove one" if twice else ""
+
+
+def _hub_problem(hubs: tuple[HubConfig, ...]) -> str:
+    for hub in hubs:
+        where = f"[[hub]] {hub.host}"
+        if hub.integrity == "tag" and hub.key_file is None:
+            return (
+                f"{where} has no key_file, so the hub could publish in any device's name; "
+                "`head -c 32 /dev/urandom | base64 > hub.key && chmod 600 hub.key`, give every device at the hub "
+                'that file and write key_file = "hub.key"; or accept the risk with integrity = "none"'
+            )
+        if hub.integrity == "none" and hub.key_file is not None:
+            return f'{where} has a key_file but integrity = "none"; remove one of them'
+        if problem := _broker_problem(hub):
+            return f"{where} {problem}"
+    places = [(hub.host, hub.port) for hub in hubs]
+    twice = [host for host, port in places if places.count((host, port)) > 1]
+    return f"[[hub]] {twice[0]} is configured twice; remove one" if twice else ""

@@ -1,0 +1,169 @@
+"""`[share]` and `[ask]` of device.toml: what this device infers for others, and what others infer for it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final, Literal, TypeAlias
+
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import NOISE_MAX, SERVED_MAX
+from flockmq_agent.core.config.tables.types import ConfigTable, Id
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+__all__ = ["SHARED_PATTERN", "AskConfig", "PrivacyConfig", "ShareConfig", "sharing_problem"]
+
+SHARED_PATTERN: Final = r"^[a-z0-9-]{1,32}(/[a-z0-9-]{1,32})?\Z"
+STATUS_NAME_MAX: Final = 32
+"""A stage is called `{model}-{stage}` on `model-status/`, and names there have at most 32 characters."""
+
+Shared: TypeAlias = Annotated[str, Meta(pattern=SHARED_PATTERN)]
+Penalty: TypeAlias = Annotated[float, Meta(ge=0, le=60_000)]
+
+
+class ShareConfig(ConfigTable, frozen=True):
+    """`[share]`: lends this device's processor and accelerator to others."""
+
+    models: Annotated[tuple[Shared, ...], Meta(max_length=SERVED_MAX)] = ()
+    """Models to run for others, or stages of them (`forecaster/encode`); default: the one in [model]."""
+    waiting_max: Annotated[int, Meta(ge=0, le=64)] = 4
+    """Requests of others that may wait for each; further ones are told to ask elsewhere."""
+    threads: Annotated[int, Meta(ge=1, le=8)] = 1
+    """Threads of the runtime."""
+    edge_tpu: Literal["auto", "off"] = "auto"
+    """Use a Coral Edge TPU for the first of these models. [model] cannot use the same one."""
+    unsigned: bool = False
+    """As in [model], for devices without that table."""
+
+
+class PrivacyConfig(ConfigTable, frozen=True):
+    """`[ask.privacy]`: adds noise to what leaves this device for inference. Needs a model with 8-bit tensors."""
+
+    epsilon: Annotated[float, Meta(gt=0, le=1_000)] = 1.0
+    """How much one request may tell about a hidden difference; smaller is safer, and less accurate."""
+    epsilon_per_day: Annotated[float, Meta(gt=0, le=1e9)] = 1_000.0
+    """The sum for a day (UTC). When it is spent, this device infers alone."""
+    hides: Annotated[float, Meta(gt=0, le=1e9)] = 25.0
+    """The difference that is hidden: steps of the 8-bit values, all together."""
+
+    @property
+    def problem(self) -> str:
+        """Why this lets nothing leave the device, on any day; empty if it does. Devices start nevertheless."""
+        if self.epsilon > self.epsilon_per_day:
+            return "epsilon in [ask.privacy] is greater than epsilon_per_day, the sum for all requests of a day"
+        if self.hides > NOISE_MAX * self.epsilon:
+            return "hides in [ask.privacy] is so many times epsilon that nothing but noise would leave; raise epsilon"
+        return ""
+
+
+class AskConfig(ConfigTable, frozen=True):
+    """`[ask]`: lets other devices run the model of [model], or help with it, and what sensors and programs ask for."""
+
+    deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 100
+    """An answer comes within this time, from this device if from no other."""
+    stages: Annotated[tuple[Id, ...], Meta(max_length=8)] = ()
+    """Run the model in stages: these here, the others on devices that share them."""
+    decide_at: Id | None = None
+    """The device that needs the result: it runs the last stage, and publishes the decision."""
+    voters: Annotated[int, Meta(ge=1, le=9)] = 1
+    """From 3: so many devices answer, this one included, and the majority counts."""
+    combine: Literal["vote", "median"] = "vote"
+    """Take one of the answers that agree, or the median of each value."""
+    teacher: Id | None = None
+    """A larger model on other devices, which is asked where this one is least sure."""
+    teacher_share: Annotated[float, Meta(gt=0, le=1)] = 0.2
+    """The largest share of inferences for which it is asked."""
+    gate: Id | None = None
+    """A small model that this device runs to choose among `experts`."""
+    experts: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
+    """Models on other devices, in the order of the gate's output."""
+    experts_at_once: Annotated[int, Meta(ge=1, le=8)] = 2
+    """How many of them are asked for one decision."""
+    privacy: PrivacyConfig | None = None
+    """Without it tensors are sent as they are."""
+    battery_penalty_ms: Penalty = 50.0
+    """Counts against a device with an empty battery, and less up to half a charge."""
+    heat_penalty_ms: Penalty = 50.0
+    """Counts against a device at 85 degrees, and less from 70."""
+
+
+def sharing_problem(share: ShareConfig | None, ask: AskConfig | None, model: str | None) -> str:
+    """Return what is wrong that types cannot express; empty if nothing is.
+
+    Args:
+        share: `[share]`.
+        ask: `[ask]`.
+        model: The name of the model in [model]; None if there is none.
+    """
+    if share is not None:
+        problem = _share_problem(share, model)
+        if problem:
+            return problem
+    problem = "" if ask is None else _ask_problem(ask, model)
+    return problem or _name_problem(share, ask, model)
+
+
+def _name_problem(share: ShareConfig | None, ask: AskConfig | None, model: str | None) -> str:
+    """Refuse a model `a-b` beside the stage `a/b`: this device would report both under one name."""
+    names = [] if model is None else [model]
+    if share is not None:
+        names += share.models
+    if ask is not None:
+        names += [f"{model}/{stage}" for stage in ask.stages]
+        names += [] if ask.gate is None else [ask.gate]
+    known: dict[str, str] = {}
+    for name in names:
+        other = known.setdefault(name.replace("/", "-"), name)
+        if other != name:
+            return (
+                f"this device cannot run both {other} and {name}, because their status has the same name; run one of "
+                "them on another device, or rename it"
+            )
+    return ""
+
+
+def _share_problem(share: ShareConfig, model: str | None) -> str:
+    if not share.models and model is None:
+        return "[share] offers the model of [model], and there is none; name others in models"
+    twice = _twice(share.models)
+    if twice:
+        return f"models in [share] names {twice} twice; remove one"
+    return _length_problem("models in [share]", share.models)
+
+
+def _length_problem(where: str, names: Sequence[str]) -> str:
+    long = next((name for name in names if len(name) > STATUS_NAME_MAX), None)
+    if long is None:
+        return ""
+    return f"{where}: {long} is longer than {STATUS_NAME_MAX} characters; shorten the stage's name"
+
+
+def _ask_problem(ask: AskConfig, model: str | None) -> str:
+    ways = {
+        "stages": bool(ask.stages),
+        "voters": ask.voters > 1,
+        "teacher": ask.teacher is not None,
+        "experts": bool(ask.experts),
+    }
+    chosen = [name for name, set_ in ways.items() if set_]
+    if model is None and chosen:
+        return f"{chosen[0]} in [ask] is about the model of [model], and there is none; add [model]"
+    if len(chosen) > 1:
+        return f"[ask] has both {chosen[0]} and {chosen[1]}; choose one of them"
+    if ask.voters == 2:
+        return "voters in [ask] is 2, and two cannot tell who is wrong; use 3 or more"
+    if ask.voters > 1 and ask.privacy is not None:
+        return "voters in [ask] compares answers, which differ by the noise of [ask.privacy]; remove one of them"
+    if ask.decide_at is not None and not ask.stages:
+        return "decide_at in [ask] needs stages, since another device then runs the last one"
+    if bool(ask.experts) != (ask.gate is not None):
+        return "[ask] needs both gate and experts, or neither"
+    twice = _twice(ask.experts)
+    if twice:
+        return f"experts in [ask] names {twice} twice; remove one"
+    return _length_problem("stages in [ask]", [f"{model}/{stage}" for stage in ask.stages])
+
+
+def _twice(names: Sequence[str]) -> str:
+    return next((name for name in names if names.count(name) > 1), "")

@@ -1,0 +1,154 @@
+"""`[[rule]]` of device.toml: a condition on values of the fleet, and what happens then."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final, TypeAlias
+from urllib.parse import urlsplit
+
+from msgspec import Meta
+
+from flockmq_agent.core.config.tables.types import ConfigTable, Id
+from flockmq_broker.topics.topic_names import TopicError, check_topic_name
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+__all__ = ["CommandConfig", "RuleConfig", "rules_problem"]
+
+COMMANDS_MAX: Final = 8
+"""Of one rule. Guess."""
+PLACEHOLDERS: Final = ("rule", "device", "name", "state", "value", "id")
+"""What `on` and `off` may contain in braces."""
+_IN_TOPICS: Final = ("rule", "device", "name")
+"""Ids only, so a value can choose no topic."""
+_RESERVED: Final = ("flock", "mesh", "local")
+
+Number: TypeAlias = Annotated[float, Meta(ge=-1e300, le=1e300)]
+Seconds: TypeAlias = Annotated[float, Meta(ge=0, le=1e6)]
+Scalar: TypeAlias = bool | int | float | str
+
+
+class CommandConfig(ConfigTable, frozen=True):
+    """A message that a rule publishes with QoS 1."""
+
+    topic: Annotated[str, Meta(max_length=256)]
+    """May contain `{rule}`, `{device}` and `{name}`, but not in the first level."""
+    on: Scalar | None = None
+    """The payload when the condition becomes true; default: none is sent. May contain `{value}`, `{state}` and `{id}`
+    as well."""
+    off: Scalar | None = None
+    """The payload when it is no longer true."""
+    retain: bool = False
+    """Whether receivers that were away get the newest message when they are back."""
+
+
+class RuleConfig(ConfigTable, frozen=True):
+    """`[[rule]]`: one condition on values of any device, with its actions. Copy it to a second device for safety."""
+
+    name: Id
+    """Its alerts are on `flock/v1/{site}/alert/{name}/#`."""
+    when: Annotated[str, Meta(max_length=256)]
+    """Path of the values: the topic below `flock/v1/{site}/`, then a field. `+` stands for any device or name."""
+    above: Number | None = None
+    """True for numbers above this. Each rule has one of `above`, `below`, `equals` and `silent_s`."""
+    below: Number | None = None
+    """True for numbers below this."""
+    equals: Scalar | None = None
+    """True for exactly this text, number or boolean."""
+    silent_s: Annotated[float, Meta(ge=1, le=1e6)] | None = None
+    """True if a value that was there has not arrived for so long."""
+    until: Number | None = None
+    """With `above` or `below`: stays true until the value has passed this one; default: the same limit."""
+    for_s: Seconds = 0.0
+    """How long it must be true before the alert."""
+    publish: Annotated[tuple[CommandConfig, ...], Meta(max_length=COMMANDS_MAX)] = ()
+    """Messages for other programs and devices."""
+    webhook: str = ""
+    """Address that gets each alert as JSON by POST, at least once. Redirects are not followed."""
+    ca_file: str | None = None
+    """PEM file with the authorities that may have signed the webhook's certificate; default: those of the system."""
+    pause_s: Annotated[float, Meta(ge=1, le=1e6)] = 10.0
+    """Least time between two alerts about the same reading."""
+
+
+def rules_problem(rules: Sequence[RuleConfig]) -> str:
+    """Return what is wrong that types cannot express; empty if nothing is."""
+    names = [rule.name for rule in rules]
+    for rule in rules:
+        if names.count(rule.name) > 1:
+            return f"[[rule]] {rule.name} is configured twice; rename one"
+        if problem := _problem(rule):
+            return f"[[rule]] {rule.name}: {problem}"
+    return ""
+
+
+def _problem(rule: RuleConfig) -> str:
+    from flockmq_agent.world.values.paths import PathInvalid, parse_path  # noqa: PLC0415 - few devices have rules
+
+    try:
+        path = parse_path(rule.when)
+    except PathInvalid as error:
+        return f"when: {error}"
+    conditions = {
+        "above": rule.above is not None,
+        "below": rule.below is not None,
+        "equals": rule.equals is not None,
+        "silent_s": rule.silent_s is not None,
+    }
+    given = [name for name, is_given in conditions.items() if is_given]
+    if len(given) != 1:
+        return f"has {' and '.join(given) or 'no condition'}; write one of {', '.join(conditions)}"
+    if rule.silent_s is not None and not path.is_regular:
+        return (
+            f"{rule.when} is published on changes only, so its silence means nothing; use a reading"
+        )
+    return _until_problem(rule) or _webhook_problem(rule) or _commands_problem(rule.publish)
+
+
+def _until_problem(rule: RuleConfig) -> str:
+    if rule.until is None:
+        return ""
+    if rule.above is not None:
+        return "until is greater than above; write a smaller number" * (rule.until > rule.above)
+    if rule.below is not None:
+        return "until is less than below; write a greater number" * (rule.until < rule.below)
+    return "until needs above or below; remove it"
+
+
+def _webhook_problem(rule: RuleConfig) -> str:
+    webhook, scheme = rule.webhook, ""
+    if webhook:
+        try:
+            address = urlsplit(webhook)
+            is_usable = address.scheme in {"http", "https"} and bool(address.hostname)
+            is_usable = is_usable and address.port != 0 and webhook.isprintable()
+        except ValueError:  # a port that is none
+            is_usable = False
+        if not is_usable or " " in webhook:
+            return 'webhook is no address; write something like "http://192.0.2.7:9000/gas"'
+        scheme = address.scheme
+    if rule.ca_file is not None and scheme != "https":
+        return "ca_file is for a webhook that begins with https://; remove it"
+    return ""
+
+
+def _commands_problem(commands: Sequence[CommandConfig]) -> str:
+    for command in commands:
+        where = f"topic {command.topic!r}"
+        first = command.topic.partition("/")[0]
+        if first in _RESERVED or first.startswith("$"):
+            return f"{where} is below {first}/, which flockmq uses itself; choose another"
+        if "{" in first:
+            return f"{where} begins with a placeholder; begin with text"
+        filled = command.topic
+        for name in _IN_TOPICS:
+            filled = filled.replace(f"{{{name}}}", "x")
+        if "{" in filled or "}" in filled:
+            return f"{where} has another placeholder than {', '.join(f'{{{n}}}' for n in _IN_TOPICS)}; remove it"
+        try:
+            check_topic_name(filled)
+        except TopicError as error:
+            return f"{where}: {error}"
+        if command.on is None and command.off is None:
+            return f"{where} has neither on nor off; write the payload to send"
+    return ""

@@ -1,0 +1,73 @@
+"""`[sensor]` and `[[sensor]]` of device.toml."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import SENSORS_MAX
+from flockmq_agent.core.config.tables.types import ConfigTable
+from flockmq_broker.base.values.durations import parse_duration
+
+__all__ = [
+    "FACTORY_PATTERN",
+    "SENSOR_NAME_PATTERN",
+    "SENSOR_NAME_WORDS",
+    "Factory",
+    "SensorConfig",
+    "SensorsConfig",
+    "sensor_problem",
+]
+
+FACTORY_PATTERN: Final = r"^[A-Za-z_][\w.]*:[A-Za-z_]\w*\Z"
+SENSOR_NAME_PATTERN: Final = r"^[a-z0-9-]{0,15}\Z"
+SENSOR_NAME_WORDS: Final = "1 to 15 characters of a-z, 0-9 and -"
+"""The same for people."""
+
+Factory: TypeAlias = Annotated[str, Meta(pattern=FACTORY_PATTERN)]
+
+
+class SensorConfig(ConfigTable, frozen=True):
+    """`[sensor]`, or one `[[sensor]]`: a source of observations."""
+
+    factory: Factory = "flockmq_agent.apps.traffic.sensor:make"
+    """`module:callable`; see flockmq_agent/core/interfaces/sensor.py."""
+    options: dict[str, Any] = msgspec.field(default_factory=dict)
+    """Passed to the factory."""
+    name: Annotated[str, Meta(pattern=SENSOR_NAME_PATTERN)] = ""
+    """Begins the names of its readings and obstacles. `[sensor]` needs none."""
+    keep: str | None = None
+    """How long its readings must not get lost on their way, such as "7d"; default: they are fresh, or dropped."""
+
+    @property
+    def keep_s(self) -> float:
+        """`keep` in seconds; 0 without. Raises ValueError."""
+        return 0.0 if self.keep is None else parse_duration(self.keep)
+
+
+SensorsConfig: TypeAlias = (
+    SensorConfig | Annotated[tuple[SensorConfig, ...], Meta(max_length=SENSORS_MAX)] | None
+)
+
+
+def sensor_problem(sensors: SensorsConfig) -> str:
+    """Return what is wrong that types cannot express; empty if nothing is."""
+    for sensor in sensors if isinstance(sensors, tuple) else filter(None, [sensors]):
+        try:
+            _ = sensor.keep_s
+        except ValueError as error:
+            return f"keep of the sensor {sensor.name}".rstrip() + f": {error}"
+    if not isinstance(sensors, tuple):
+        return ""
+    names = [sensor.name for sensor in sensors]
+    if "" in names:
+        return (
+            f'[[sensor]] number {names.index("") + 1} has no name; add one, such as name = "door", since the names of '
+            "its readings begin with it"
+        )
+    twice = [name for name in names if names.count(name) > 1]
+    if twice:
+        return f"[[sensor]] {twice[0]} is configured twice; rename one"
+    return ""

@@ -1,0 +1,54 @@
+"""`[store]` of device.toml."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from flockmq_agent.core.config.tables.types import ConfigTable
+from flockmq_broker.base.values.durations import parse_duration
+from flockmq_broker.topics.topic_names import TopicError, check_topic_filter
+
+__all__ = ["StoreConfig", "store_problem"]
+
+KEEP_TOPICS_MAX = 256
+"""As many filters as anybody writes by hand. Guess."""
+
+
+class StoreConfig(ConfigTable, frozen=True):
+    """`[store]`: what this device stores, and how safely."""
+
+    durability: Literal["power", "process"] = "power"
+    """What an acknowledged publish survives: a power cut, or only the end of the process."""
+    relay_log: Literal["memory", "disk"] = "memory"
+    """Where other devices' bundles are kept for those that missed them. On disk they survive a restart."""
+    keep: str | int | float | None = None
+    """How long messages are kept for those who subscribe later, such as "24h"; default: not at all."""
+    keep_topics: Annotated[tuple[str, ...], Meta(max_length=KEEP_TOPICS_MAX)] | None = None
+    """Filters of the topics that are kept; default: all."""
+    log_mb: Annotated[int, Meta(ge=16, le=100_000)] = 1000
+    """Room on the disk for messages that wait or are kept. Beyond it, the reader with the most loses its oldest."""
+
+    @property
+    def keep_s(self) -> float:
+        """`keep` in seconds; 0 without it. Raises ValueError."""
+        return 0.0 if self.keep is None else parse_duration(str(self.keep))
+
+
+def store_problem(store: StoreConfig) -> str:
+    """Return what is wrong with the table; empty if nothing is."""
+    try:
+        keeps = store.keep_s > 0
+    except ValueError as error:
+        return f"keep in [store]: {error}"
+    if store.keep_topics is not None and not keeps:
+        return 'keep_topics in [store] needs a time; add keep = "24h", or remove it'
+    if store.keep_topics == ():
+        return "keep_topics in [store] is empty; name filters, or remove it to keep all topics"
+    for topic_filter in store.keep_topics or ():
+        try:
+            check_topic_filter(topic_filter)
+        except TopicError as error:
+            return f"keep_topics in [store] has {topic_filter!r}: {error}"
+    return ""

@@ -1,0 +1,134 @@
+"""The interface of sensors.
+
+`[sensor] factory` in device.toml names a `make(device, options)` that returns a `Sensor`, or raises `SensorError` if
+an option is invalid or the source does not exist.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, runtime_checkable
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+__all__ = [
+    "SENSOR_NAME",
+    "UNNAMED",
+    "ChecksModel",
+    "KnowsName",
+    "Observation",
+    "Reporting",
+    "Sensor",
+    "SensorReport",
+    "Sighting",
+    "silent_sensors",
+]
+
+
+SENSOR_NAME: Final = "junction"
+"""The name in the topic of readings whose sensor does not choose one."""
+UNNAMED: Final = "sensor"
+"""Stands for a sensor without a name where each needs one."""
+WORKING_STATES: Final = ("delivering", "starting", "opening")
+"""States of a sensor that need no attention."""
+
+
+class Sighting(NamedTuple):
+    """An obstacle that the sensor sees now."""
+
+    id: str
+    """The sensor's id for it, `[a-z0-9-]{1,32}`; the same from one observation to the next."""
+    kind: str
+    """What it is, 1 to 32 characters."""
+    approach: str
+    """Which way it lies, at most 8 characters; may be empty."""
+    distance_m: float
+    """From this device, 0 to 10,000."""
+    x_m: float | None = None
+    y_m: float | None = None
+    z_m: float | None = None
+    """Where it is, if the sensor knows."""
+    frame: str = ""
+    """The coordinate frame of `x_m`, `y_m` and `z_m`, such as `map`; at most 32 characters."""
+    zones: tuple[str, ...] = ()
+    """Names of the zones that it is in, `[a-z0-9-]{1,32}`; at most 32."""
+
+
+class Observation(NamedTuple):
+    """What a sensor measured at one moment."""
+
+    captured_ns: int
+    """On the monotonic clock, `time.monotonic_ns()`."""
+    reading: Any
+    """A mapping, msgspec struct or dataclass, published as one JSON object; None: there is none."""
+    sightings: tuple[Sighting, ...] | None = None
+    """All obstacles in sight now: one that is missing has gone. None: nothing is known about obstacles.
+
+    Report them at least twice per `ttl_ms`, or they expire at the other devices.
+    """
+    name: str = SENSOR_NAME
+    """Names the reading in its topic, `flock/v1/{site}/sensor/{device}/{name}`; `[a-z0-9-]{1,32}`."""
+    counts: tuple[tuple[str, int], ...] = ()
+    """What to add to the fleet's counters, `flock/v1/{site}/count/{device}/{name}`: names and numbers, below 0 to count
+    down. The same name may be there twice."""
+
+
+class Sensor(Protocol):
+    """A source of observations."""
+
+    ttl_ms: int
+    """How long other devices keep an obstacle that is not reported again."""
+
+    def observations(self) -> AsyncIterator[Observation]:
+        """Yield observations until the sensor ends. After any exception but SensorError it is called again.
+
+        Raises:
+            SensorError: The sensor cannot continue.
+        """
+
+
+class SensorReport(NamedTuple):
+    """A sensor's state, for `flockmq status`."""
+
+    source: str
+    """What it reads, without secrets."""
+    state: str
+    """`delivering` if all is well."""
+    last_problem: str
+    """Without secrets; empty if there was none."""
+    counters: dict[str, int]
+    runs_on: str = ""
+    """What its model runs on, and why not on an Edge TPU; empty if it has no model."""
+
+
+@runtime_checkable
+class ChecksModel(Protocol):
+    """A sensor with a model, which `flockmq doctor` can check. Optional."""
+
+    async def check_model(self) -> None:
+        """Load the model once.
+
+        Raises:
+            SensorError: It can never be used.
+        """
+
+
+@runtime_checkable
+class KnowsName(Protocol):
+    """A sensor that publishes something else if device.toml gives it a name. Optional."""
+
+    def take_name(self, name: str) -> None:
+        """Take the name; empty if it has none. Called once before `observations`."""
+
+
+@runtime_checkable
+class Reporting(Protocol):
+    """A sensor that reports its state. Optional."""
+
+    def report(self) -> SensorReport:
+        """Return the current state."""
+
+
+def silent_sensors(states: Mapping[str, str]) -> list[str]:
+    """Return the names of the sensors that neither deliver nor start, by the state of each."""
+    return [name for name, state in states.items() if state not in WORKING_STATES]

@@ -1,0 +1,1 @@
+"""The part framework: the base class, the events between parts, and their supervisor."""

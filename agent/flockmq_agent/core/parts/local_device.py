@@ -1,0 +1,75 @@
+"""The device that the code runs on: its name, site, node and time, and how it publishes typed messages.
+
+A message that is invalid, or that the node refuses, is logged and dropped. Nothing here waits.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+import orjson
+
+from flockmq_agent.contract.messages import Payload, PayloadInvalid, encode
+from flockmq_broker.base.errors import NotBelieved, Refused
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.clock import wall_ms_of
+
+if TYPE_CHECKING:
+    from flockmq_broker.node.node import Node
+
+__all__ = ["LocalDevice"]
+
+logger = get_logger(__name__)
+
+
+class LocalDevice:
+    """This device, for code that publishes in its name.
+
+    Args:
+        node: The device's node.
+        site: The site in every topic.
+    """
+
+    def __init__(self, node: Node, site: str) -> None:
+        self.node = node
+        self.site = site
+        self.device = node.device
+
+    def publish(self, topic: str, message: Payload) -> bool:
+        """Publish a message of the topic contract. Return whether the node accepted it."""
+        try:
+            self.node.publish_nowait(topic, encode(message))
+        except (NotBelieved, Refused, PayloadInvalid) as error:
+            logger.warning("%s: %s was not published: %s", self.device, topic, error)
+            return False
+        return True
+
+    def publish_local(self, topic: str, report: dict[str, Any]) -> None:
+        """Publish a retained JSON object on one of this device's `local/` topics."""
+        try:
+            self.node.publish_nowait(topic, _as_json(report), retained=True)
+        except Refused as error:
+            logger.warning("%s: %s was not published: %s", self.device, topic, error)
+
+    def delete(self, topic: str) -> bool:
+        """Delete a retained value. Return False if a limit refuses it."""
+        try:
+            self.node.publish_nowait(topic, b"", qos=1, retained=True)
+        except Refused:
+            return False
+        return True
+
+    def now_ms(self) -> int:
+        """Return the fleet's time, in milliseconds since 1970."""
+        return wall_ms_of(self.node.clock())
+
+
+def _as_json(report: dict[str, Any]) -> bytes:
+    """Return a report as JSON, whatever a user's sensor has put into it: a file name that is no valid text, say."""
+    try:
+        return orjson.dumps(report)
+    except TypeError:
+        text = json.dumps(report, ensure_ascii=False, default=str, skipkeys=True)
+        valid = json.loads(text.encode(errors="replace"), parse_constant=lambda _: None)
+        return json.dumps(valid).encode()

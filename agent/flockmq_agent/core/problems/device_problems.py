@@ -1,0 +1,69 @@
+"""The problems that one device knows of: its own, and those of the fleet."""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from flockmq_agent.contract.payloads.problem import PROBLEMS_SENT_MAX, Problem
+from flockmq_agent.core.problems.fleet_problems import fleet_problems
+from flockmq_agent.core.problems.own_problems import own_problems
+from flockmq_agent.core.problems.problem_list import ProblemList
+from flockmq_agent.core.reports.fields import DeviceReport
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from flockmq_agent.core.problems.finding import Found
+    from flockmq_agent.world.reducer import World
+
+__all__ = ["DeviceProblems", "free_share"]
+
+
+class DeviceProblems:
+    """Knows the problems of one device and of its fleet.
+
+    Args:
+        world: The device's world.
+        clock: Returns monotonic time in nanoseconds.
+    """
+
+    def __init__(self, world: World, clock: Callable[[], int] = time.monotonic_ns) -> None:
+        self._world = world
+        self._clock = clock
+        self._list = ProblemList()
+        self._was_linked = False
+        self.now: tuple[Problem, ...] = ()
+        """All problems when the device last looked, the worst first."""
+        self._own: frozenset[tuple[str, str, str]] = frozenset()
+        """The keys of those that it finds itself, and others cannot."""
+
+    def look(self, report: dict[str, Any], of_parts: Iterable[Found] = ()) -> tuple[Problem, ...]:
+        """Return all problems now, with those that parts name themselves, the worst first."""
+        fields = msgspec.convert(report, DeviceReport)
+        world, now_ns = self._world.snapshot(), self._clock()
+        self._was_linked |= any(link.established for link in fields.links)
+        own = own_problems(fields, world.states(now_ns), was_linked=self._was_linked)
+        named = [each._replace(device=each.device or world.device) for each in (*own, *of_parts)]
+        self._own = frozenset((each.kind, each.device, each.about) for each in named)
+        self.now = self._list.look(
+            [*fleet_problems(world, now_ns, without=world.device), *named], now_ns / 1e9
+        )
+        return self.now
+
+    def to_tell(self) -> tuple[Problem, ...]:
+        """Return what others cannot see for themselves, for the device's resources."""
+        own = (each for each in self.now if (each.kind, each.device, each.about) in self._own)
+        return tuple(own)[:PROBLEMS_SENT_MAX]
+
+
+def free_share(folder: str) -> float | None:
+    """Return which share of a folder's disk is free; None if that is unknown."""
+    with suppress(OSError):
+        disk = os.statvfs(folder)
+        return disk.f_bavail / disk.f_blocks if disk.f_blocks else None
+    return None

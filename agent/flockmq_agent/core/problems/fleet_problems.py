@@ -1,0 +1,107 @@
+"""Finds the problems that a device learns of from others: lost devices, alerts, models, and what each reports."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.interfaces.sensor import silent_sensors
+from flockmq_agent.core.problems.finding import Found
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from flockmq_agent.contract.payloads.alert import Alert
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["fleet_problems"]
+
+UNHEARD_S: Final = 10.0
+"""After the start: heartbeats come at least every three seconds."""
+ALERT_AGE_MAX_S: Final = 30 * 86_400
+"""If an alert seems older, one of the two clocks is probably wrong. Guess."""
+HOT_C: Final = 80.0
+"""From here on a Raspberry Pi slows down. Source: raspberrypi.com/documentation, frequency management."""
+_MODEL_PROBLEMS: Final = frozenset({"failed", "held", "refused", "rolled-back"})
+"""States of a model that do not pass without a person."""
+
+
+def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterator[Found]:
+    """Yield what is wrong in the world, in no order.
+
+    Args:
+        world: What a device knows.
+        now_ns: Monotonic time.
+        without: Leave out what this device reports: it knows its problems better.
+    """
+    states = world.states(now_ns)
+    for heard in world.alerts.values():
+        if heard.message.state == "on":
+            yield _alert(heard.message, _lasts_s(heard.message, (now_ns - heard.heard_ns) / 1e9))
+    yield from _lost(world, states, now_ns)
+    for device, about in world.resources.items():
+        resources = about.message
+        if device == without or states.get(device) != "up":
+            continue
+        for each in resources.problems:
+            if each.kind == "device" and states.get(each.device) == "up":
+                continue  # it has just come
+            yield Found(
+                each.kind, each.what, each.why, each.do, each.level, each.device or device, each.about, each.for_s,
+            )  # fmt: skip
+        for sensor in silent_sensors(resources.sensors):  # earlier releases say no more
+            yield Found(
+                "sensor", f"{sensor} is silent", f"its state is {resources.sensors[sensor]}",
+                f"`flockmq status` on {device} says more", device=device, about=sensor,
+            )  # fmt: skip
+    for device, about in world.resources.items():
+        hot_c = about.message.temperature_c
+        if hot_c is not None and hot_c > HOT_C and states.get(device) == "up":
+            yield Found(
+                "heat", "the processor is too hot, and slows down", f"it has {hot_c:.0f} °C",
+                "give it a heat sink or some air", NOTE, device, after_s=60.0,
+            )  # fmt: skip
+    for (device, name), status in world.model_status.items():
+        if status.state in _MODEL_PROBLEMS and states.get(device) != "stopped":
+            runs = f"it still runs {status.running}" if status.running else "it runs none"
+            yield Found(
+                "model", f"{name} version {status.version} is {status.state}, and {runs}", status.reason,
+                "publish a corrected version, or the previous one again", NOTE, device, name,
+            )  # fmt: skip
+
+
+def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[Found]:
+    for name in sorted(name for name, state in states.items() if state == "lost"):
+        peer = world.peers.get(name)
+        yield Found(
+            "device", "is lost",
+            do="check its power and network; if it will not return, use `flockmq fleet remove`",
+            device=name, for_s=(now_ns - peer.heard_ns) / 1e9 if peer is not None else 0.0,
+        )  # fmt: skip
+    for name, state in states.items():
+        if state == "unheard":
+            yield Found(
+                "device", "is lost", "it was up before this device started",
+                "start it, or use `flockmq fleet remove` if it will not return", device=name, after_s=UNHEARD_S,
+            )  # fmt: skip
+
+
+def _lasts_s(alert: Alert, heard_s: float) -> float:
+    """Return for how long an alert is on. A device that has just started hears of old ones."""
+    by_clocks_s = (wall_ms() - alert.at_ms) / 1000
+    return by_clocks_s if heard_s < by_clocks_s < ALERT_AGE_MAX_S else heard_s
+
+
+def _alert(alert: Alert, for_s: float) -> Found:
+    value = alert.value if isinstance(alert.value, str) else repr(alert.value).lower()
+    what = f"{alert.rule}: {alert.name} {alert.field}".rstrip() + f" is {value}"
+    if alert.limit:
+        what += f", {alert.limit}"
+    webhook = {"waiting": "its webhook does not answer yet", "done": "its webhook was called"}
+    done = [alert.done, webhook.get(alert.webhook, "")]
+    return Found(
+        "alert", what, f"the rule on {alert.by}: {', '.join(filter(None, done)) or 'nobody was told'}",
+        "look there; the alert ends by itself",
+        device=alert.device, about=f"{alert.rule}/{alert.name}", for_s=for_s,
+    )  # fmt: skip

@@ -1,0 +1,370 @@
+"""Finds the problems of one device in its report, to which each of its parts adds its state.
+
+Decides what counts as a problem, and what to do about it. It keeps no state, so `flockmq status` can also ask it about
+the report of an earlier release, or of a broker without an agent.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.payloads.problem import BAD, FAILING, NOTE
+from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
+from flockmq_agent.core.problems.finding import Found
+from flockmq_broker.security.identity.tls import UNFINISHED
+from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from flockmq_agent.core.reports.fields import DeviceReport, SensorState
+
+__all__ = ["full_tables", "own_problems"]
+
+ALONE_S: Final = 10.0
+"""Longer than a neighbour's restart takes, and shorter than the 30 s after which Docker gives up by default. Guess."""
+DETOUR_S: Final = 60.0
+"""For how long a device may reach a neighbour through others only: either side tries again meanwhile. Guess."""
+SLOW_MS: Final = 250.0
+"""Round trip of a slow link. Mobile networks need up to 100 ms, and other continents 200."""
+SLOW_S: Final = 10.0
+"""For how long it must be slow: a busy device answers late now and then. Guess."""
+LATE_SHARE: Final = 0.01
+"""Messages may wait in so much of the time, such as while a link starts or a model is fetched. Guess."""
+DISK_FREE_MIN: Final = 0.03
+"""Share of the disk that should be free. Some systems keep 5 % for root, and those are not counted as free."""
+
+_LOG: Final = "its log has the whole story"
+_MEND_DISK: Final = "free some space or replace the disk; `flockmq doctor` names the folder"
+_STEADY: Final = "raise steady_kbit_s in device.toml"
+MIB: Final = 1024 * 1024
+_DELETE: Final = "delete unused topics by publishing an empty retained message"
+
+
+def own_problems(
+    report: DeviceReport, states: Mapping[str, str], *, was_linked: bool = False
+) -> Iterator[Found]:
+    """Yield the problems of a device, in no order.
+
+    Args:
+        report: The device's report.
+        states: The state of each device that it knows, from `Snapshot.states`.
+        was_linked: Whether it has had a link since its start.
+    """
+    yield from _disk(report)
+    yield from _links(report, states, was_linked=was_linked)
+    yield from _identity(report)
+    yield from _servers(report)
+    for name, sensor in _sensors(report):
+        yield from _sensor(name, sensor)
+    for reading, silence in report.silent_readings.items():
+        yield Found(
+            "reading", f"{reading} is silent", f"it came every {silence.usual_s:.0f} s before",
+            "check the power and network of the board or program that sends it",
+            about=reading, for_s=silence.for_s,
+        )  # fmt: skip
+    yield from _models(report)
+    for name, rule in report.rules.items():
+        if rule.problem:
+            yield Found(
+                "rule", f"rule {name} may not work", rule.problem,
+                "correct it in device.toml, or what it watches", NOTE, about=name, after_s=30.0,
+            )  # fmt: skip
+    yield from full_tables(report)
+    yield from _events(report)
+
+
+def _disk(report: DeviceReport) -> Iterator[Found]:
+    if report.store_problem:
+        yield Found(
+            "storage", "nothing can be stored, so messages of QoS 1 and 2 are not acknowledged",
+            report.store_problem,
+            _MEND_DISK, FAILING,
+        )  # fmt: skip
+    elif report.disk_free is not None and report.disk_free < DISK_FREE_MIN:
+        yield Found(
+            "storage", "the disk is nearly full", f"{report.disk_free:.1%} of it is free",
+            "delete what nobody needs, before messages are no longer stored", NOTE,
+        )  # fmt: skip
+    if report.damaged_files:
+        yield Found(
+            "damage", "damaged state files are kept", ", ".join(report.damaged_files),
+            "the log says what was lost; delete them if nobody needs them", NOTE,
+        )  # fmt: skip
+    if report.history is not None and report.history.problem:
+        yield Found(
+            "history", "the history cannot be written", report.history.problem,
+            "free some space; what is not written in an hour is lost",
+        )  # fmt: skip
+
+
+def _links(report: DeviceReport, states: Mapping[str, str], *, was_linked: bool) -> Iterator[Found]:
+    if report.name_problem:
+        why, _, do = report.name_problem.partition("; ")
+        yield Found("name", "two devices have the same name", why, do)
+    linked = {link.name for link in report.links if link.established}
+    expects = was_linked or report.known or report.hubs or report.discovery.seeds
+    if not linked and (expects or report.dial_failures):
+        yield Found(
+            "alone", "no link to any other device",
+            "; ".join(f"{name}: {why}" for name, why in report.dial_failures.items()),
+            "check this device's network, and whether the others run", FAILING, after_s=ALONE_S,
+        )  # fmt: skip
+    for name, failure in report.dial_failures.items():
+        if name not in linked:
+            yield from _missing(name, report.closed_links.get(name, failure), states.get(name))
+    for link in report.links:
+        if link.established and link.rtt_ms is not None and link.rtt_ms > SLOW_MS:
+            yield Found(
+                "link", f"the link to {link.name} is slow", f"a round trip takes {link.rtt_ms:.0f} ms",
+                "check the network between the two, such as Wi-Fi reception", NOTE,
+                about=link.name, after_s=SLOW_S,
+            )  # fmt: skip
+    for hub in report.hubs:
+        if not hub.connected:
+            yield Found(
+                "hub", f"the hub {hub.name} is not connected", hub.last_failure,
+                "check that its broker runs, and its address under [[hub]]", about=hub.name, after_s=ALONE_S,
+            )  # fmt: skip
+    for bridge in report.bridges:
+        if bridge.state not in {"active", "standby"}:
+            yield Found(
+                "bridge", f"the bridge {bridge.name} is {bridge.state}", bridge.last_failure,
+                f"check that the broker on {bridge.address} runs, and its settings in device.toml",
+                about=bridge.name, after_s=ALONE_S,
+            )  # fmt: skip
+    if report.counters.get("steady_late_s", 0) > LATE_SHARE * report.uptime_s:
+        late_s = report.counters["steady_late_s"]
+        yield Found(
+            "steady", "steady links are too slow",
+            f"messages have waited in {late_s} of {report.uptime_s:.0f} s", _STEADY, NOTE,
+        )  # fmt: skip
+
+
+def _missing(name: str, reason: str, state: str | None) -> Iterator[Found]:
+    """Yield what there is to say of a device that cannot be linked to."""
+    if state == "up":
+        yield Found(
+            "link", f"no direct link to {name}, so messages take a detour", reason,
+            "check its address and port, and firewalls between the two", NOTE, about=name, after_s=DETOUR_S,
+        )  # fmt: skip
+    elif state != "stopped":
+        what = "has not been heard yet" if state is None else "is lost"
+        yield Found(
+            "device", what, reason, "start it, or correct its address in device.toml",
+            device=name, after_s=ALONE_S,
+        )  # fmt: skip
+
+
+def _identity(report: DeviceReport) -> Iterator[Found]:
+    if report.users_problem:
+        yield Found(
+            "users", "all passwords are refused", report.users_problem,
+            "correct the file, or write it again with `flockmq user add`",
+        )  # fmt: skip
+    identity = report.identity
+    if identity is None:
+        return
+    for notice in identity.expiring:
+        what, _, do = notice.partition(": ")
+        about = what.partition(" expire")[0]
+        yield Found("certificate", what, do=do, level=NOTE, about=about)
+    if identity.standing == "revoked" or (
+        identity.standing not in {"", "good"} and not identity.expiring
+    ):
+        yield Found(
+            "certificate", f"this device's certificate is {identity.standing}", "others may refuse it",
+            "enrol the device again with `flockmq fleet enroll`",
+        )  # fmt: skip
+
+
+def _servers(report: DeviceReport) -> Iterator[Found]:
+    if report.http is not None and report.http.problem:
+        yield Found(
+            "http", "the page and metrics cannot be reached", report.http.problem,
+            "set another port under [http], or end the program that has it", NOTE,
+        )  # fmt: skip
+
+
+def _sensors(report: DeviceReport) -> Iterator[tuple[str, SensorState]]:
+    if report.sensor is not None:
+        yield UNNAMED, report.sensor
+    yield from report.sensors.items()
+
+
+def _sensor(name: str, sensor: SensorState) -> Iterator[Found]:
+    if sensor.state not in {"", *WORKING_STATES}:
+        yield Found(
+            "sensor", f"{name} is silent", sensor.last_problem or f"it is {sensor.state}",
+            f"check its power, cable and address; {_LOG}", about=name, for_s=sensor.quiet_s or 0,
+        )  # fmt: skip
+    elif sensor.state != "delivering" and sensor.quiet_s:
+        yield Found(
+            "sensor", f"{name} is silent since the start", sensor.last_problem or f"it is {sensor.state}",
+            "check that it runs, and its settings in device.toml", about=name, for_s=sensor.quiet_s,
+        )  # fmt: skip
+
+
+def _models(report: DeviceReport) -> Iterator[Found]:
+    if report.follows and report.follows not in report.models:
+        yield Found(
+            "model", f"model {report.follows}: no version is published", "",
+            "create one with `flockmq model pack`, then use `flockmq model publish`", NOTE,
+            about=report.follows, after_s=ALONE_S,
+        )  # fmt: skip
+    elif report.worker.problem:
+        yield Found(
+            "model", f"model {report.follows} gives no results", report.worker.problem,
+            "correct [model] in device.toml, or what it reads", NOTE, about="results", after_s=60.0,
+        )  # fmt: skip
+    if report.worker.ended:
+        yield Found(
+            "model", "inference has ended because of a bug", report.worker.ended,
+            "report the traceback in its log; restart the device if it stays so", about="worker",
+        )  # fmt: skip
+    if report.hourly is not None and report.hourly.problem:
+        yield Found(
+            "hourly", "no hourly counts are published", report.hourly.problem,
+            "correct [[hourly]] in device.toml", NOTE,
+        )  # fmt: skip
+    for name, problem in report.hourly.values.items() if report.hourly is not None else ():
+        if problem:
+            do = "correct its entry under [[hourly]] in device.toml"
+            yield Found(
+                "hourly", f"{name} is not counted", problem, do, NOTE, about=name, after_s=60.0
+            )
+
+
+def full_tables(report: DeviceReport) -> Iterator[Found]:
+    """Yield which tables have no free places, and what did not fit."""
+    for table, crowd in report.crowds.items():
+        if crowd:
+            yield Found(
+                "table", f"all places for {table} are taken", crowd,
+                "let it use fewer names; those that are used no more make room", NOTE, about=table,
+            )  # fmt: skip
+    if report.history is not None and report.history.left_out:
+        yield Found(
+            "table", f"the history has no place for {report.history.left_out} values",
+            report.history.crowd, "let it send fewer; values that were silent for a day make room",
+            NOTE, about="history",
+        )  # fmt: skip
+    for what, count in report.left_out.items():
+        yield Found(
+            "table", f"{what} takes too much memory", f"{count} values left out, the oldest first",
+            "let that device publish on fewer topics, or less on each", NOTE, about=what, times=count,
+        )  # fmt: skip
+    yield from _retained(report)
+
+
+def _retained(report: DeviceReport) -> Iterator[Found]:
+    retained = report.retained
+    for name, share in retained.shares.items():
+        if share.full:
+            used = (
+                f"{share.topics:,} of {share.topics_max:,} topics, {share.size_bytes / MIB:.1f} of "
+                f"{share.bytes_max / MIB:.0f} MiB in the whole fleet"
+            )
+            crowd = f"; {retained.crowd}" if retained.crowd and name == "programs" else ""
+            yield Found(
+                "table", f"retained values of {name} are nearly full", used + crowd, _DELETE, NOTE,
+                about=f"retained {name}",
+            )  # fmt: skip
+    if retained.not_retained:
+        yield Found(
+            "not_retained", "no room to retain values, so only current subscribers received them",
+            f"{retained.not_retained}, the last: {retained.last_not_retained}", _DELETE, BAD,
+            times=retained.not_retained,
+        )  # fmt: skip
+    if retained.gave_way:
+        yield Found(
+            "gave_way", "retained values were deleted",
+            f"{retained.gave_way}, as two parts of the fleet connected that had too many together",
+            _DELETE, BAD, times=retained.gave_way,
+        )  # fmt: skip
+
+
+_EVENTS: Final = (
+    ("lost_for_good", "last_loss", "messages lost permanently",
+     "keep more devices running, or links shorter interrupted"),
+    ("clients_forbidden", "last_forbidden", "publishes to topics the client may not write",
+     "let it use topics of its own, or give it another role"),
+    ("clients_unfit", "last_unfit", "publishes dropped as they cannot be delivered",
+     "shorten the payload or topic"),
+    ("clients_dropped_offline", "last_dropped", "messages dropped for disconnected clients",
+     "connect the client more often, or let its session end"),
+    ("clients_connections_refused", "last_client_refused", "too many MQTT clients",
+     "connect some of them to another device"),
+    ("clients_slow_consumers", "last_slow_client", "MQTT clients disconnected as too slow",
+     "let them read faster, or subscribe to fewer topics"),
+    ("clients_shared_ids", "last_shared_id", "clients with one client id throw each other out",
+     "give each a client id of its own"),
+    ("clients_logins_refused", "last_login_refused", "logins refused",
+     "correct the name or password there; `flockmq user add` sets a new one"),
+    ("steady_exceeded", "", "too long for steady links, so messages can be seen from outside", _STEADY),
+    ("streams_refused", "", "messages of new devices refused: the mesh has had too many device names",
+     "it takes new ones after all devices were started with empty state folders"),
+)  # fmt: skip
+"""Counters in a report, the field that describes the last event, and what to say."""
+
+_AFTER_LOSS: Final[dict[str, str]] = {
+    Cause.NOT_STORED: _MEND_DISK,
+    Cause.DAMAGED: "replace the disk if this happens again",
+    Cause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",
+    Cause.SOURCE_AWAY: "bring the sensor's device back sooner, or raise the bridge's keep",
+}
+"""What to do about losses that are not the fault of the one who waited."""
+
+
+def _after_loss(report: DeviceReport, name: str, usual: str) -> str:
+    """Return what to do about the last loss of a client or bridge."""
+    cause = next((each.cause for each in report.delivery_log.lost if each.name == name), "")
+    return _AFTER_LOSS.get(cause, usual)
+
+
+def _events(report: DeviceReport) -> Iterator[Found]:
+    """Yield what has happened at least once."""
+    for counter, field, what, do in _EVENTS:
+        last = getattr(report, field) if field else ""
+        count = report.counters.get(counter, 0)
+        if count or last:
+            why = f"{count}, the last: {last}" if last and count else last or f"{count} times"
+            advice = _after_loss(report, last, do) if field == "last_dropped" else do
+            yield Found(counter, what, why, advice, NOTE, times=max(count, 1))
+    if losses := [each for each in report.delivery_log.lost if each.kind == Kind.BRIDGE]:
+        loss = losses[0]
+        yield Found(
+            "bridge_lost", "messages dropped that waited for a bridge",
+            f"{loss.messages} for {loss.name}, as {loss.cause}",
+            _after_loss(report, loss.name, "raise its keep, or log_mb in [store]"), NOTE,
+            times=sum(each.messages for each in losses),
+        )  # fmt: skip
+    refusals = (
+        ("refused_tags", "messages refused, as their authentication failed", report.refused_tags, ""),
+        ("refused_messages", "messages refused, as their origin may not write to the topic",
+         report.refused_messages, report.last_refused_message),
+        ("invalid", "invalid messages received", report.invalid, report.last_invalid),
+    )  # fmt: skip
+    for kind, what, counted, last in refusals:
+        if counted:
+            do = "find the device or program that sends them, and correct or update it"
+            yield Found(kind, what, _counted(counted, last), do, NOTE, times=sum(counted.values()))
+    identity = report.identity
+    counted = (
+        {why: times for why, times in identity.refused.items() if why not in UNFINISHED}
+        if identity
+        else {}
+    )
+    if identity is not None and counted:
+        last = (
+            "" if any(why in identity.last_refused for why in UNFINISHED) else identity.last_refused
+        )
+        yield Found(
+            "refused_certificates", "certificates refused", _counted(counted, last),
+            "enrol that device again, or remove it", NOTE, times=sum(counted.values()),
+        )  # fmt: skip
+
+
+def _counted(counted: Mapping[str, int], last: str) -> str:
+    text = ", ".join(f"{name} {number}" for name, number in counted.items())
+    return f"{text}, the last: {last}" if last else text

@@ -1,0 +1,32 @@
+"""Returns the problems that a device's report names, also if its release does not list them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.core.problems.own_problems import own_problems
+from flockmq_agent.core.problems.problem_list import ProblemList
+
+if TYPE_CHECKING:
+    from flockmq_agent.contract.payloads.problem import Problem
+    from flockmq_agent.core.reports.fields import DeviceReport
+
+__all__ = ["report_problems"]
+
+
+def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
+    """Return all problems, the worst first. Brokers without an agent and releases up to 0.3.0 list none themselves."""
+    if report.problems is not None:
+        return report.problems
+    states = {name: "up" if is_up else "lost" for name, is_up in report.peers.items()}
+    lost = [
+        Found("device", "is lost", device=name) for name, state in states.items() if state == "lost"
+    ]
+    own = (
+        each._replace(device=each.device or report.device) for each in own_problems(report, states)
+    )
+    found = [
+        each._replace(after_s=0.0) for each in (*lost, *own) if each.after_s <= report.uptime_s
+    ]
+    return ProblemList().look(found, report.uptime_s)

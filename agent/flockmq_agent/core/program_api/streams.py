@@ -1,0 +1,129 @@
+"""The messages of a node for programs of its process, as async iterators."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, cast
+from weakref import WeakSet, finalize
+
+from flockmq_agent.core.program_api.arguments import check_text
+from flockmq_agent.core.program_api.messages import Message, MessageStream
+from flockmq_agent.core.program_api.work_stream import WorkStream, call_soon
+from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.topics.topic_names import check_topic_filter, is_id
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.program_api.messages import QoS
+    from flockmq_broker.node.node import Node
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["Streams"]
+
+
+class Streams:
+    """The open streams of one node.
+
+    Args:
+        node: The node.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._open: WeakSet[MessageStream] | None = None
+        """None before the first one: most nodes have none."""
+        self._is_closed = False
+        node.border.show = self._show
+
+    def messages(self, topic_filter: str, session: str = "") -> MessageStream:
+        """See `Node.messages` of flockmq/node.py."""
+        check_text(topic_filter, "the topic filter")
+        check_text(session, "session")
+        matched = matched_filter(topic_filter)
+        if topic_filter and not matched:
+            raise ValueError(f"{topic_filter!r} is no work queue; write $share/NAME/FILTER")
+        check_topic_filter(matched)
+        if session and (matched == topic_filter or not is_id(session)):
+            raise ValueError(
+                f"session={session!r} does not fit: it names a place in a work queue ($share/NAME/FILTER), "
+                "with 1 to 32 of a-z, 0-9 and -"
+            )
+        if self._open is None:
+            self._open = WeakSet()
+            self._node.subscribe(self._offer)
+        if matched != topic_filter:
+            stream: MessageStream = self._join(topic_filter, session)
+        else:
+            retained = self._retained(topic_filter)
+            entries = {each.topic: self._node.retained_entry(each.topic) for each in retained}
+            versions = {topic: entry.version for topic, entry in entries.items() if entry}
+            stream = MessageStream(topic_filter, retained, versions)
+        self._open.add(stream)
+        if self._is_closed:
+            stream.close()
+        return stream
+
+    def abandon_work(self) -> None:
+        """Leave all work queues although the last message of each is not done."""
+        for stream in self._open or ():
+            if isinstance(stream, WorkStream):
+                stream.abandon()
+
+    def close(self) -> None:
+        """End all streams, also later ones."""
+        self._is_closed = True
+        for stream in self._open or ():
+            if isinstance(stream, WorkStream):
+                stream.forget_blocks()
+            stream.close()
+
+    def _join(self, topic_filter: str, session: str) -> WorkStream:
+        """Become a member of a work queue, until the stream is closed or dropped."""
+        stream = WorkStream(topic_filter, self._node)
+        if self._is_closed:
+            return stream
+        clients, member = self._node.clients, stream.member
+        place = f"@program/{session}/{topic_filter}"  # no client's session has such a name
+        leave_place = clients.keep_place(place, topic_filter) if session else None
+        clients.shares.subscribe(member, topic_filter, 1)
+
+        def leave() -> None:  # must not keep the stream
+            clients.shares.unsubscribe(member, topic_filter)
+            if leave_place is not None:
+                leave_place()
+
+        stream.leave = finalize(stream, partial(call_soon, asyncio.get_running_loop(), leave))
+        stream.leave.atexit = False
+        return stream
+
+    def _retained(self, topic_filter: str) -> list[Message]:
+        return [
+            Message(topic, payload, cast("QoS", qos), retained=True, origin=self._origin(topic))
+            for topic, payload, qos in self._node.retained_matching(topic_filter)
+        ]
+
+    def _origin(self, topic: str) -> str:
+        entry = self._node.retained_entry(topic)
+        return self._node.device if entry is None else entry.origin
+
+    def _offer(self, batch: list[Delivered]) -> None:
+        streams = list(self._open or ())
+        for each in batch:
+            version = (each.rank, each.clock, each.origin) if each.retained else None
+            if each.rebuild:
+                # From before this node's start. The mesh delivers a retained value only if it is new here.
+                entry = self._node.retained_entry(each.topic)
+                if entry is None or entry.version != version:
+                    continue
+            qos = cast("QoS", each.qos)
+            message = Message(each.topic, each.payload, qos, each.rebuild, each.origin)
+            for stream in streams:
+                stream.offer(message, version)
+
+    def _show(self, topic: str, payload: bytes, qos: int) -> None:
+        """Offer a value that has changed only for this node's programs (`flockmq_broker/node/site_filter.py`)."""
+        message = Message(
+            topic, payload, cast("QoS", qos), retained=False, origin=self._origin(topic)
+        )
+        for stream in list(self._open or ()):
+            stream.offer(message)

@@ -1,0 +1,424 @@
+"""The fields of a device's report, for the parts that write them and the commands that show them.
+
+Missing ones count as empty, since earlier releases have fewer.
+
+Annotations are not postponed, since msgspec would evaluate them at each start, for 3 ms (measured).
+"""
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from flockmq_agent.contract.payloads.problem import Problem
+from flockmq_broker.storage.delivery_log.losses import LogStatistics
+
+__all__ = [
+    "BridgeStatus",
+    "ContentState",
+    "DeltaCounters",
+    "DeviceReport",
+    "DiscoveryStatus",
+    "Download",
+    "HelperStatus",
+    "HistoryStatus",
+    "HourlyStatus",
+    "HttpStatus",
+    "HubStatus",
+    "IdentityState",
+    "KnownDeviceStatus",
+    "LearningState",
+    "LinkStatus",
+    "ModelState",
+    "NodeReport",
+    "RetainedShare",
+    "RetainedUse",
+    "RuleStatus",
+    "SensorState",
+    "ServedStatus",
+    "SilentReading",
+    "TagsState",
+    "TogetherStatus",
+    "TopologyStatus",
+    "WantedStatus",
+    "WorkerStatus",
+]
+
+
+class LinkStatus(msgspec.Struct, frozen=True):
+    """A link to a neighbour."""
+
+    name: str
+    rtt_ms: float | None = None
+    established: bool = False
+    queued_bundles: int = 0
+    dropped: int = 0
+    bad_frames: int = 0
+
+
+class RetainedShare(msgspec.Struct, frozen=True):
+    """How full one share of the retained table is."""
+
+    topics: int = 0
+    topics_max: int = 0
+    size_bytes: int = 0
+    bytes_max: int = 0
+
+    @property
+    def full(self) -> bool:
+        """Return whether a tenth or less is free."""
+        return self.topics * 10 > self.topics_max * 9 or self.size_bytes * 10 > self.bytes_max * 9
+
+
+class RetainedUse(msgspec.Struct, frozen=True):
+    """How full the table of retained values is."""
+
+    shares: dict[str, RetainedShare] = {}
+    """By owner: `programs`, `flockmq`, `control`."""
+    not_retained: int = 0
+    last_not_retained: str = ""
+    gave_way: int = 0
+    crowd: str = ""
+    """Who has most topics of programs, if they are nearly full."""
+
+
+class ModelState(msgspec.Struct, frozen=True):
+    """The version of a model that a device runs."""
+
+    version: str | None = None
+    state: str = ""
+    about: str | None = None
+    """The version that `state` is about; null: that which runs."""
+    reason: str = ""
+    refused: dict[str, int] = {}
+    last_refused: str = ""
+    errors: dict[str, float] = {}
+    """Mean error of the forecasts of each version."""
+    sha256: str | None = None
+
+
+class LearningState(msgspec.Struct, frozen=True):
+    """The labels that the device knows."""
+
+    labels: int = 0
+    now: str = ""
+    """That of the newest result."""
+    problem: str = ""
+
+
+class Download(msgspec.Struct, frozen=True):
+    """A model file that is being downloaded."""
+
+    chunks_there: int = 0
+    chunks: int = 0
+    peers: list[str] = []
+
+
+class DeltaCounters(msgspec.Struct, frozen=True):
+    """Results of model deltas."""
+
+    applied: int = 0
+    saved_bytes: int = 0
+    failed: dict[str, int] = {}
+    last_failure: str = ""
+
+
+class ContentState(msgspec.Struct, frozen=True):
+    """Downloads of model files."""
+
+    fetching: dict[str, Download] = {}
+    """By SHA-256 digest."""
+    deltas: DeltaCounters = DeltaCounters()
+
+
+class WorkerStatus(msgspec.Struct, frozen=True):
+    """The inference worker."""
+
+    pid: int | None = None
+    inferences: int = 0
+    superseded: int = 0
+    late: int = 0
+    deadline_ms: int = 0
+    stale: int = 0
+    state_age_max_ms: int = 0
+    failed: int = 0
+    last_failure: str = ""
+    workers_lost: int = 0
+    ended: str = ""
+    problem: str = ""
+    """Why the model gives no results now; empty if nothing is known against them."""
+
+
+class SensorState(msgspec.Struct, frozen=True):
+    """The sensor."""
+
+    source: str = ""
+    state: str = ""
+    last_problem: str = ""
+    runs_on: str | UnsetType = UNSET
+    """Left out if the sensor reports nothing of itself."""
+    counters: dict[str, int] = {}
+    quiet_s: float | UnsetType = UNSET
+    """Since its last observation, or since the start; left out if that was a short time ago."""
+
+
+class SilentReading(msgspec.Struct, frozen=True):
+    """A reading that came regularly, and has stopped."""
+
+    for_s: float = 0
+    usual_s: float = 0
+    """The usual interval."""
+
+
+class HubStatus(msgspec.Struct, frozen=True):
+    """A third-party broker that carries links to other devices."""
+
+    name: str
+    connected: bool = False
+    last_failure: str = ""
+    integrity: str = ""
+    peers: dict[str, bool] = {}
+    counters: dict[str, int] = {}
+
+
+class BridgeStatus(msgspec.Struct, frozen=True):
+    """A third-party broker whose clients are connected to the mesh."""
+
+    name: str
+    address: str = ""
+    state: str = ""
+    last_failure: str = ""
+    knows_bridges: bool = False
+    waiting: int = 0
+    counters: dict[str, int] = {}
+    mqtt: str = ""
+
+
+class HistoryStatus(msgspec.Struct, frozen=True):
+    """The history of readings."""
+
+    values: int = 0
+    left_out: int = 0
+    """Values for which there is no place."""
+    crowd: str = ""
+    """Who has taken the places, if some are left out."""
+    problem: str = ""
+
+
+class HttpStatus(msgspec.Struct, frozen=True):
+    """The device's HTTP server."""
+
+    address: str = ""
+    problem: str = ""
+    connections: int = 0
+    refused: dict[str, int] = {}
+    refused_requests: dict[str, int] = {}
+    """Those to infer, by reason."""
+
+
+class ServedStatus(msgspec.Struct, frozen=True):
+    """A model or stage that a device runs, for others or for its own stages."""
+
+    version: str | None = None
+    why_not: str = ""
+    """Why others do not get it; empty if they do."""
+    runtime: str = ""
+    waiting: int = 0
+    served: int = 0
+    refused: dict[str, int] = {}
+
+
+class WantedStatus(msgspec.Struct, frozen=True):
+    """A model or stage for which a device asks others."""
+
+    devices: dict[str, float] = {}
+    """Who could answer, in how many milliseconds."""
+    why_not: str = ""
+
+
+class HelperStatus(msgspec.Struct, frozen=True):
+    """How another device has answered."""
+
+    answered: int = 0
+    wrong: int = 0
+    overhead_ms: dict[str, float] = {}
+    left_alone_s: int = 0
+    reason: str = ""
+
+
+class TogetherStatus(msgspec.Struct, frozen=True):
+    """Which devices infer for each other."""
+
+    serves: dict[str, ServedStatus] = {}
+    helped: dict[str, int] = {}
+    """Requests that were answered, by the device that asked."""
+    asks: dict[str, WantedStatus] = {}
+    helpers: dict[str, HelperStatus] = {}
+    privacy_left: float | None = None
+
+
+class TagsState(msgspec.Struct, frozen=True):
+    """How bundles are authenticated."""
+
+    strength: str = ""
+    fleet_key: int = 0
+    signers: int = 0
+
+
+class IdentityState(msgspec.Struct, frozen=True):
+    """The device's identity, and the certificates it refused."""
+
+    fleet: str = ""
+    name: str = ""
+    role: str = ""
+    standing: str = ""
+    days_left: float = 0.0
+    revocations: int = 0
+    revoked: int = 0
+    graced: int = 0
+    refused: dict[str, int] = {}
+    last_refused: str = ""
+    expiring: tuple[str, ...] = ()
+    tags: TagsState | None = None
+    revoked_devices: list[str] = []
+    refused_notices: int = 0
+    last_refused_notice: str = ""
+
+
+class TopologyStatus(msgspec.Struct, frozen=True):
+    """How a device chooses its neighbours."""
+
+    kind: str = ""
+    near: int = 0
+    far: int = 0
+
+
+class KnownDeviceStatus(msgspec.Struct, frozen=True):
+    """A device that this one can link to."""
+
+    source: str = msgspec.field(name="from", default="")
+    where: str = ""
+    dialled: bool = False
+    rtt_ms: float | None = None
+
+
+class DiscoveryStatus(msgspec.Struct, frozen=True):
+    """How a device finds others, and the results."""
+
+    mdns: str = "off"
+    mqtt_name: str = ""
+    malformed: int = 0
+    last_malformed: str = ""
+    passed_over: int = 0
+    no_room: int = 0
+    seeds: dict[str, str] = {}
+
+
+class RuleStatus(msgspec.Struct, frozen=True):
+    """A rule of a device."""
+
+    when: str = ""
+    """Its condition, for people; empty from devices of earlier releases."""
+    acts: bool = False
+    """Whether this device acts; else another one does, or it has just started."""
+    values: int = 0
+    """How many values it watches."""
+    on: int = 0
+    """For how many its condition holds."""
+    problem: str = ""
+
+
+class HourlyStatus(msgspec.Struct, frozen=True):
+    """What a device counts for each hour."""
+
+    problem: str = ""
+    """Why nothing is published."""
+    last_ms: int | None = None
+    """When the last hour began that has a result."""
+    values: dict[str, str] = {}
+    """By name: what is wrong with it."""
+
+
+class NodeReport(msgspec.Struct, frozen=True):
+    """The report of a broker and its mesh, with or without an agent."""
+
+    device: str
+    incarnation: int
+    uptime_s: float
+    links: list[LinkStatus] = []
+    store_problem: str = ""
+    """Why the device can store nothing; empty: it can."""
+    damaged_files: tuple[str, ...] = ()
+    last_problem: str = ""
+    last_problem_ago_s: float | None = None
+    name_problem: str = ""
+    last_loss: str = ""
+    retained: RetainedUse = RetainedUse()
+    dial_failures: dict[str, str] = {}
+    closed_links: dict[str, str] = {}
+    hubs: list[HubStatus] = []
+    bridges: list[BridgeStatus] = []
+    refused_tags: dict[str, int] = {}
+    refused_messages: dict[str, int] = {}
+    last_refused_message: str = ""
+    counters: dict[str, int] = {}
+    delivery_log: LogStatistics = LogStatistics()
+    last_slow_client: str = ""
+    last_dropped: str = ""
+    last_shared_id: str = ""
+    last_client_refused: str = ""
+    last_unfit: str = ""
+    last_forbidden: str = ""
+    last_login_refused: str = ""
+    crowds: dict[str, str] = {}
+    """By table: who has taken all its places; empty if some are free."""
+    users: int | None = None
+    """Number of users with a password; None: the device has no users file."""
+    users_problem: str = ""
+
+
+class DeviceReport(NodeReport, frozen=True):
+    """A device's report: that of its node, and what its parts add."""
+
+    site: str | None = None
+    """None: a broker without an agent."""
+    identity: IdentityState | None = None
+    """None: no identity, so links are not encrypted."""
+    http: HttpStatus | None = None
+    """None: there is no HTTP server."""
+    history: HistoryStatus | None = None
+    """None: nothing is recorded."""
+    topology: TopologyStatus = TopologyStatus()
+    known: dict[str, KnownDeviceStatus] = {}
+    discovery: DiscoveryStatus = DiscoveryStatus()
+    peers: dict[str, bool] = {}
+    obstacles: int = 0
+    sensor: SensorState | None = None
+    """The one without a name; None: there is none, or nothing to say."""
+    sensors: dict[str, SensorState] = {}
+    """Those with a name."""
+    silent_readings: dict[str, SilentReading] = {}
+    rules: dict[str, RuleStatus] = {}
+    hourly: HourlyStatus | None = None
+    follows: str | None = None
+    """The model that the device follows; None: none."""
+    models: dict[str, ModelState] = {}
+    content: ContentState = ContentState()
+    runtime: str | None = None
+    edge_tpu: str | None = None
+    worker: WorkerStatus = WorkerStatus()
+    learning: LearningState | None = None
+    together: TogetherStatus | None = None
+    """None: the device shares no inference."""
+    invalid: dict[str, int] = {}
+    last_invalid: str = ""
+    disk_free: float | None = None
+    """Share of the disk with the state folder that is free; None: unknown."""
+    problems: tuple[Problem, ...] | None = None
+    """What is wrong in the fleet, the worst first; None: the device's release does not say."""
+    left_out: dict[str, int] = {}
+    """Values of devices that took too much memory here, by class and device."""
+
+    def titled_sensors(self) -> list[tuple[str, SensorState]]:
+        """Return all sensors, each with what to call it."""
+        unnamed = [] if self.sensor is None else [(f"sensor {self.sensor.source}", self.sensor)]
+        named = [(f"sensor {name} ({each.source})", each) for name, each in self.sensors.items()]
+        return unnamed + named

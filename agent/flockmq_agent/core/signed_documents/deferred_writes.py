@@ -1,0 +1,64 @@
+"""Writes what a device must remember, as soon as its disk takes it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+__all__ = ["LateWrites"]
+
+logger = get_logger(__name__)
+
+RETRY_S: Final = 10.0
+"""How often a disk is tried that took nothing. Guess."""
+
+
+class LateWrites:
+    """Repeats writes that have failed. There is one for each name: the newest."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[str, Callable[[], None]] = {}
+        self._writing = asyncio.Lock()
+        """Held during each write, so that an older one never follows a newer one."""
+        self._task: asyncio.Task[None] | None = None
+
+    async def write(self, name: str, step: Callable[[], None], until_then: str) -> None:
+        """Write something now, or later if that fails.
+
+        Args:
+            name: What it is about. An earlier write with this name that still waits is dropped.
+            step: Writes it. Blocks, and raises `SecretUnusable` if that fails.
+            until_then: What follows from a failure, for the log.
+        """
+        async with self._writing:
+            self._waiting.pop(name, None)
+            try:
+                await asyncio.to_thread(step)
+            except SecretUnusable as error:
+                logger.error("%s, until the disk can be written: %s", until_then, error)
+                self._waiting[name] = step
+        if self._waiting and (self._task is None or self._task.done()):
+            self._task = start_task(self._repeat(), "writing what the disk did not take")
+
+    def close(self) -> None:
+        """Give up what still waits."""
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _repeat(self) -> None:
+        while self._waiting:
+            await asyncio.sleep(RETRY_S)
+            async with self._writing:
+                try:
+                    for name, step in [*self._waiting.items()]:
+                        await asyncio.to_thread(step)
+                        del self._waiting[name]
+                except SecretUnusable:
+                    continue  # the log has the reason

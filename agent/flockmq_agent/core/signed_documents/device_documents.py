@@ -1,0 +1,110 @@
+"""The documents of one kind on one device: remembers them, and helps all devices to end on the same one."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.core.signed_documents.conflicts import Rivals
+from flockmq_agent.core.signed_documents.history import ManifestHistory
+from flockmq_agent.core.signed_documents.kinds import in_words
+from flockmq_agent.core.signed_documents.restorer import ManifestRestorer
+from flockmq_broker.base.errors import NotBelieved, Refused
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+    from pathlib import Path
+
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.core.signed_documents.history import PastVersion
+    from flockmq_agent.core.signed_documents.kinds import Kind
+    from flockmq_agent.world.reducer import World
+    from flockmq_broker.security.signing.model_trust import ModelTrust
+
+__all__ = ["DeviceDocuments"]
+
+logger = get_logger(__name__)
+
+
+class DeviceDocuments:
+    """The versions of models of one device, or its settings.
+
+    Args:
+        kind: Which of them.
+        here: This device.
+        world: Its world.
+        trust: Verifies signatures; None if there are no identities.
+        state: The device's state folder.
+        note: Is called with a sentence about each one that has lost, for the events of the live page.
+    """
+
+    def __init__(
+        self,
+        kind: Kind,
+        here: LocalDevice,
+        world: World,
+        trust: ModelTrust | None,
+        state: Path,
+        note: Callable[[str], None],
+    ) -> None:
+        self._kind = kind
+        self._node = here.node
+        self._world = world
+        self._note = note
+        self.trust = trust
+        self.history = ManifestHistory(state / kind.file, self._is_revoked)
+        self.rivals = Rivals(kind.name, here, self.history, trust, self._others, self._on_lost)
+        self._restorers: dict[str, ManifestRestorer] = {}
+        """By topic."""
+        self._logged: set[tuple[str, str, str]] = set()
+        """The keys of the problems that there are."""
+
+    def problems(self, more: Iterable[Found] = ()) -> list[Found]:
+        """Return what revoked operators have left, after some other problems. Each is logged once."""
+        kind, found = self._kind, [*more]
+        for key, last in self.history.of_revoked().items():
+            what = kind.is_revoked.format(
+                by=last.operator, version=last.version, about=in_words(key)
+            )
+            do = f"let another operator run `{kind.command}`"
+            found.append(Found("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}"))
+        for each in found:
+            if each.key not in self._logged:
+                logger.warning("%s: %s: %s", self._node.device, each.what, each.do)
+        self._logged = {each.key for each in found}
+        return found
+
+    def restore(self, topic: str, payload: bytes, lesser: bytes) -> None:
+        """Publish the document that counts again, if a topic keeps a lesser one; empty: none."""
+        if topic not in self._restorers:
+            self._restorers[topic] = ManifestRestorer(
+                self._others,
+                lambda payload: self._publish(topic, payload),
+                lambda: self._node.retained_value(topic) or b"",
+            )
+        self._restorers[topic].restore(payload, lesser)
+
+    def close(self) -> None:
+        """Publish nothing any more."""
+        self.rivals.close()
+        for restorer in self._restorers.values():
+            restorer.close()
+
+    def _publish(self, topic: str, payload: bytes) -> None:
+        try:
+            self._node.publish_nowait(topic, payload)
+        except (Refused, NotBelieved) as error:
+            logger.warning("%s: %s was not restored: %s", self._node.device, topic, error)
+
+    def _on_lost(self, key: str, version: PastVersion) -> None:
+        by = version.operator or "a program"
+        self._note(self._kind.has_lost.format(by=by, version=version.version, about=in_words(key)))
+
+    def _others(self) -> int:
+        return len(self._world.snapshot().alive(time.monotonic_ns()))
+
+    def _is_revoked(self, serial: int) -> bool:
+        return self.trust is not None and self.trust.is_revoked(serial)

@@ -1,0 +1,116 @@
+"""Reads and publishes retained values of the fleet, through any running device.
+
+To know that a topic has no value, a command subscribes to the device's own report last. The report always exists, and
+retained values of earlier subscriptions arrive before it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from flockmq_agent.contract.errors import NoDevice
+from flockmq_agent.contract.local_topics import STATUS_TOPIC
+from flockmq_broker.topics.contract import parse
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.core.signed_documents.access import FleetAccess
+
+__all__ = ["FleetSnapshot", "fetch_retained", "publish_retained"]
+
+WAIT_S: Final = 10.0
+"""A device publishes its report every second, and accepts a publish within a round trip, unless it is very busy."""
+CONFLICT_S: Final = 0.5
+"""How long to watch for another value published at the same time. Messages cross a mesh in less."""
+
+
+class FleetSnapshot(NamedTuple):
+    """Retained values of a fleet, as one device has them."""
+
+    site: str
+    device: str
+    """The device that was asked."""
+    retained: dict[str, bytes]
+    """Payloads by topic."""
+    follows: frozenset[str] = frozenset()
+    """The models that this device follows."""
+
+
+class _Report(msgspec.Struct):
+    site: str
+    device: str
+    follows: str | None = None
+    shares: tuple[str, ...] = ()
+
+
+async def fetch_retained(access: FleetAccess, filters: Sequence[str]) -> FleetSnapshot:
+    """Return the retained values on flockmq's topics that match these filters.
+
+    Raises:
+        NoDevice: No device answers.
+    """
+    values: dict[str, bytes] = {}
+    async with access.connect() as client:
+        for topic_filter in (*filters, STATUS_TOPIC):
+            await client.subscribe(topic_filter)
+        # msgspec's errors are ValueErrors.
+        with (
+            suppress(TimeoutError, ValueError, RecursionError),
+            access.progress(lambda: (f"waiting for the report of {access}", None)),
+        ):
+            async with asyncio.timeout(WAIT_S):
+                async for message in client.messages:
+                    if message.topic == STATUS_TOPIC:
+                        report = msgspec.json.decode(message.payload, type=_Report)
+                        follows = frozenset(filter(None, (report.follows, *report.shares)))
+                        return FleetSnapshot(report.site, report.device, values, follows)
+                    if message.payload and (parse(message.topic) or message.topic in filters):
+                        values[message.topic] = message.payload
+    raise NoDevice(
+        f"the broker on {access} has published no report of a flockmq device within {WAIT_S:.0f} s; choose a device "
+        "started by `flockmq run` with --host and --port, since `flockmq broker` has no models"
+    )
+
+
+async def publish_retained(
+    access: FleetAccess, topic: str, payload: bytes, what: str = "version"
+) -> list[bytes]:
+    """Publish a retained value, and wait until the device has it.
+
+    Args:
+        access: Connects to the fleet.
+        topic: The topic.
+        payload: The value.
+        what: Names it in the error.
+
+    Returns:
+        Other values seen on the topic, just before or after.
+
+    Raises:
+        NoDevice: The device refused the value.
+    """
+    others: list[bytes] = []
+    accepted = False
+    async with access.connect() as client:
+        await client.subscribe(topic)
+        await client.publish(topic, payload, retained=True)
+        try:
+            async with asyncio.timeout(WAIT_S) as limit:
+                async for message in client.messages:
+                    if message.payload != payload:
+                        others.append(message.payload)
+                    elif not accepted:
+                        accepted = True
+                        limit.reschedule(asyncio.get_running_loop().time() + CONFLICT_S)
+        except TimeoutError:
+            pass
+    if accepted:
+        return others
+    raise NoDevice(
+        f"the device on {access} refused the {what}; `flockmq status` of that device shows the reason"
+    )

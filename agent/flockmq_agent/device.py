@@ -1,0 +1,378 @@
+"""One device: a node, the world, and the list of its parts.
+
+The node delivers messages in batches, first to the world and then to the parts. Everything else is a part
+(`parts/base.py`).
+
+Decides which parts a device has, and their order: the node starts first and stops last. On failure: a part that cannot
+be created is a mistake in device.toml, and there is no device. `parts/supervisor.py` deals with one that fails later.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import cached_property
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.device_config import Config, load
+from flockmq_agent.core.interfaces.images import pictures_of
+from flockmq_agent.core.parts.local_device import LocalDevice
+from flockmq_agent.core.parts.supervisor import Home, Parts
+from flockmq_agent.core.program_api.arguments import check_text
+from flockmq_agent.fleet.network.node_factory import (
+    identity_from,
+    make_node,
+    users_from,
+)
+from flockmq_agent.inference.learning.part import NO_LEARNING
+from flockmq_agent.sensors.factory import make_sensors
+from flockmq_agent.world.current_values import current_values
+from flockmq_agent.world.reducer import World
+from flockmq_agent.world.values.newest_readings import NewestReadings
+from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.startable import Startable, warn_not_started
+from flockmq_broker.base.values.seconds import timeout_ms
+from flockmq_broker.services.rpc.calls import Calls
+from flockmq_broker.storage.store.state_store import Store
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from numpy.typing import ArrayLike
+
+    from flockmq_agent.core.interfaces.observer import Observer
+    from flockmq_agent.core.interfaces.sensor import Sensor
+    from flockmq_agent.core.program_api.link_watch import LinkWatch
+    from flockmq_agent.core.program_api.messages import MessageStream, QoS
+    from flockmq_agent.core.program_api.streams import Streams
+    from flockmq_agent.fleet.status.part import DeviceReports
+    from flockmq_agent.inference.learning.learner import Learner
+    from flockmq_agent.inference.learning.part import DeviceLearning
+    from flockmq_agent.inference.offload.fleet_models import Answered
+    from flockmq_agent.inference.part import DeviceInference
+    from flockmq_agent.world.changes import ChangeKind, ChangeStream, WorldChanges
+    from flockmq_broker.base.values.payload import Payload
+
+__all__ = ["Device"]
+
+logger = get_logger(__name__)
+
+ForPrograms = TypeVar("ForPrograms", bound="Streams | LinkWatch | WorldChanges")
+
+
+class _Listed(NamedTuple):
+    """A part that devices may have."""
+
+    name: str
+    where: str
+    """Module and class. It is only imported if it is needed: numpy alone takes 12 MB."""
+    is_needed: Callable[[Home], object] = lambda _: True
+
+
+def _shares(home: Home) -> bool:
+    return home.config.share is not None or home.config.ask is not None
+
+
+# fmt: off
+PARTS: Final = (
+    _Listed("network", "fleet.network:DeviceNetwork"),
+    _Listed("periodic", "fleet.telemetry:PeriodicPublisher"),
+    _Listed("reports", "fleet.status:DeviceReports"),
+    _Listed("former home assistant", "actions.home_assistant.topics:FormerTopics"),
+    _Listed("home assistant", "actions.home_assistant:HomeAssistant", lambda home: home.config.home_assistant),
+    _Listed("observer", "fleet.observer:Observing", lambda home: home.observer is not None),
+    _Listed("history", "fleet.history:DeviceHistory", lambda home: home.config.history or home.config.http),
+    _Listed("settings", "fleet.settings:DeviceSettings"),
+    _Listed("inference", "inference:DeviceInference", lambda home: home.config.model or _shares(home)),
+    _Listed("learning", "inference.learning:DeviceLearning"),
+    _Listed("sites", "fleet.sites:DeviceSites"),
+    _Listed("rules", "actions.rules:DeviceRules", lambda home: home.config.rule),
+    _Listed("hourly", "fleet.hourly_counts:HourlyCounts", lambda home: home.config.hourly),
+    _Listed("pictures", "sensors.images:DevicePictures", lambda home: pictures_of(home.sensors)),
+    _Listed("http", "http:DeviceHttp", lambda home: home.config.http),
+    _Listed("open inference", "http.kserve:DeviceOpenInference", lambda home: home.config.http and _shares(home)),
+    _Listed("sensors", "sensors:DeviceSensors", lambda home: home.sensors),
+)
+"""In the order of their start. A part may use those above it."""
+# fmt: on
+
+
+class Device(Startable):
+    """A device of the fleet: what `flockmq run` runs.
+
+    Use it as `async with`, or call `start` and `stop`.
+
+    Args:
+        config: The path of a device.toml, or the same tables as a dictionary; also what `load_config` returns.
+        observer: Is notified of events; for drills and measurements.
+        sensor: A sensor of this program, beside those that `config` names.
+
+    Attributes:
+        node: Its broker and links, for flockmq itself and programs of earlier releases.
+        world: What it knows of the fleet. `world.snapshot()` returns a `Snapshot`.
+
+    Raises:
+        AgentError: The configured sensor, features or models cannot be used.
+        FlockmqError: The state folder, the device's identity, its users file or a hub's key cannot be used.
+    """
+
+    def __init__(
+        self,
+        config: Config | Mapping[str, Any] | str | Path,
+        observer: Observer | None = None,
+        *,
+        sensor: Sensor | None = None,
+    ) -> None:
+        if not isinstance(config, Config):
+            config = load(config)
+        self._config = config
+        self._name = config.device
+        self._starting = asyncio.Lock()
+        self._is_started = False
+        self._stopping: asyncio.Task[None] | None = None
+        """Stops the device; None before `stop`."""
+        sensors = make_sensors(config, sensor)
+        self.world = World(config.site, config.device)
+        store = Store(
+            Path(config.state),
+            relay_log_on_disk=config.store.relay_log == "disk",
+            log_bytes_max=config.store.log_mb * 1_000_000,
+        )
+        try:
+            self._create_parts(store, sensors, observer)
+        except BaseException:
+            store.close()  # the program may correct the configuration, and try again
+            raise
+
+    def _create_parts(
+        self, store: Store, sensors: Mapping[str, Sensor], observer: Observer | None
+    ) -> None:
+        """Create everything that uses the store."""
+        config, tls = self._config, identity_from(self._config)
+        self.node = node = make_node(config, store, tls, users_from(config))
+        self._close_on_stop: list[Callable[[], None]] = []
+        self._parts = parts = Parts(self.world)
+        here, calls = LocalDevice(node, config.site), Calls(node, config.site)
+        self._home = Home(config, node, self.world, here, calls, tls, sensors, observer, parts)
+        for name, where, is_needed in PARTS:
+            if is_needed(self._home):
+                folder, _, kind = where.partition(":")
+                part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
+                parts.add(name, part(self._home))
+        node.subscribe(parts.deliver)
+        node.show_current(self._current_values)
+
+    async def start(self) -> None:
+        """Open the broker, dial the neighbours, start sensor and model. Harmless if repeated.
+
+        Raises:
+            ConfigError: It was stopped.
+            PortInUse: Another program has the broker's port.
+            CannotListen: An address cannot be used for another reason.
+        """
+        if self._stopping is not None:
+            raise ConfigError(f"{self._name} was stopped; create a new device to start it again")
+        async with self._starting:
+            if not self._is_started:
+                await self.node.start()
+                await self._parts.start()
+                self._is_started = True
+
+    async def stop(self) -> None:
+        """Publish that the device goes down, and close everything. Harmless if repeated."""
+        if self._stopping is None:
+            self._stopping = asyncio.create_task(self._stop())
+        await asyncio.shield(self._stopping)  # every caller waits for the end
+
+    async def __aexit__(self, *error: object) -> None:
+        if any(error):
+            self._streams.abandon_work()
+        await self.stop()
+
+    async def _stop(self) -> None:
+        for close in self._close_on_stop:
+            close()
+        await self._parts.stop()
+        await self._home.calls.close()
+        try:
+            await self.node.committed()
+        except StoreFailed as error:
+            logger.error("%s: the status `down` could not be stored: %s", self._name, error)
+        finally:
+            await self.node.stop()
+
+    def stop_sensors(self) -> None:
+        """Stop the sensors only."""
+        if self._home.sensors:
+            self._parts.cancel("sensors")
+
+    def clock(self) -> int:
+        """Return the hybrid logical clock's time."""
+        return self.node.clock()
+
+    def digest(self, clock: int) -> str:
+        """Return a digest that is equal on two devices if their worlds agree at `clock`."""
+        return self.world.digest(clock)
+
+    def report(self) -> dict[str, Any]:
+        """Return the report that `flockmq status` shows."""
+        reports: DeviceReports = self._parts.get("reports")
+        return reports.collect()
+
+    async def publish(
+        self, topic: str, payload: Payload, *, qos: QoS = 0, retain: bool = False
+    ) -> None:
+        """Publish a message; see `Node.publish`."""
+        check_text(topic, "the topic")
+        if not self._is_started and self._stopping is None:
+            warn_not_started(self._name, f"the message on {topic}")
+        await self.node.publish(topic, payload, qos=qos, retained=retain)
+
+    def messages(self, topic_filter: str, *, session: str = "") -> MessageStream:
+        """Return the messages that match an MQTT topic filter; see `Node.messages`."""
+        return self._streams.messages(topic_filter, session)
+
+    async def linked(self, neighbour: str, *, timeout: float | None = None) -> None:
+        """Return once there is a link to a neighbour; see `Node.linked`."""
+        if not self._is_started and self._stopping is None:
+            warn_not_started(self._name, f"the link to {neighbour}")
+        await self._link_watch.linked(neighbour, timeout)
+
+    @property
+    def port(self) -> int:
+        """The port for plain MQTT."""
+        return self.node.port
+
+    @property
+    def readings(self) -> NewestReadings:
+        """The newest reading of each sensor in the fleet with all its fields, by (device, name)."""
+        return NewestReadings(self.world.snapshot())
+
+    def changes(self, *kinds: ChangeKind) -> ChangeStream:
+        """Return what the device knows of the fleet now, and then each change, as `Change`s.
+
+        Args:
+            kinds: `reading`, `obstacle`, `result`, `alert`, `status`, `model`, `count`, `task` or `setting`; without
+                any, all of them.
+
+        Raises:
+            ValueError: There is no such kind.
+        """
+        return self._changes.stream(kinds)
+
+    async def infer(
+        self,
+        model: str,
+        values: ArrayLike,
+        *,
+        timeout: float = 1.0,
+        deadline_ms: float | None = None,
+    ) -> Answered:
+        """Run a model of the fleet wherever it is answered soonest.
+
+        Args:
+            model: The name of a model that this device or another one shares.
+            values: Its input.
+            timeout: How many seconds the answer may take. Right after the start, allow 10: others are not known yet.
+            deadline_ms: The same in milliseconds, from earlier releases.
+
+        Returns:
+            Its `output`, an array, and the `device` that ran it.
+
+        Raises:
+            AgentError: There is no answer, or device.toml has neither [ask] nor [share].
+        """
+        shared = self._inference.shared_inference if self._inference is not None else None
+        if shared is None:
+            raise ConfigError(f"to use {model} of other devices, add [ask] to device.toml")
+        allowed_ms = timeout_ms(timeout) if deadline_ms is None else deadline_ms
+        return await shared.models.infer(model, values, deadline_ms=allowed_ms)
+
+    async def teach(self, label: str, *, seconds: float = 5.0, by: str = "") -> int:
+        """Say what the last seconds showed; the device recognises it from the next reading on.
+
+        Args:
+            label: What it was.
+            seconds: How far back it began, 60 at most.
+            by: Who says so.
+
+        Returns:
+            How many examples it has learnt from.
+
+        Raises:
+            NotTaught: The model had no reading in that time, the label is invalid, or the disk is full.
+            ConfigError: device.toml has no [learn].
+        """
+        if self._learner is None:
+            raise ConfigError(NO_LEARNING)
+        return (await self._learner.teach(label, seconds, by)).examples
+
+    def setting(self, name: str, default: Any = None) -> Any:
+        """Return what an operator has set for all devices with `flockmq setting`.
+
+        Args:
+            name: The setting.
+            default: Is returned if nobody has set it.
+        """
+        return self.world.settings.frozen().get(name, default)
+
+    async def publish_model(self, payload: bytes) -> None:
+        """Publish a signed manifest: its version becomes the fleet's current one.
+
+        Raises:
+            NotBelieved: It has no valid signature of an operator.
+        """
+        site, model = self._config.site, self._config.model
+        topic = "" if model is None else topic_names.model_topic(site=site, name=model.name)
+        await self.node.publish(topic, payload)
+
+    # What only Python programs use is made when they do, which saves `flockmq run` 0.2 MB.
+
+    @cached_property
+    def _streams(self) -> Streams:
+        from flockmq_agent.core.program_api.streams import Streams  # noqa: PLC0415 - see above
+
+        return self._until_stop(Streams(self.node))
+
+    @cached_property
+    def _link_watch(self) -> LinkWatch:
+        from flockmq_agent.core.program_api.link_watch import LinkWatch  # noqa: PLC0415 - see above
+
+        return self._until_stop(LinkWatch(self.node))
+
+    @cached_property
+    def _changes(self) -> WorldChanges:
+        from flockmq_agent.world.changes import WorldChanges  # noqa: PLC0415 - see above
+
+        return self._until_stop(WorldChanges(self.world, self.node.subscribe))
+
+    def _until_stop(self, made: ForPrograms) -> ForPrograms:
+        if self._stopping is None:
+            self._close_on_stop.append(made.close)
+        else:
+            made.close()
+        return made
+
+    @property
+    def _inference(self) -> DeviceInference | None:
+        inference: DeviceInference | None = self._parts.get("inference")
+        return inference
+
+    @property
+    def _learner(self) -> Learner | None:
+        learning: DeviceLearning = self._parts.get("learning")
+        return learning.learner
+
+    def _current_values(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
+        """Return what a new subscriber gets besides retained values."""
+        self.world.expire_until(now_ns := time.monotonic_ns())
+        return [
+            *self.world.newest(topic_filter),  # so Home Assistant knows a door after its restart
+            *current_values(self.world.snapshot(), topic_filter, now_ns),
+            *self._parts.current(topic_filter),
+        ]

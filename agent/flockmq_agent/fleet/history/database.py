@@ -1,0 +1,340 @@
+"""The file with the history: one SQLite database beside the device's state.
+
+Theory of operation. Each minute is one row with all values. When an hour is over, its minutes become one block for each
+value, which takes half the room and is quick to read, with the summary of the hour beside it. Hours are numbered in the
+order in which they were recorded, and the oldest ones are deleted when there are too many or the file is too large. So
+a clock that jumps deletes nothing: it only gives some hours a wrong time.
+
+Decides: how much is kept. Assumes: one thread at a time. On failure: `sqlite3.Error` or `OSError`; what was to be
+written may be written again. `open` renames a damaged file. Only the newest one is kept, since it may take as much room
+as the history itself.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections import defaultdict
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.fleet.history.blocks import Summary, merged, pack, unpack
+from flockmq_agent.fleet.history.limits import (
+    EVENTS_MAX,
+    LOG_PAGES,
+    SILENT_HOURS,
+    SLOTS,
+    SPARE_BYTES,
+    STEP_VALUES,
+    VACUUM_PAGES,
+    VALUES_MAX,
+)
+from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
+from flockmq_broker.base.files.disk_faults import is_damage
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Container, Iterator, Mapping, Sequence
+    from pathlib import Path
+
+__all__ = ["HOUR", "HistoryFile", "Minute", "StoredEvent"]
+
+logger = get_logger(__name__)
+
+VERSION: Final = 1
+HOUR: Final = 60
+_SCHEMA: Final = f"""
+BEGIN;
+CREATE TABLE IF NOT EXISTS value (slot INTEGER PRIMARY KEY, path TEXT UNIQUE, hour INTEGER);
+CREATE TABLE IF NOT EXISTS hour (id INTEGER PRIMARY KEY, at INTEGER);
+CREATE TABLE IF NOT EXISTS minute (id INTEGER PRIMARY KEY, at INTEGER, content BLOB);
+CREATE TABLE IF NOT EXISTS block (id INTEGER PRIMARY KEY, low REAL, mean REAL, high REAL, content BLOB);
+CREATE TABLE IF NOT EXISTS event
+    (id INTEGER PRIMARY KEY, hour INTEGER, at_ms INTEGER, kind TEXT, level TEXT, text TEXT);
+PRAGMA user_version = {VERSION};
+COMMIT;
+"""
+
+
+class StoredEvent(NamedTuple):
+    """Something that happened."""
+
+    at_ms: int
+    """Milliseconds since 1970."""
+    kind: str
+    level: str
+    text: str
+
+
+class Minute(NamedTuple):
+    """What is recorded of one minute."""
+
+    at: int
+    """Minutes since 1970."""
+    values: Mapping[str, Summary]
+    """By path."""
+    events: Sequence[StoredEvent]
+
+
+class HistoryFile:
+    """An open history.
+
+    Args:
+        path: The file; created if it is missing.
+        hours_max: How many hours are kept.
+        bytes_max: The size of the file.
+        is_read_only: Whether to open it only for reading, since the disk cannot be written.
+
+    Raises:
+        sqlite3.Error: It is damaged or of another version, or the disk cannot be written.
+        OSError: The file cannot be opened.
+    """
+
+    def __init__(
+        self, path: Path, hours_max: int, bytes_max: int, *, is_read_only: bool = False
+    ) -> None:
+        self._hours_max = hours_max
+        self._bytes_max = max(bytes_max - SPARE_BYTES, SPARE_BYTES)
+        self.is_read_only = is_read_only
+        target = str(path)
+        if is_read_only:
+            target = f"{path.absolute().as_uri()}?{_how_to_read(path)}"
+        else:
+            os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))  # only this user may read it
+        self._connection = sqlite3.connect(
+            target, timeout=1.0, check_same_thread=False, uri=is_read_only
+        )
+        try:
+            if not is_read_only:
+                self._prepare()
+            self._slots: dict[str, int] = dict(
+                self._connection.execute("SELECT path, slot FROM value")
+            )
+        except BaseException:
+            self._connection.close()
+            raise
+
+    @classmethod
+    def open(cls, path: Path, hours_max: int, bytes_max: int) -> HistoryFile:
+        """Open a history, and begin a new one if it is damaged."""
+        try:
+            return cls(path, hours_max, bytes_max)
+        except (sqlite3.Error, ValueError) as error:
+            if isinstance(error, sqlite3.Error) and not is_damage(error):
+                raise
+            cls.set_aside(path, str(error))
+            return cls(path, hours_max, bytes_max)
+
+    @staticmethod
+    def set_aside(path: Path, reason: str) -> None:
+        """Rename a damaged history that is not open, and delete the one before it."""
+        for earlier in damaged_files(path.parent):
+            if earlier.name.startswith(path.name):
+                logger.warning("%s is deleted, since there is a newer one", earlier)
+                earlier.unlink(missing_ok=True)
+        for part in (path, path.with_name(f"{path.name}-wal")):
+            if part.exists() and part.stat().st_size:
+                set_aside(part, reason, "a new history begins")
+            part.unlink(missing_ok=True)
+        path.with_name(f"{path.name}-shm").unlink(missing_ok=True)
+
+    def _prepare(self) -> None:
+        connection = self._connection
+        connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # counts only for a new file
+        connection.execute("PRAGMA journal_mode = WAL")
+        connection.execute(
+            "PRAGMA synchronous = NORMAL"
+        )  # a power cut may cost minutes, not the file
+        connection.execute(f"PRAGMA wal_autocheckpoint = {LOG_PAGES}")
+        connection.execute(f"PRAGMA journal_size_limit = {LOG_PAGES * 4096}")
+        version = self._number("PRAGMA user_version")
+        if version not in (0, VERSION):
+            raise sqlite3.DatabaseError(f"its version is {version}, not {VERSION}")
+        connection.executescript(_SCHEMA)
+        self._in_hour: set[int] = set()
+        """Numbers of the values that were written in the latest hour; those before the start may be missing."""
+        self._make_room()
+
+    @property
+    def paths(self) -> Collection[str]:
+        """The values that have a history."""
+        return self._slots.keys()
+
+    def close(self) -> None:
+        """Close the file."""
+        self._connection.close()
+
+    # Writing.
+
+    def write(self, minute: Minute) -> None:
+        """Add a minute, and delete what no longer fits."""
+        at = minute.at - minute.at % HOUR
+        latest = self._connection.execute(
+            "SELECT id, at FROM hour ORDER BY id DESC LIMIT 1"
+        ).fetchone()
+        if latest is not None and latest[1] != at:
+            self._pack_hour(latest[0])
+        self._make_room()
+        with self._connection as connection:
+            if latest is None or latest[1] != at:
+                hour = connection.execute("INSERT INTO hour (at) VALUES (?)", (at,)).lastrowid or 0
+            else:
+                hour = latest[0]
+            slots = self._with_slots(minute.values, hour)
+            if slots:
+                connection.execute(
+                    "INSERT INTO minute (at, content) VALUES (?, ?)", (minute.at, pack(slots))
+                )
+            connection.executemany(
+                "INSERT INTO event (hour, at_ms, kind, level, text) VALUES (?, ?, ?, ?, ?)",
+                ((hour, *event) for event in minute.events),
+            )
+
+    def _with_slots(self, values: Mapping[str, Summary], hour: int) -> dict[int, Summary]:
+        """Return the values by their numbers. New ones get a number if there is one."""
+        added = [path for path in values if path not in self._slots]
+        taken = set(self._slots.values())
+        free = [slot for slot in range(VALUES_MAX) if slot not in taken] if added else []
+        if len(added) > len(free):
+            free += self._end_silent(len(added) - len(free), hour)
+        for path, slot in zip(added, free, strict=False):
+            self._connection.execute("INSERT INTO value VALUES (?, ?, ?)", (slot, path, hour))
+            self._slots[path] = slot
+        found = {self._slots[path]: each for path, each in values.items() if path in self._slots}
+        self._connection.executemany(
+            "UPDATE value SET hour = ? WHERE slot = ?",
+            ((hour, slot) for slot in found.keys() - self._in_hour),
+        )
+        self._in_hour |= found.keys()
+        return found
+
+    def _end_silent(self, number: int, hour: int) -> list[int]:
+        """Delete up to so many values that were silent for a day, and return their numbers."""
+        silent = self._connection.execute(
+            "SELECT slot, path FROM value WHERE hour <= ? ORDER BY "
+            "EXISTS (SELECT 1 FROM block WHERE id = (value.hour - ?) * ? + slot), hour LIMIT ?",
+            (hour - SILENT_HOURS, SILENT_HOURS, SLOTS, number),
+        ).fetchall()
+        for slot, path in silent:
+            self._connection.execute(
+                "DELETE FROM block WHERE id IN (SELECT id * ? + ? FROM hour)", (SLOTS, slot)
+            )
+            self._connection.execute("DELETE FROM value WHERE slot = ?", (slot,))
+            del self._slots[path]
+        return [slot for slot, _ in silent]
+
+    def _pack_hour(self, hour: int) -> None:
+        """Replace the minutes of an hour that is over by one block for each value.
+
+        If that is interrupted, it is repeated as a whole.
+        """
+        found: defaultdict[int, defaultdict[int, list[Summary]]]
+        found = defaultdict(lambda: defaultdict(list))
+        for at, slot, summary in self._minutes():
+            found[slot][at % HOUR].append(summary)
+        slots = sorted(found)
+        for start in range(0, len(slots), STEP_VALUES):
+            self._make_room()
+            blocks = []
+            for slot in slots[start : start + STEP_VALUES]:
+                minutes = {at: merged(all_) for at, all_ in found[slot].items()}
+                summary = merged([*minutes.values()])
+                blocks.append((hour * SLOTS + slot, *summary, pack(minutes)))
+            with self._connection as connection:
+                connection.executemany(
+                    "INSERT OR REPLACE INTO block VALUES (?, ?, ?, ?, ?)", blocks
+                )
+        with self._connection as connection:
+            connection.execute("DELETE FROM minute")
+        self._in_hour = set()
+
+    def _make_room(self) -> None:
+        """Delete the oldest hours while there are too many or the file is too large, and shorten it."""
+        while self._number("SELECT count(*) FROM hour") > self._hours_max or self._is_full():
+            if not self._delete_oldest():
+                break
+        while self._number("PRAGMA page_count") * self._page_bytes > self._bytes_max + SPARE_BYTES:
+            before = self._number("PRAGMA page_count")
+            self._connection.execute(f"PRAGMA incremental_vacuum({VACUUM_PAGES})").fetchall()
+            if self._number("PRAGMA page_count") >= before:
+                break
+
+    def _delete_oldest(self) -> bool:
+        """Delete the oldest hour, or the oldest minute of the only one. Return False if there is none."""
+        with self._connection as connection:
+            hours = connection.execute("SELECT id FROM hour ORDER BY id LIMIT 2").fetchall()
+            if len(hours) < 2:
+                oldest = "DELETE FROM minute WHERE id = (SELECT min(id) FROM minute)"
+                return connection.execute(oldest).rowcount > 0
+            hour = hours[0][0]
+            connection.execute("DELETE FROM block WHERE id < ?", ((hour + 1) * SLOTS,))
+            connection.execute("DELETE FROM event WHERE hour <= ?", (hour,))
+            connection.execute("DELETE FROM value WHERE hour <= ?", (hour,))
+            connection.execute("DELETE FROM hour WHERE id <= ?", (hour,))
+        self._slots = dict(self._connection.execute("SELECT path, slot FROM value"))
+        return True
+
+    def _is_full(self) -> bool:
+        pages = self._number("PRAGMA page_count") - self._number("PRAGMA freelist_count")
+        return pages * self._page_bytes > self._bytes_max
+
+    @property
+    def _page_bytes(self) -> int:
+        return self._number("PRAGMA page_size")
+
+    # Reading.
+
+    def read(
+        self, paths: Collection[str], since: int, until: int, *, by_hour: bool = False
+    ) -> dict[str, dict[int, Summary]]:
+        """Return the minutes of some values from `since` to `until`, in minutes since 1970.
+
+        With `by_hour`, those of earlier hours are one summary in the middle of the hour, which takes a fiftieth of the
+        time.
+        """
+        slots = {self._slots[path]: path for path in paths if path in self._slots}
+        found: defaultdict[int, defaultdict[int, list[Summary]]]
+        found = defaultdict(lambda: defaultdict(list))
+        columns = "low, mean, high" if by_hour else "content"
+        block = f"SELECT {columns} FROM block WHERE id = ?"  # noqa: S608 - one of two constants
+        hours = "SELECT id, at FROM hour WHERE at > ? AND at <= ?"
+        for hour, start in self._connection.execute(hours, (since - HOUR, until)).fetchall():
+            for slot in slots:
+                row = self._connection.execute(block, (hour * SLOTS + slot,)).fetchone()
+                if row is None:
+                    continue
+                if by_hour:
+                    found[slot][start + HOUR // 2].append(Summary(*row))
+                    continue
+                for at, summary in unpack(row[0]):
+                    found[slot][start + at].append(summary)
+        for at, slot, summary in self._minutes(slots):
+            found[slot][at].append(summary)
+        return {
+            path: {
+                at: merged(found[slot][at]) for at in sorted(found[slot]) if since <= at <= until
+            }
+            for slot, path in slots.items()
+        }
+
+    def events(self) -> list[StoredEvent]:
+        """Return the newest events, in the order in which they happened."""
+        newest = "SELECT at_ms, kind, level, text FROM event ORDER BY id DESC LIMIT ?"
+        return [StoredEvent(*row) for row in self._connection.execute(newest, (EVENTS_MAX,))][::-1]
+
+    def _minutes(self, wanted: Container[int] | None = None) -> Iterator[tuple[int, int, Summary]]:
+        """Yield time, number and summary of the values in the minutes of the latest hour."""
+        for at, content in self._connection.execute("SELECT at, content FROM minute ORDER BY id"):
+            for slot, summary in unpack(content, wanted):
+                yield at, slot, summary
+
+    def _number(self, query: str) -> int:
+        return int(self._connection.execute(query).fetchone()[0])
+
+
+def _how_to_read(path: Path) -> str:
+    """Return SQLite's option for a file whose disk cannot be written: without changes that wait, it needs no others."""
+    try:
+        has_changes = path.with_name(f"{path.name}-wal").stat().st_size > 0
+    except FileNotFoundError:
+        has_changes = False
+    return "mode=ro" if has_changes else "immutable=1"

@@ -1,0 +1,102 @@
+"""What a device remembers of the fleet: events and latencies for its page, and with `[history]` readings as well."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.core.parts.base import Note, Part, Reported
+from flockmq_agent.fleet.history.recent_events import Journal
+from flockmq_agent.world.outcomes import Outcome
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.topics import contract
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.base import Listeners, Runs
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.fleet.history.recent_events import Event
+    from flockmq_agent.fleet.history.recorder import Recorder
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["DeviceHistory"]
+
+logger = get_logger(__name__)
+
+LOAD_S: Final = 5.0
+"""How long a slow disk may delay new events. Guess."""
+
+
+class DeviceHistory(Part):
+    """The memory of a device with `[history]` or `[http]`."""
+
+    def __init__(self, home: Home) -> None:
+        config = home.config
+        self._world = world = home.world
+        self._wall_ms = home.here.now_ms
+        self._is_loaded = config.history is None
+        self.journal = Journal()
+        self.recorder: Recorder | None = None
+        """None without `[history]`."""
+        if config.history is not None:
+            from flockmq_agent.fleet.history.recorder import Recorder  # noqa: PLC0415 - few devices need it
+
+            days, mb = config.history.days, config.history.mb
+            self.recorder = Recorder(Path(config.state), world, self._wall_ms, days, mb)
+
+    def listens(self) -> Listeners:
+        values = {kind: partial(self._take, kind) for kind in ("sensor", "inference")}
+        return {**values, Note: self._on_note, Reported: self._look}
+
+    def runs(self) -> Runs:
+        return {} if self._is_loaded else {"history": self._load}
+
+    async def stop(self) -> None:
+        """Write what is not on the disk yet."""
+        if self.recorder is not None:
+            await self.recorder.stop()
+
+    def report(self, report: dict[str, Any]) -> None:
+        if self.recorder is not None:
+            report["history"] = self.recorder.report()
+
+    async def _load(self) -> None:
+        """Load the events from before."""
+        assert self.recorder is not None, "only called with one"
+        try:
+            async with asyncio.timeout(LOAD_S):
+                events = await self.recorder.start()
+        except TimeoutError:
+            logger.warning("%s: the disk is too slow to load the events", self._world.device)
+            events = []
+        now_ms = self._wall_ms()
+        self.journal.restore(
+            (now_ms - event.at_ms, event.kind, event.level, event.text) for event in events
+        )
+        self.journal.on_event = self._on_event
+        self.journal.add("device", "note", f"{self._world.device} was started")
+        self._is_loaded = True
+
+    def _take(self, kind: str, message: Delivered, outcome: Outcome) -> None:
+        """Note a reading or a model's result that has just arrived. What is only repeated after a start is old."""
+        if self.recorder is not None and outcome is Outcome.APPLIED and not message.rebuild:
+            ids = contract.parse(message.topic)
+            self.recorder.take(kind, ids["device"], ids["name"], message.payload)
+
+    def _look(self, reported: Reported) -> None:
+        """Note what has changed."""
+        if not self._is_loaded:
+            return
+        self.journal.look(self._world.snapshot(), reported.report)
+        if self.recorder is not None:
+            self.recorder.tick()
+
+    def _on_note(self, note: Note) -> None:
+        self.journal.add("act", "note", note.text)
+
+    def _on_event(self, event: Event) -> None:
+        assert self.recorder is not None, "only called with one"
+        self.recorder.add_event(event.kind, event.level, event.text)

@@ -1,0 +1,254 @@
+"""What happened lately: events and latencies. They are there when somebody opens the page.
+
+The device calls `look` once a second with the report that it makes anyway, so nothing runs for a page that nobody has
+open. What changes within a second is one event, however many devices it is about. With `[history]` the events of
+earlier starts are there as well.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, deque
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias
+
+from flockmq_agent.core.interfaces.sensor import silent_sensors
+from flockmq_agent.fleet.history.fleet_statistics import Pair, Second, pairs_up, second_of
+from flockmq_agent.fleet.history.limits import EVENTS_MAX, NAMES_MAX, SECONDS_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from flockmq_agent.contract.messages import ModelStatus
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["Event", "Journal"]
+
+Level: TypeAlias = Literal["good", "bad", "note"]
+
+
+class Event(NamedTuple):
+    """Something that happened."""
+
+    number: int
+    """Rises by one with each event."""
+    at_ms: int
+    """Monotonic time of this device, since clocks may be wrong."""
+    kind: str
+    """device, alert, link, model, act or problem."""
+    level: str
+    """good, bad or note."""
+    text: str
+
+
+class _Look(NamedTuple):
+    """What the last look has found."""
+
+    world: Snapshot
+    states: dict[str, str]
+    links: Mapping[Pair, bool]
+    delivered: int
+    problem: str
+    at_ns: int
+
+
+class Journal:
+    """Remembers events and latencies of one device.
+
+    Args:
+        clock: Returns monotonic time in nanoseconds.
+    """
+
+    def __init__(self, clock: Callable[[], int] = time.monotonic_ns) -> None:
+        self._clock = clock
+        self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self.seconds: deque[Second] = deque(maxlen=SECONDS_MAX)
+        self.figures: dict[str, Any] = {}
+        """What the page shows of this device alone."""
+        self.on_event: Callable[[Event], None] | None = None
+        """Is called with each event that happens."""
+        self._number = 0
+        self._seen: _Look | None = None
+
+    def add(self, kind: str, level: Level, text: str) -> None:
+        """Add an event that happens now."""
+        self._number += 1
+        event = Event(self._number, self._clock() // 1_000_000, kind, level, text)
+        self.events.append(event)
+        if self.on_event is not None:
+            self.on_event(event)
+
+    def restore(self, events: Iterable[tuple[int, str, str, str]]) -> None:
+        """Add events from before the start, each with its age in milliseconds, kind, level and text."""
+        now_ms = self._clock() // 1_000_000
+        for age_ms, kind, level, text in events:
+            self._number += 1
+            self.events.append(Event(self._number, now_ms - age_ms, kind, level, text))
+
+    def look(self, world: Snapshot, report: Mapping[str, Any]) -> None:
+        """Note what has changed since the last call.
+
+        Args:
+            world: The world now.
+            report: The device's report (`flockmq_agent/core/reports/builder.py`).
+        """
+        now_ns, before = self._clock(), self._seen
+        has_links = before is not None and world.links is before.world.links
+        seen = _Look(
+            world,
+            world.states(now_ns),
+            before.links if before is not None and has_links else _links(world),
+            report["counters"].get("delivered", 0),
+            report["last_problem"],
+            now_ns,
+        )
+        self._seen = seen
+        self._measure(seen, before, report)
+        if before is not None:
+            self._compare_devices(before.states, seen.states)
+            self._compare_links(before.links, seen)
+            self._compare_models(before.world, world)
+            self._compare_sensors(before.world, world)
+            self._compare_alerts(before.world, world)
+            if seen.problem and seen.problem != before.problem:
+                self.add("problem", "note", seen.problem)
+
+    def _measure(self, seen: _Look, before: _Look | None, report: Mapping[str, Any]) -> None:
+        since_ns = before.at_ns if before is not None else seen.at_ns - 1_000_000_000
+        decisions_ms = (
+            each.message.latency_ms
+            for each in seen.world.inferences.values()
+            if each.heard_ns > since_ns
+        )
+        links = [link for link in report["links"] if link["established"]]
+        rtts_ms = (link["rtt_ms"] for link in links)
+        self.seconds.append(second_of(seen.at_ns // 1_000_000, decisions_ms, rtts_ms))
+        delivered = seen.delivered - before.delivered if before is not None else 0
+        passed_s = (seen.at_ns - since_ns) / 1e9
+        self.figures = {
+            "rate": round(delivered / passed_s) if passed_s > 0 else 0,
+            "problems": report.get("problems", ()),
+            "links": {
+                link["name"]: [link["rtt_ms"], link["queued_bundles"], link["dropped"]]
+                for link in links
+            },
+        }
+
+    def _compare_devices(self, before: Mapping[str, str], now: Mapping[str, str]) -> None:
+        changed: dict[str, list[str]] = {}
+        for name, state in now.items():
+            was = before.get(name)
+            if was != state and (was, state) != ("stopped", "lost"):
+                returns = state == "up" and was in {"lost", "stopped"}
+                changed.setdefault("back" if returns else state, []).append(name)
+        for state, (level, one, several) in _DEVICE_EVENTS.items():
+            names = changed.get(state)
+            if names:
+                self.add("device", level, f"{_names(names)} {one if len(names) == 1 else several}")
+
+    def _compare_links(self, before: Mapping[Pair, bool], seen: _Look) -> None:
+        """Note links that came and went, except those of stopped devices. All links of a lost one are one event."""
+        if seen.links is before:
+            return
+        stopped = {name for name, state in seen.states.items() if state == "stopped"}
+        for is_up in (False, True):
+            pairs = {
+                pair
+                for pair, now in seen.links.items()
+                if now is is_up
+                and before.get(pair, False) is not is_up
+                and stopped.isdisjoint(pair)
+            }
+            while pairs:
+                ends = Counter(sorted(name for pair in pairs for name in pair))
+                most = max(ends, key=lambda name: (ends[name], seen.states.get(name) != "up"))
+                others = sorted(a if b == most else b for a, b in pairs if most in (a, b))
+                pairs = {pair for pair in pairs if most not in pair}
+                what = "link" if len(others) == 1 else "links"
+                verb = "has a" if is_up and len(others) == 1 else "has" if is_up else "lost its"
+                self.add(
+                    "link", "good" if is_up else "bad", f"{most} {verb} {what} to {_names(others)}"
+                )
+
+    def _compare_sensors(self, before: Snapshot, now: Snapshot) -> None:
+        if now.resources is before.resources:
+            return
+        for device, heard in now.resources.items():
+            known = before.resources.get(device)
+            was = silent_sensors(known.message.sensors) if known is not None else []
+            states = heard.message.sensors
+            silent = silent_sensors(states)
+            for name in silent:
+                if name not in was:
+                    text = f"{name} of {device} is silent"
+                    self.add("device", "bad", text)
+            for name in was:
+                if name not in silent and name in states:
+                    self.add("device", "good", f"{name} of {device} delivers again")
+
+    def _compare_alerts(self, before: Snapshot, now: Snapshot) -> None:
+        if now.alerts is before.alerts:
+            return
+        for key, heard in now.alerts.items():
+            alert, known = heard.message, before.alerts.get(key)
+            if (known.message.state if known is not None else "off") == alert.state:
+                continue
+            what = f"{alert.name} of {alert.device} is {alert.value}"
+            if alert.state == "on":
+                self.add("alert", "bad", f"{alert.rule}: {what}")
+            else:
+                self.add("alert", "good", f"{alert.rule} is over: {what}")
+
+    def _compare_models(self, before: Snapshot, now: Snapshot) -> None:
+        if now.models is not before.models:
+            for name, model in now.models.items():
+                if before.models.get(name) != model:
+                    self.add("model", "note", f"{name} version {model.version} was published")
+        if now.model_status is before.model_status:
+            return
+        found: dict[tuple[Level, str], list[str]] = {}
+        for (device, name), status in now.model_status.items():
+            event = _model_event(before.model_status.get((device, name)), status)
+            if event is not None:
+                found.setdefault(event, []).append(device)
+        for (level, what), devices in found.items():
+            self.add("model", level, f"{what} {_names(devices)}")
+
+
+_DEVICE_EVENTS: Final[dict[str, tuple[Level, str, str]]] = {
+    "lost": ("bad", "is lost", "are lost"),
+    "stopped": ("note", "was stopped", "were stopped"),
+    "up": ("good", "is up", "are up"),
+    "back": ("good", "is back", "are back"),
+}
+
+
+def _model_event(before: ModelStatus | None, now: ModelStatus) -> tuple[Level, str] | None:
+    """Return what happened to a model, for a sentence that ends with devices; None: nothing of interest."""
+    version = f"{now.name} version {now.version}"
+    if now.running == now.version and (before is None or before.running != now.running):
+        return "good", f"{version} runs on"
+    if before is not None and (before.manifest, before.state) == (now.manifest, now.state):
+        return None
+    because = f" ({now.reason})" if now.reason else ""
+    match now.state:
+        case "failed":
+            return "bad", f"{version} could not be started{because} on"
+        case "rolled-back":
+            return "bad", f"{version} was rolled back{because} on"
+        case "refused":
+            return "bad", f"{version} was refused{because} by"
+    return None
+
+
+def _links(world: Snapshot) -> dict[Pair, bool]:
+    return pairs_up((*ends, heard.message.state == "up") for ends, heard in world.links.items())
+
+
+def _names(names: Iterable[str]) -> str:
+    """Return names as in a sentence, and a number for those that do not fit."""
+    *others, last = sorted(names)
+    if not others:
+        return last
+    if len(others) >= NAMES_MAX:
+        others, last = others[: NAMES_MAX - 1], f"{len(others) - NAMES_MAX + 2} more"
+    return f"{', '.join(others)} and {last}"

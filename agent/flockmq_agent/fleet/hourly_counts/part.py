@@ -1,0 +1,205 @@
+"""Counts people, vehicles or events for each hour of UTC, and publishes the result with noise.
+
+Every reading on this device's own topics counts, whoever publishes it, and so does what its sensors add to the fleet's
+counters. Results are published for each hour in which the device ran, also for those without any sighting: otherwise a
+missing result would say that nobody was there. But there is none if the sensors that could have counted were silent
+throughout. Their state decides that, never what was counted.
+"""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.contract.messages import PayloadInvalid, read_fields
+from flockmq_agent.contract.payloads.counted import Hourly
+from flockmq_agent.core.interfaces.sensor import UNNAMED, WORKING_STATES
+from flockmq_agent.core.parts.base import Counted, Part
+from flockmq_agent.core.privacy_noise import noise
+from flockmq_agent.core.reports.fields import HourlyStatus
+from flockmq_agent.fleet.hourly_counts.increments import NotCounted, at_once, numbers_of, risen
+from flockmq_agent.fleet.hourly_counts.ledger import FILE, Ledger
+from flockmq_agent.world.values.paths import lacking, parse_path, value_at
+from flockmq_broker.mesh.limits import CLOCK_SET_MS
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from flockmq_agent.core.parts.base import Listeners, Runs
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.world.values.paths import ValuePath
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["HourlyCounts"]
+
+HOUR_MS: Final = 3_600_000
+LOOK_S: Final = 1.0
+"""How often the clock is compared with the hour."""
+SAVE_S: Final = 60.0
+"""How often the counts of the present hour are written: a killed device loses those of the last minute. Each time costs
+an SD card a few KB."""
+RETRY_S: Final = 5.0
+"""Pause after a write that failed. Guess."""
+
+CLOCK_UNSET: Final = "the clock is not set, so nothing is counted"
+LEFT_OUT: Final = f"the clock was ahead or {FILE} was damaged, so the present hour is left out"
+
+
+class HourlyCounts(Part):
+    """The hourly counts of a device with `[[hourly]]`."""
+
+    def __init__(self, home: Home) -> None:
+        self._here = here = home.here
+        self._world = home.world
+        hourly = home.config.hourly
+        self._hourly = {each.name: each for each in hourly}
+        self._paths = {each.name: parse_path(each.count) for each in hourly}
+        self._ledger = Ledger(Path(home.config.state) / FILE, self._with_noise)
+        self._blind: list[str] = []
+        """Names whose sensors are silent."""
+        self._sent: set[int] = set()
+        """Those of the stored results that were published since the start, by their hours."""
+        self._problems = {
+            name: f"there is no value {path} yet" for name, path in self._paths.items()
+        }
+        self._readings = topic_names.sensor_topic(site=here.site, device=here.device, name="x")[:-1]
+        """How the topics of this device's readings begin."""
+
+    def listens(self) -> Listeners:
+        return {"sensor": self._on_reading, Counted: self._add}
+
+    def runs(self) -> Runs:
+        return {"hourly counts": self._run}
+
+    def names(self) -> Mapping[str, Collection[str]]:
+        return {"hourly": self._hourly}
+
+    def _add(self, counted: Counted) -> None:
+        """Take in what sensors add to the fleet's counters. Numbers below 0 count down, and so do not count here."""
+        self._follow_clock()
+        for counter, number in counted.counts:
+            for name, path in self._paths.items():
+                if path.kind == "count" and path.name == counter:
+                    self._take(name, max(0, number))
+
+    async def _run(self) -> None:
+        """Publish the result of each hour until cancelled."""
+        ledger, save_at = self._ledger, 0.0
+        while True:
+            self._look()
+            now = time.monotonic()
+            is_urgent = ledger.has_results and not ledger.problem
+            if ledger.has_changed and (is_urgent or now >= save_at):
+                await ledger.save()
+                save_at = now + (RETRY_S if ledger.problem else SAVE_S)
+            self._publish()
+            await asyncio.sleep(LOOK_S)
+
+    async def stop(self) -> None:
+        """Write what was counted, so that a restart continues."""
+        await self._ledger.save()
+        self._publish()
+        self._ledger.close()
+
+    def report(self, report: dict[str, Any]) -> None:
+        self._follow_clock()
+        problem, stored = self._ledger.problem, self._ledger.stored
+        if not problem and not self._ledger.is_counting:
+            problem = LEFT_OUT if self._here.now_ms() >= CLOCK_SET_MS else CLOCK_UNSET
+        report["hourly"] = HourlyStatus(
+            problem=problem,
+            last_ms=stored[-1].hour * HOUR_MS if stored else None,
+            values=dict(self._problems),
+        )
+
+    def _look(self) -> None:
+        """Follow the sensors' states, and the clock."""
+        resources = self._world.snapshot().resources.get(self._here.device)
+        states = {} if resources is None else resources.message.sensors
+        self._blind = [name for name, path in self._paths.items() if _is_blind(path, states)]
+        self._follow_clock()
+
+    def _follow_clock(self) -> None:
+        now_ms = self._here.now_ms()
+        self._ledger.follow(now_ms // HOUR_MS if now_ms >= CLOCK_SET_MS else None, self._blind)
+
+    def _on_reading(self, message: Delivered, _: object) -> None:
+        is_own = message.origin == self._here.device and not message.rebuild
+        if is_own and message.topic.startswith(self._readings):
+            self._read(message.topic[len(self._readings) :], message.payload)
+
+    def _read(self, reading: str, payload: bytes) -> None:
+        """Count what is new in a reading."""
+        wanted = [
+            (name, path)
+            for name, path in self._paths.items()
+            if path.kind == "sensor" and path.name in {"+", reading}
+        ]
+        try:
+            fields = read_fields(payload) if wanted else None
+        except PayloadInvalid:
+            return  # counted by the world
+        if fields is None:
+            return
+        self._follow_clock()
+        for name, path in wanted:
+            value = value_at(fields, path.field)
+            if value is None:
+                if path.name != "+" and self._problems[name]:
+                    self._problems[name] = f"{reading} {lacking(path.field, fields)}"
+                continue
+            try:
+                self._take(name, self._new(name, reading, numbers_of(value)))
+            except NotCounted as error:
+                self._problems[name] = f"{path.field} of {reading}: {error}"
+
+    def _new(self, name: str, reading: str, numbers: tuple[int, ...]) -> int:
+        """Return how many are new. Raises NotCounted."""
+        if self._hourly[name].each:
+            return at_once(sum(numbers))
+        return risen(self._ledger.replace(name, reading, numbers), numbers)
+
+    def _take(self, name: str, number: int) -> None:
+        self._problems[name] = ""
+        self._ledger.add(name, number)
+
+    def _with_noise(self, hour: int, counts: Mapping[str, int]) -> dict[str, Hourly]:
+        """Return the messages about an hour."""
+        return {
+            name: Hourly(
+                from_ms=hour * HOUR_MS,
+                count=max(0, counts.get(name, 0) + int(noise(1, each.scale)[0])),
+                noise=round(each.noise, 1),
+            )
+            for name, each in self._hourly.items()
+        }
+
+    def _publish(self) -> None:
+        """Publish the results that are on the disk and were not sent since the start."""
+        here = self._here
+        for result in self._ledger.stored:
+            if result.hour in self._sent:
+                continue
+            for name, message in result.messages.items():
+                topic = topic_names.hourly_topic(site=here.site, device=here.device, name=name)
+                if name in self._hourly and not here.publish(topic, message):
+                    return  # the mesh is full; the next round goes on
+            self._sent.add(result.hour)
+        self._sent &= {result.hour for result in self._ledger.stored}
+        self._ledger.forget(self._sent)
+
+
+def _is_blind(path: ValuePath, states: Mapping[str, str]) -> bool:
+    """Return whether there are sensors that may give a value, and all of them are silent."""
+    is_of_any = path.kind == "count" or path.name == "+"
+    giving = {
+        state
+        for sensor, state in states.items()
+        if is_of_any or sensor == UNNAMED or f"{path.name}-".startswith(f"{sensor}-")
+    }
+    return bool(giving) and giving.isdisjoint(WORKING_STATES)

@@ -1,0 +1,93 @@
+"""Makes the parts of a device that connect it to others, as device.toml describes them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flockmq_agent.core.config.addresses import parse_address
+from flockmq_broker.node.node import Node
+from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.users.users_file import Anonymous, Users, UsersAt
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.services.discovery.neighbourhood import NeighbourhoodSettings
+from flockmq_broker.storage.store.commits import Durability
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_broker.security.trust import TlsAt
+    from flockmq_broker.storage.store.state_store import Store
+
+__all__ = ["identity_from", "make_node", "neighbourhood_settings", "users_from"]
+
+
+def make_node(config: Config, store: Store, tls: TlsAt | None, users: UsersAt | None) -> Node:
+    """Create the device's node. Raises FlockmqError."""
+    bridges = [each for each in config.bridge if not each.sites]
+    node = Node(
+        config.device,
+        store,
+        host=config.broker.host,
+        port=config.broker.port,
+        websocket_port=config.broker.websocket_port,
+        tls=tls,
+        users=users,
+        plugins=config.broker.plugins,
+        hubs=[hub.at() for hub in config.hub],
+        bridges=[bridge.at(config.site, Path(config.state)) for bridge in bridges],
+        durability=Durability(config.store.durability),
+    )
+    if keep_s := config.store.keep_s:
+        node.clients.keep_past(config.store.keep_topics or ["#"], keep_s)
+    return node
+
+
+def identity_from(config: Config) -> TlsAt | None:
+    """Load this device's identity, if it has one.
+
+    Raises:
+        FlockmqError: Its certificate or its key cannot be used, or belongs to another device.
+    """
+    tls = config.tls
+    if tls is None:
+        return None
+    from flockmq_broker.services.device_identity import identity_of  # noqa: PLC0415 - only with an identity
+
+    folder, strength = Path(tls.identity), Strength(tls.tags)
+    return identity_of(
+        config.device,
+        folder,
+        tls.host,
+        tls.port,
+        strength,
+        tls_1_2=tls.tls_1_2,
+        steady_kbit_s=tls.steady_kbit_s,
+    )
+
+
+def users_from(config: Config) -> UsersAt | None:
+    """Return who may log in with a password, if the configuration names a users file.
+
+    Raises:
+        UsersUnusable: The file cannot be used.
+    """
+    if config.users is None:
+        return None
+    return UsersAt(Users(Path(config.users.file)), Anonymous(config.users.anonymous))
+
+
+def neighbourhood_settings(config: Config) -> NeighbourhoodSettings:
+    """Return how the device finds and chooses its neighbours."""
+    return NeighbourhoodSettings(
+        site=config.site,
+        kind=config.kind,
+        near=config.topology.near,
+        far=config.topology.far,
+        configured=[
+            Neighbour(n.name, n.host, n.port or config.links_port) for n in config.neighbour
+        ],
+        seeds=[parse_address(text) for text in config.discovery.seeds],
+        mdns=config.discovery.mdns,
+        clients_host=config.broker.host,
+        mqtt_name=config.discovery.mqtt_name,
+    )

@@ -1,0 +1,66 @@
+"""The part that tells a program's `Observer`, such as that of the demo, what happens."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+from msgspec.structs import astuple
+
+from flockmq_agent.contract.messages import Obstacle, PayloadInvalid, decode
+from flockmq_agent.core.parts.base import (
+    Decided,
+    Judged,
+    LinkChanged,
+    ModelRuns,
+    ObstaclePublished,
+    Part,
+)
+from flockmq_broker.topics import contract
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.base import Drills, Listeners
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["Observing"]
+
+
+class Observing(Part):
+    """Passes events on to the observer of a device."""
+
+    def __init__(self, home: Home) -> None:
+        assert home.observer is not None
+        self._observer = home.observer
+        self._device = home.config.device
+
+    def listens(self) -> Listeners:
+        observer = self._observer
+        return {
+            "obstacle": self._on_obstacle,
+            ObstaclePublished: lambda event: observer.obstacle_published(*astuple(event)),
+            Decided: lambda event: observer.decided(event.latency_ns),
+            Judged: lambda event: observer.forecast_judged(*astuple(event)),
+            ModelRuns: lambda event: observer.model_active(*astuple(event)),
+            LinkChanged: lambda link: observer.link_changed(
+                link.peer, link.up, time.monotonic_ns()
+            ),
+        }
+
+    def drills(self) -> Drills:
+        return {name: partial(self._observer.request_drill, name) for name in self._observer.drills}
+
+    def _on_obstacle(self, message: Delivered, _: object) -> None:
+        if message.origin == self._device:
+            return
+        try:
+            event = decode("obstacle", message.payload)
+        except PayloadInvalid:
+            return  # counted by the world
+        assert isinstance(event, Obstacle)
+        ids = contract.parse(message.topic)
+        key = f"{ids['device']}/{ids['id']}/{event.version}/{event.state}"
+        self._observer.obstacle_applied(message.origin, key, time.monotonic_ns(), message.rebuild)

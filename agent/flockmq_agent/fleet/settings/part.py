@@ -1,0 +1,83 @@
+"""The settings of a device, which are only loaded once there is one: most fleets have none."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.core.parts.base import Note, Part
+from flockmq_agent.core.signed_documents.kinds import SETTING
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.base import Current, Listeners
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.problems.finding import Found
+    from flockmq_agent.fleet.settings.store import Settings
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["DeviceSettings"]
+
+
+class DeviceSettings(Part):
+    """What operators have set for all devices."""
+
+    def __init__(self, home: Home) -> None:
+        self._here = home.here
+        self._world = home.world
+        tls = home.tls
+        self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
+        self._state = Path(home.config.state)
+        self._note = lambda text: home.parts.tell(Note(text))
+        self._settings: Settings | None = None
+
+    def listens(self) -> Listeners:
+        settings = dict.fromkeys(("setting", "device-setting"), self._on_setting)
+        return {**settings, "outdone": self._on_outdone}
+
+    async def start(self) -> None:
+        """Resume the settings from before a restart, and take in those that the mesh has now."""
+        if self._trust is not None:  # a key that was replaced for a model counts for no setting
+            for topic, payload, _ in self._here.node.retained_entries("flock/v1/+/model/+"):
+                self._trust.learn_key(topic, payload)
+        if (self._state / SETTING.file).exists():
+            self._loaded()
+        for kind in ("setting", "device-setting"):
+            topics = f"flock/v1/{self._here.site}/{kind}/#"
+            for topic, payload, _ in self._here.node.retained_entries(topics):
+                self._take(topic, payload)
+
+    def current(self, topic_filter: str) -> Current:
+        """Return all settings for a client that asks for them."""
+        if topic_filter != SETTINGS_TOPIC:
+            return []
+        report = b"{}" if self._settings is None else self._settings.report()
+        return [(SETTINGS_TOPIC, report, 1)]
+
+    def problems(self) -> list[Found]:
+        return [] if self._settings is None else self._settings.problems()
+
+    async def stop(self) -> None:
+        if self._settings is not None:
+            self._settings.close()
+
+    def _on_setting(self, message: Delivered, _: object) -> None:
+        self._take(message.topic, message.payload)
+
+    def _take(self, topic: str, payload: bytes) -> None:
+        if payload or self._settings is not None:
+            self._loaded().take(topic, payload)
+
+    def _on_outdone(self, message: Delivered, _: object) -> None:
+        """Take in a setting that lost against one of another operator."""
+        if self._settings is not None:
+            self._settings.take(message.topic, message.payload)
+
+    def _loaded(self) -> Settings:
+        if self._settings is None:
+            from flockmq_agent.fleet.settings.store import Settings  # noqa: PLC0415 - most fleets have none
+
+            self._settings = Settings(self._here, self._world, self._trust, self._state, self._note)
+        return self._settings

@@ -1,0 +1,181 @@
+"""A setting: any JSON under a name. It is signed and ordered like the manifest of a model version.
+
+`null` takes a setting back: programs then get their default. A setting may be for a single device, which then ignores
+the one of this name for all.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from typing import Annotated, Any, Final, Literal, NoReturn
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.errors import SettingUnusable
+from flockmq_agent.contract.text.written_values import value_of
+from flockmq_agent.core.config.errors import number_meant
+from flockmq_broker.topics.contract import COUNTER_MAX
+from flockmq_broker.topics.topic_names import Id, is_id
+
+__all__ = [
+    "SETTINGS_MAX",
+    "VALUE_BYTES_MAX",
+    "WHEN_FULL",
+    "Setting",
+    "check_name",
+    "encode_value",
+    "read_setting",
+]
+
+SETTINGS_MAX: Final = 1_000
+"""Settings of a site: 20 for each of 50 devices. Each change writes the history of all of them to the disk.
+One that was taken back keeps its place, since its counter keeps earlier values out. Guess."""
+WHEN_FULL: Final = (
+    "use a name that `flockmq setting show` lists, as one that is null keeps its place; a setting may be a JSON object "
+    "with many values"
+)
+VALUE_BYTES_MAX: Final = 16 * 1024
+"""Every device keeps all settings in memory, and each change crosses all links. Guess."""
+SHOWN_CHARACTERS: Final = 100
+"""Of a value, in lists and in the history."""
+_COMMA: Final = re.compile(r"[+-]?\d+(?:[, '_]\d+)+")
+"""A number as many people write it: 30,5 or 10,000."""
+
+
+class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What an operator signs."""
+
+    site: Id
+    name: Id
+    counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
+    """Increases with every change. Devices reject a counter below the highest that they have seen."""
+    made_ms: Annotated[int, Meta(ge=0, le=2**47 - 1)]
+    """When it was signed, in milliseconds since 1970."""
+    value: msgspec.Raw
+    """Any JSON."""
+    replaces: Annotated[str, Meta(max_length=64)] = ""
+    """SHA-256 of the setting that its operator replaced, hexadecimal; empty if there was none."""
+    device: Id | Literal[""] = ""
+    """The only device that reads it; empty: all."""
+
+    @property
+    def key(self) -> str:
+        """What tells it from other settings of its site: its name, behind that of a single device."""
+        return f"{self.device}/{self.name}" if self.device else self.name
+
+    def read(self) -> Any:
+        """Return the value.
+
+        Raises:
+            ValueError: It is no JSON, or has a number that is none.
+        """
+        return _read_strictly(bytes(self.value).decode())
+
+    @property
+    def shown(self) -> str:
+        """The beginning of the value, for people."""
+        return _shortened(bytes(self.value).decode())
+
+
+_decode: Final = msgspec.json.Decoder(Setting).decode
+
+
+def read_setting(manifest: bytes) -> Setting:
+    """Decode and check what was signed.
+
+    Raises:
+        SettingUnusable: It is no valid setting.
+    """
+    try:
+        setting = _decode(manifest)
+        setting.read()
+    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
+        raise SettingUnusable(f"this is no valid setting: {error}") from None
+    if len(bytes(setting.value)) > VALUE_BYTES_MAX:
+        raise SettingUnusable(f"{setting.name} has more than {VALUE_BYTES_MAX} bytes")
+    return setting
+
+
+def check_name(name: str) -> None:
+    """Check the name of a setting.
+
+    Raises:
+        SettingUnusable: Settings cannot have this name.
+    """
+    if is_id(name):
+        return
+    usable = "-".join(
+        "".join(c if c.isalnum() and c.isascii() else " " for c in name.lower()).split()
+    )[:32]
+    advice = f"; write {usable}" if is_id(usable) else ""
+    raise SettingUnusable(
+        f"{name[:40]!r} is no name of a setting: names have 1 to 32 of a-z, 0-9 and -{advice}"
+    )
+
+
+def encode_value(text: str) -> bytes:
+    """Return a value that somebody has typed as JSON without spaces.
+
+    Raises:
+        SettingUnusable: It is not JSON, or too large.
+    """
+    try:
+        value = _read_strictly(text.removeprefix("\ufeff"), is_typed=True)
+        encoded = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
+        data = encoded.encode()
+    except RecursionError:
+        raise SettingUnusable("the value is nested too deep; make it flatter") from None
+    except ValueError as error:
+        raise SettingUnusable(f"the value is not JSON: {error}; {_advice(text)}") from None
+    if len(data) > VALUE_BYTES_MAX:
+        raise SettingUnusable(
+            f"the value has {len(data):,} bytes, and a setting at most {VALUE_BYTES_MAX:,}; publish large data on a "
+            "topic of its own, and its name as the setting"
+        )
+    return data
+
+
+def _advice(text: str) -> str:
+    """Return what to type instead of something that is not JSON."""
+    word = text.strip()
+    if word.lower() in {"true", "false", "null"}:
+        return f"write {word.lower()}"
+    if _COMMA.fullmatch(word):
+        return "write a point before decimals, as in 30.5, and nothing between thousands"
+    if number := number_meant(word):
+        return f"write {number}, or '\"{word}\"' for text"
+    if word.startswith(("{", "[")):
+        return """write "quotes" around names and texts, and for the shell '...' around the whole"""
+    quoted = shlex.quote(json.dumps(_shortened(text), ensure_ascii=False))
+    return f"a text needs quotes, also for the shell: {quoted}"
+
+
+def _read_strictly(text: str, *, is_typed: bool = False) -> Any:
+    """Decode JSON as the standard has it.
+
+    Raises:
+        ValueError: It is not JSON, or has a number that JSON does not know, such as NaN.
+        SettingUnusable: Somebody has typed an id that JSON takes for a number.
+    """
+
+    def refuse(word: str) -> NoReturn:
+        raise ValueError(f"{word} is no number in JSON")
+
+    def finite(digits: str) -> float:
+        number = float(digits)
+        if number in {float("inf"), float("-inf")}:
+            refuse(digits)
+        if is_typed and isinstance(value_of(digits), str):
+            raise SettingUnusable(
+                f"""{digits} may be an id; write '"{digits}"' for text, or {number!r}"""
+            )
+        return number
+
+    return json.loads(text, parse_constant=refuse, parse_float=finite)
+
+
+def _shortened(text: str) -> str:
+    return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}…"

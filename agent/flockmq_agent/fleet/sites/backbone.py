@@ -1,0 +1,463 @@
+"""Connects a gateway to the backbone, and does what `gateway/protocol.py` decides.
+
+Uses MQTT 3.1.1, which all brokers support, with a session that ends with the connection. Everything crosses at QoS 0: a
+connection loses nothing while it lasts, and all is told again on the next one. QoS 1 would add nothing, but costs a
+cluster of nats-servers a replicated consumer for each subscription, which it cannot create while it elects a leader.
+
+On failure: a broker that cannot be reached or rejects the connection is dialled again with jitter, and `flockmq status`
+shows the reason. The site works on without it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from itertools import count
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.core.signed_documents.conflicts import are_rivals, outdone_topic_of
+from flockmq_agent.fleet.sites.gateway.mesh_view import MeshView
+from flockmq_agent.fleet.sites.gateway.model_rollout import Rollout
+from flockmq_agent.fleet.sites.gateway.outbox import Message
+from flockmq_agent.fleet.sites.gateway.protocol import (
+    Claim,
+    Command,
+    Enter,
+    Gateway,
+    Hand,
+    Publish,
+    Subscribe,
+    Synchronise,
+    Unsubscribe,
+)
+from flockmq_agent.fleet.sites.gateway.rate_limit import Pace
+from flockmq_agent.fleet.sites.remote_subscriptions import READINGS_SERVICE, SERVICE
+from flockmq_agent.inference.models.publishing.site_rollout import FILES_PREFIX
+from flockmq_broker.base.errors import FlockmqError, MalformedPacket, Refused
+from flockmq_broker.base.files.os_errors import error_text
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.bridge.client.mqtt_client import Backoff, BrokerRefuses, connect
+from flockmq_broker.bridge.connection import BridgeStatistics
+from flockmq_broker.bridge.election.claim_topics import ClaimTopics
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S, UNSENT_HIGH_BYTES
+from flockmq_broker.mqtt.reason_texts import FAILURE
+from flockmq_broker.security.acl.permissions import needs_signature
+from flockmq_broker.security.authority.expiry import life_of
+from flockmq_broker.topics.contract import classify, place
+from flockmq_broker.topics.topic_names import is_publishable
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+    from random import Random
+
+    from flockmq_agent.core.config.tables.brokers import BackboneAt
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.world.reducer import World
+    from flockmq_broker.bridge.client.mqtt_client import Client
+    from flockmq_broker.services.credentials import Credentials
+    from flockmq_broker.services.rpc.calls import Calls
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["Backbone"]
+
+logger = get_logger(__name__)
+
+TICK_S: Final = 0.1
+"""How often the gateway decides what is due; a takeover may wait for it."""
+READINGS_MS: Final = 1_000
+"""How long the mesh tries to deliver readings of other sites. Most sensors have a new one by then. Guess."""
+LASTING_S_MIN: Final = 5.0
+"""A connection that ends sooner counts as a failure."""
+DOUBTFUL_S: Final = 10.0
+"""After a connection that ended soon: longer than the pause and the next one together."""
+ROOM_BYTES: Final = 2 * UNSENT_HIGH_BYTES
+"""How much is written at once, so that an urgent message waits for no more than that."""
+PACKET_IDS: Final = 65_535
+
+
+class Backbone:
+    """This device's attachment to the backbone.
+
+    Args:
+        at: Where the broker is.
+        here: This device.
+        world: What it knows of its site.
+        calls: Its calls to other devices.
+        random: Source of jitter.
+        credentials: Checks what the fleet's authority has signed; None if the fleet has no identities. Then nothing
+            enters from the backbone.
+    """
+
+    def __init__(
+        self,
+        at: BackboneAt,
+        here: LocalDevice,
+        world: World,
+        calls: Calls,
+        random: Random,
+        credentials: Credentials | None = None,
+    ) -> None:
+        self._at = at
+        self._node = node = here.node
+        self._site = here.site
+        self._calls = calls
+        self._credentials = credentials
+        self._unsigned = 0
+        self._rollout = Rollout(node, self._listen)
+        self._versions: dict[str, tuple[bytes, asyncio.Task[None]]] = {}
+        """By topic: the manifest of the newest version that enters, and what fetches its files."""
+        self._random = random
+        self._address = at.address
+        self._lookup = Lookup(at.address.host, at.address.port)
+        self._claims = ClaimTopics(here.site, node.device, at.name)
+        self._gateway = Gateway(
+            node.device,
+            here.site,
+            MeshView(here, world, self._revoked),
+            f"{node.device}-{node.incarnation:x}",
+            bytes_s_max=at.bytes_s_max,
+            now_ns=time.monotonic_ns(),
+        )
+        self._client: Client | None = None
+        """None while disconnected."""
+        self._pace = Pace()
+        self._packet_ids = count()
+        self._needed_id = 0
+        """The packet that subscribes to what concerns this site."""
+        self._handing: set[asyncio.Task[None]] = set()
+        self._last_failure = "not tried yet"
+        self._doubtful_until_s = 0.0
+        """Until then the broker seems to refuse what this device publishes."""
+        self._sent = self._received = 0
+        node.subscribe(self._on_delivered)
+
+    async def run(self) -> None:
+        """Stay attached until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._tick_forever(), name=f"{self._node.device} gateway")
+            await self._connect_forever()
+
+    def leave(self) -> None:
+        """Let another gateway take over, and disconnect. Call it before the node stops."""
+        self._do(self._gateway.leave())
+        for task in self._handing:
+            task.cancel()
+        if self._client is not None:
+            self._client.disconnect()
+            self._client = None
+
+    def statistics(self) -> BridgeStatistics:
+        """Return the state and counters, like those of other bridges."""
+        gateway = self._gateway
+        state = "active" if gateway.takes_part else "standby"
+        if gateway.namesake:
+            state = "namesake"
+        counters = {
+            "out": self._sent,
+            "in": self._received,
+            "out_skipped": gateway.telling.skipped,
+            "in_ignored": gateway.telling.invalid,
+            "in_forbidden": self._unsigned,
+        }
+        return BridgeStatistics(
+            name=self._at.name,
+            address=str(self._lookup),
+            state=state if self._client is not None else "away",
+            last_failure=self._failure(),
+            knows_bridges=False,
+            waiting=0,
+            counters={name: number for name, number in counters.items() if number},
+            mqtt="3.1.1" if self._client is not None else "",
+        )
+
+    def _failure(self) -> str:
+        """Return why this gateway cannot take part; empty if all is well."""
+        if wrong := self._wrong_certificate():
+            return wrong
+        if namesake := self._gateway.namesake:
+            return (
+                f"another mesh has this site's name, with the gateway {namesake}; if that is yours, link it with "
+                f"{self._node.device}, else rename one of the sites"
+            )
+        return self._last_failure
+
+    def _wrong_certificate(self) -> str:
+        """Return why the broker refuses what this device publishes, if it knows sites by their certificates."""
+        device, site = self._node.device, self._site
+        if not self._at.by_certificate or self._credentials is None:
+            return ""
+        certified = self._credentials.certified_site
+        if certified not in {"", site}:
+            return f"the certificate of {device} is for site {certified}, but its device.toml says {site}; correct one"
+        if certified or asyncio.get_running_loop().time() >= self._doubtful_until_s:
+            return ""
+        return (
+            f"the certificate of {device} names no site, so the broker refuses what it publishes; run "
+            f"`flockmq fleet renew {device} --site {site}`"
+        )
+
+    def _revoked(self) -> frozenset[str]:
+        return frozenset() if self._credentials is None else self._credentials.revoked_devices
+
+    # Connection.
+
+    async def _connect_forever(self) -> None:
+        backoff = Backoff(self._random)
+        loop = asyncio.get_running_loop()
+        while True:
+            started_s = loop.time()
+            try:
+                client = await self._connect()
+                await client.closed
+                self._log_failure(client.failure)
+                was_refused = True
+            except (OSError, ValueError, OverflowError) as error:
+                self._address = self._address.after(error)
+                self._log_failure(error_text(error))
+                was_refused = isinstance(error, BrokerRefuses)
+            if loop.time() - started_s >= LASTING_S_MIN:
+                backoff.reset()
+            elif was_refused:
+                self._doubtful_until_s = loop.time() + DOUBTFUL_S
+            await asyncio.sleep(backoff.next_s())
+
+    async def _connect(self) -> Client:
+        address = self._address
+        if self._node.device in self._revoked():
+            raise ConnectionRefusedError("this device's certificate is revoked")
+        client_id = f"flockmq-{self._site}_{self._node.device}"  # no id has "_", so it is unique
+        if self._at.by_certificate:  # else even a viewer could take it, and throw this gateway out
+            client_id += f"_{secrets.token_hex(8)}"
+        packet = packets.encode_connect(
+            client_id,
+            KEEP_ALIVE_S,
+            username=address.username,
+            password=address.password,
+        )
+        client = await connect(self._lookup, address.tls, packet, self)
+        if not client.closed.done():
+            self._client, self._last_failure = client, ""
+            fields = client.certificate()
+            if fields and self._credentials is not None and self._at.by_certificate:
+                self._credentials.see_broker(life_of(fields))
+            logger.info("%s: connected to the backbone at %s", self._node.device, self._lookup)
+            self._gateway.connected(time.monotonic_ns())
+            self._act()
+        return client
+
+    def _log_failure(self, reason: str) -> None:
+        if reason != self._last_failure:
+            self._last_failure = reason
+            text = "%s: not connected to the backbone at %s: %s"
+            logger.info(text, self._node.device, self._lookup, reason)
+
+    async def _tick_forever(self) -> None:
+        while True:
+            self._pace.tick()
+            if self._client is not None and self._node.device in self._revoked():
+                self._client.close("this device's certificate is revoked")
+            if self._client is not None and not self._is_behind(self._client):
+                self._client.pause(paused=False)
+            self._gateway.tick(time.monotonic_ns())
+            self._act()
+            await asyncio.sleep(TICK_S)
+
+    # Called by the connection (`Handler`).
+
+    def packet(self, kind: int, flags: int, body: bytes) -> None:
+        """Handle a packet from the broker."""
+        if self._client is not None and self._is_behind(self._client):
+            return
+        if kind == packets.PUBLISH:
+            started_ns = time.monotonic_ns()
+            self._on_publish(flags, body, started_ns)
+            self._pace.count(len(body), time.monotonic_ns() - started_ns)
+            if self._pace.is_full and self._client is not None:
+                self._client.pause(paused=True)
+        elif kind == packets.SUBACK and any(code >= FAILURE for code in body[2:]):
+            reason = "the broker rejects a subscription; see its access rules"
+            if packets.parse_packet_id(body[:2]) != self._needed_id:
+                logger.warning("%s: asking other sites: %s", self._node.device, reason)
+            elif self._client is not None:
+                self._client.close(reason)
+        elif kind not in {packets.SUBACK, packets.UNSUBACK, packets.OVERSIZED}:
+            raise MalformedPacket(f"a packet of type {kind}")
+
+    def _is_behind(self, client: Client) -> bool:
+        """Close a connection whose messages are old. Return whether it was closed."""
+        is_behind = self._gateway.is_behind(time.monotonic_ns())
+        if is_behind:
+            client.close("this device did not run for some seconds")
+        return is_behind
+
+    def _on_publish(self, flags: int, body: bytes, now_ns: int) -> None:
+        try:
+            topic, payload, _ = packets.parse_publish(flags, body)
+        except packets.UnfitPublish:
+            return
+        if topic.startswith(FILES_PREFIX):
+            self._rollout.on_chunk(Message(topic, payload))
+        elif is_publishable(topic):
+            self._received += 1
+            self._gateway.on_backbone(Message(topic, payload), now_ns)
+            self._act()
+
+    def writable(self) -> None:
+        """Continue to send, since the connection has room again."""
+        self._act()
+
+    def lost(self) -> None:
+        """Take note that the connection has closed."""
+        self._client = None
+        self._gateway.disconnected(time.monotonic_ns())
+        self._act()
+
+    # Messages of the mesh.
+
+    def _on_delivered(self, batch: list[Delivered]) -> None:
+        now_ns = time.monotonic_ns()
+        for message in batch:
+            if message.rebuild and not message.is_new_value:
+                continue
+            if not self._claims.include(message.topic):
+                clock = message.clock if message.retained else 0
+                self._gateway.on_mesh(message.topic, message.payload, now_ns, clock)
+            elif message.origin == message.topic.split("/")[4]:
+                self._gateway.on_claim(message.origin, message.payload, now_ns)
+        self._act()
+
+    # What the gateway wants done.
+
+    def _act(self) -> None:
+        client = self._client
+        room_bytes = 0 if client is None else ROOM_BYTES - client.unsent_bytes
+        self._do(self._gateway.take(time.monotonic_ns(), room_bytes))
+        if client is not None:
+            client.ping_rarely(rarely=self._gateway.is_idle)
+
+    def _do(self, commands: list[Command]) -> None:
+        data = []
+        for command in commands:
+            match command:
+                case Publish(message, retained):
+                    publish = packets.encode_publish
+                    data.append(publish(message.topic, message.payload, retained=retained))
+                case Subscribe(filters, needed):
+                    packet_id = self._packet_id()
+                    if needed:
+                        self._needed_id = packet_id
+                    pairs = [(each, 0) for each in filters]
+                    data.append(packets.encode_subscribe(packet_id, pairs))
+                case Unsubscribe(filters):
+                    data.append(packets.encode_unsubscribe(self._packet_id(), filters))
+                case Hand(device, messages):
+                    self._start(self._hand(device, messages), f"messages for {device}")
+                case Claim(payload):
+                    self._publish_claim(payload)
+                case Enter(message):
+                    self._enter(message)
+                case Synchronise():
+                    assert self._client is not None, "only a connected gateway wants this"
+                    self._client.write(b"".join(data))
+                    data.clear()
+                    self._start(self._synchronise(self._client), "backbone's answer")
+        if data and self._client is not None:
+            self._sent += len(data)
+            self._client.write(b"".join(data))
+
+    def _packet_id(self) -> int:
+        return next(self._packet_ids) % PACKET_IDS + 1
+
+    def _publish_claim(self, payload: bytes) -> None:
+        try:
+            self._node.publish_nowait(self._claims.own, payload)
+        except Refused as error:
+            logger.debug("%s: a claim was not published: %s", self._node.device, error)
+
+    def _enter(self, message: Message) -> None:
+        """Publish a message of an operator or the authority in the mesh, if they have signed it."""
+        topic, payload, _ = message
+        if payload == self._node.retained_value(topic):
+            return
+        if self._credentials is None:
+            self._unsigned += 1
+        elif needs_signature(topic):
+            if not self._credentials.is_signed(topic, payload):
+                self._unsigned += 1
+                return
+            known = self._node.retained_value(topic) or b""
+            coming, fetching = self._versions.get(topic, (b"", None))
+            is_newer = _rank(topic, coming) > max(_rank(topic, known), _rank(topic, payload))
+            if is_newer and self._credentials.is_signed(topic, coming):  # or it is revoked now
+                known = coming
+            if _rank(topic, known) >= _rank(topic, payload):
+                if are_rivals(topic, known, payload):
+                    self._publish(outdone_topic_of(topic), payload)
+                return
+            if classify(topic).name != "model":
+                self._publish(topic, payload)
+                return
+            if fetching is not None:
+                fetching.cancel()
+            fetching = self._start(self._rollout.adopt(message), f"version on {topic}")
+            self._versions[topic] = payload, fetching
+        else:
+            try:
+                self._unsigned += not self._credentials.take_from_backbone(topic, payload)
+            except Refused as error:  # it comes again with the next connection
+                logger.warning("%s: from the backbone: %s", self._node.device, error)
+
+    def _publish(self, topic: str, payload: bytes) -> None:
+        """Publish in the mesh what an operator has signed."""
+        try:
+            self._node.publish_nowait(topic, payload)
+        except Refused as error:  # it comes again with the next connection
+            logger.warning("%s: from the backbone: %s", self._node.device, error)
+
+    def _listen(self, topic_filter: str, start: bool) -> None:  # noqa: FBT001 - a callback
+        """Subscribe to a filter at the backbone, or unsubscribe."""
+        self._do([Subscribe([topic_filter]) if start else Unsubscribe([topic_filter])])
+
+    def _start(self, coroutine: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
+        task = start_task(coroutine, f"{self._node.device} {name}")
+        self._handing.add(task)
+        task.add_done_callback(self._handing.discard)
+        return task
+
+    async def _synchronise(self, client: Client) -> None:
+        try:
+            await client.wait_for_replies()
+        except ConnectionError:
+            return
+        if client is self._client:
+            self._gateway.synchronised(time.monotonic_ns())
+            self._act()
+
+    async def _hand(self, device: str, messages: list[Message]) -> None:
+        """Pass messages to a device that wants them.
+
+        It does not confirm readings: if some are lost, the next ones replace them.
+        """
+        arrived = True
+        try:
+            body = msgspec.msgpack.encode(messages)
+            if all(message.may_get_lost for message in messages):
+                self._calls.tell(device, READINGS_SERVICE, body, deadline_ms=READINGS_MS)
+            else:
+                await self._calls.call(device, SERVICE, body, binary=True, repeatable=True)
+        except FlockmqError as error:
+            logger.debug("%s: %s", self._node.device, error)
+            arrived = False
+        self._gateway.asking.handed(device, time.monotonic_ns(), arrived=arrived)
+        self._act()
+
+
+def _rank(topic: str, payload: bytes) -> int:
+    """Return the counter of what an operator has signed."""
+    return place(topic, payload, 1, True).rank  # noqa: FBT003 - as `place` is called everywhere

@@ -1,0 +1,118 @@
+"""What a gateway reads of its own mesh: `SiteView` for a running device, and the summary of its site."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.problems.fleet_problems import fleet_problems
+from flockmq_agent.core.problems.problem_list import ProblemList
+from flockmq_agent.fleet.sites.gateway.outbox import Message
+from flockmq_agent.fleet.sites.messages import NAMES_MAX, Summary, Wanted, decode_wanted
+from flockmq_broker.topics.contract import COUNTER_MAX
+from flockmq_broker.topics.topic_names import topic_matcher, wanted_topic
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["MeshView", "summarise"]
+TEXT_MAX: Final = 200
+"""Characters of a problem, as other sites accept them."""
+
+
+class MeshView:
+    """The mesh of one device.
+
+    Args:
+        here: This device.
+        world: The device's world.
+        revoked: Returns the site's revoked devices.
+    """
+
+    def __init__(
+        self, here: LocalDevice, world: World, revoked: Callable[[], frozenset[str]]
+    ) -> None:
+        self._revoked = revoked
+        self._here = here
+        self._world = world
+        self._wanted_prefix = wanted_topic(site=here.site, device="x")[:-1]
+        self._problems = ProblemList()
+
+    def current(self, topic_filter: str) -> Iterator[Message]:
+        """See `SiteView.current`."""
+        node = self._here.node
+        for topic, payload, _ in node.retained_entries(topic_filter):
+            yield Message(topic, payload, node.retained_clock(topic))
+        now_ns = time.monotonic_ns()
+        matches = topic_matcher(topic_filter)
+        for topic, payload in self._world.obstacle_events(now_ns):
+            if matches(topic):
+                yield Message(topic, payload)
+
+    def wanted(self) -> dict[str, Wanted]:
+        """See `SiteView.wanted`."""
+        found = {}
+        states: dict[str, str] | None = None
+        for topic, payload, _ in self._here.node.retained_entries(f"{self._wanted_prefix}+"):
+            wanted = decode_wanted(payload) if payload else None
+            if wanted is None or not wanted.filters:
+                continue
+            states = states or self._world.snapshot().states(time.monotonic_ns())
+            device = topic.removeprefix(self._wanted_prefix)
+            if states.get(device) == "up":
+                found[device] = wanted
+        return found
+
+    def summary(self) -> Summary:
+        """See `SiteView.summary`."""
+        world = self._world.snapshot()
+        return summarise(world, time.monotonic_ns(), self._here.now_ms(), self._problems)
+
+    def is_revoked(self, device: str) -> bool:
+        """See `SiteView.is_revoked`."""
+        return device in self._revoked()
+
+    def knows(self, device: str) -> bool:
+        """See `SiteView.knows`."""
+        return device in self._world.snapshot().states(time.monotonic_ns())
+
+
+def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> Summary:
+    """Return the summary of the site that `world` shows.
+
+    Args:
+        world: What this device knows.
+        now_ns: The monotonic time.
+        at_ms: The fleet's time.
+        known: Remembers problems from one summary to the next, since some only count if they last.
+    """
+    states = world.states(now_ns)
+    missing = sorted(name for name, state in states.items() if state == "lost")
+    models: dict[str, Counter[str]] = {}
+    for (device, name), status in sorted(world.model_status.items()):
+        if status.running is not None and states.get(device) == "up":
+            models.setdefault(name, Counter())[status.running] += 1
+    found = known.look(fleet_problems(world, now_ns), now_ns / 1e9)
+    problems = [
+        f"{each.device}: {each.what}"[:TEXT_MAX]
+        for each in found
+        if each.kind not in {"device", "devices"}  # they are in `missing`
+    ]
+    # Others refuse a summary with an absurd total, and would know nothing of this site.
+    counts = {name: total for name, total in world.counts.items() if abs(total) <= COUNTER_MAX}
+    return Summary(
+        by=world.device,
+        at_ms=at_ms,
+        devices=dict(sorted(Counter(states.values()).items())),
+        missing=tuple(missing[:NAMES_MAX]),
+        models={name: dict(models[name]) for name in list(models)[:NAMES_MAX]},
+        counters={name: each.counter for name, each in sorted(world.models.items())[:NAMES_MAX]},
+        obstacles=len(world.obstacles),
+        counts=dict(sorted(counts.items())[:NAMES_MAX]),
+        problems=tuple(problems[:NAMES_MAX]),
+    )

@@ -1,0 +1,1 @@
+"""The part that publishes a device's status report and problems."""

@@ -1,0 +1,52 @@
+"""Publishes the state of this device's links, and deletes outdated ones. `link_updates.py` decides what and when."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from flockmq_agent.contract.messages import Link
+from flockmq_agent.fleet.telemetry.link_updates import LinkState, LinkUpdates
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.world.reducer import World
+
+__all__ = ["LinkTopics"]
+
+
+class LinkTopics:
+    """The link topics that one device writes.
+
+    Args:
+        here: This device.
+        world: The device's world.
+    """
+
+    def __init__(self, here: LocalDevice, world: World) -> None:
+        self._here = here
+        self._world = world
+        self._updates = LinkUpdates(here.device)
+
+    def publish_changes(self) -> None:
+        """Publish links that have changed and delete outdated ones; called every few seconds."""
+        world = self._world.snapshot()
+        peers = self._here.node.statistics().mesh.peers
+        for link in self._updates.changes(peers, world, time.monotonic()):
+            self._publish(link)
+        for device, neighbour in self._updates.stale(world, time.monotonic_ns()):
+            self._here.delete(self._topic(device, neighbour))
+
+    def publish_down(self, peer: str) -> None:
+        """Publish that the link to `peer` is down."""
+        self._publish(LinkState(peer, "down", None))
+
+    def _topic(self, device: str, neighbour: str) -> str:
+        site = self._here.site
+        return topic_names.link_topic(site=site, device=device, neighbour=neighbour)
+
+    def _publish(self, link: LinkState) -> None:
+        if topic_names.is_id(link.peer):
+            message = Link(state=link.state, rtt_ms=link.rtt_ms, at_ms=self._here.now_ms())
+            self._here.publish(self._topic(self._here.device, link.peer), message)

@@ -1,0 +1,107 @@
+"""Decides which states of links to publish, and which link topics to delete.
+
+A link's state is published when the link goes up or down, when its round-trip time has changed by half or more, and
+every REFRESH_S. Topics of a device that has been silent for FORGET_S are deleted by the first of the other devices in
+the order of names, or a little later by the next. A device also deletes its own topics about neighbours that it lost
+so long ago. A device that returns publishes its links again.
+
+Pure: the time is an argument. The world provides the published states.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_agent.world.snapshot import Snapshot
+    from flockmq_broker.mesh.peer.peer import PeerStatistics
+
+__all__ = ["FORGET_S", "LinkState", "LinkUpdates"]
+
+REFRESH_S: Final = 60.0
+"""Link states have QoS 0. A lost one is corrected after this time at the latest."""
+FORGET_S: Final = 3_600.0
+"""A device that is switched off for lunch is still shown as missing. Guess."""
+NEXT_S: Final = 30.0
+"""Delay between the devices that may delete outdated topics. Guess."""
+LOST_S: Final = 30.0
+"""A link that was up before this device restarted, and is not up again by then, counts as down."""
+RTT_FACTOR: Final = 1.5
+RTT_MS_MIN: Final = 5.0
+"""A round-trip time has changed if it did by this factor and by this much; a busy computer varies by milliseconds."""
+
+Key = tuple[str, str]
+"""(device, neighbour)."""
+
+
+class LinkState(NamedTuple):
+    """The state of a link to a neighbour."""
+
+    peer: str
+    state: Literal["up", "down"]
+    rtt_ms: float | None
+
+
+class LinkUpdates:
+    """Decides which link topics one device publishes and deletes."""
+
+    def __init__(self, device: str) -> None:
+        self._device = device
+        self._published: dict[str, tuple[LinkState, float]] = {}
+        """By neighbour: the state last published, and when."""
+
+    def changes(
+        self, peers: Iterable[PeerStatistics], world: Snapshot, now_s: float
+    ) -> list[LinkState]:
+        """Return the link states to publish now."""
+        found = [
+            LinkState(peer.name, "up" if peer.established else "down", peer.rtt_ms)
+            for peer in peers
+        ]
+        linked = {link.peer for link in found}
+        found += [
+            LinkState(peer, "down", None)
+            for (device, peer), heard in world.links.items()
+            if device == self._device and peer not in linked and heard.message.state == "up"
+            if now_s - heard.heard_ns / 1e9 >= LOST_S
+        ]
+        news = [link for link in found if self._has_changed(link, world, now_s)]
+        self._published = {
+            peer: published for peer, published in self._published.items() if peer in linked
+        }
+        self._published |= {link.peer: (link, now_s) for link in news}
+        return news
+
+    def _has_changed(self, link: LinkState, world: Snapshot, now_s: float) -> bool:
+        known = world.links.get((self._device, link.peer))  # it may be down since `_published`
+        if link.peer not in self._published or known is None or known.message.state != link.state:
+            return True
+        published, at_s = self._published[link.peer]
+        if now_s - at_s >= REFRESH_S:
+            return True
+        if published.rtt_ms is None or link.rtt_ms is None:
+            return published.rtt_ms is not link.rtt_ms
+        less, more = sorted((published.rtt_ms, link.rtt_ms))
+        return more - less >= RTT_MS_MIN and more >= less * RTT_FACTOR
+
+    def stale(self, world: Snapshot, now_ns: int) -> list[Key]:
+        """Return the link topics to delete now, as (device, neighbour)."""
+        alive = {*world.alive(now_ns), self._device}
+        patience_s = FORGET_S + NEXT_S * sorted(alive).index(self._device)
+        found = []
+        for (device, peer), heard in world.links.items():
+            if device == self._device:
+                old = heard.message.state == "down" and _age_s(heard.heard_ns, now_ns) >= FORGET_S
+            else:
+                known = world.peers.get(device)
+                last_ns = max(heard.heard_ns, known.heard_ns if known is not None else 0)
+                old = device not in alive and _age_s(last_ns, now_ns) >= patience_s
+            if old:
+                found.append((device, peer))
+        return found
+
+
+def _age_s(then_ns: int, now_ns: int) -> float:
+    return (now_ns - then_ns) / 1e9

@@ -1,0 +1,231 @@
+"""The part that publishes what a device tells others regularly: heartbeat, presence, counts, links and resources."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Final, Literal
+
+from flockmq.version import version
+from flockmq_agent.contract.limits import RELEASE_CHARACTERS_MAX
+from flockmq_agent.contract.local_topics import COUNT_TOPIC, REMOVE_TOPIC, REMOVED_TOPIC
+from flockmq_agent.contract.messages import Heartbeat, Resources
+from flockmq_agent.core.parts.base import Counted, LinkChanged, OffersChanged, Part
+from flockmq_agent.core.reports.process_usage import CpuMeter, rss_mb, temperature_c
+from flockmq_agent.fleet.telemetry.counters import Counts
+from flockmq_agent.fleet.telemetry.link_topics import LinkTopics
+from flockmq_agent.fleet.telemetry.presence import Presence
+from flockmq_agent.fleet.telemetry.removal import (
+    delete_former_alerts,
+    delete_former_names,
+    remove_device,
+)
+from flockmq_agent.world.liveness import heartbeat_seconds
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.base import Listeners, Runs
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["PeriodicPublisher"]
+
+HEARTBEAT_S: Final = 1.0
+"""The interval of heartbeats in a small fleet (flockmq_agent/world/liveness.py)."""
+SLOW_S: Final = 5.0
+"""Interval of resources, half their lifetime on the mesh, and of the check for changed links."""
+FORMER_NEIGHBOURS_MAX: Final = 256
+"""Devices without a link that this one may have to declare lost: four times the links of a hub. Guess."""
+FORMER_RULES_S: Final = 60.0
+"""From then on a device deletes alerts of removed rules; another one with the rule may have been restarted with it."""
+LOST_FROM_S: Final = 7.0
+"""No device is declared lost earlier after the start: two of its heartbeats need time to arrive."""
+COUNT_FROM_S: Final = 5.0
+"""No counts are published earlier after the start, or while the mesh is joining. A device that lost its disk must first
+receive its old counts, since its next publish replaces them.
+"""
+COUNT_ALONE_FROM_S: Final = 15.0
+"""The same for a device that finds no other. Guess."""
+
+
+class PeriodicPublisher(Part):
+    """Publishes one device's regular messages, from its status `up` to its status `down`."""
+
+    def __init__(self, home: Home) -> None:
+        self._here = here = home.here
+        self._node = node = home.node
+        self._site, self._device = here.site, here.device
+        self._world = world = home.world
+        self._parts = home.parts
+        self._is_secured = home.tls is not None
+        self._has_rules = bool(home.config.rule)
+        self._presence = Presence(self._device, lambda: node.incarnation, node.rise_above)
+        self._links = LinkTopics(here, world)
+        self._links_up: set[str] = set()
+        self._links_lost: dict[str, None] = dict.fromkeys(
+            each.name for each in home.config.neighbour
+        )
+        """Those that this device declares lost if they are silent."""
+        self._counts = Counts(here, world)
+        self._sequence = 0
+        self._seconds_silent = 0
+        """Since the last heartbeat."""
+        self._loop_lag_ms = 0.0
+        self._cpu = CpuMeter()
+        self._tells_rules = False
+        """Whether a new neighbour may not know them."""
+        self._release = version()[:RELEASE_CHARACTERS_MAX]
+        self._started_ns = time.monotonic_ns()
+
+    @property
+    def uptime_s(self) -> float:
+        """Seconds since the device was created."""
+        return (time.monotonic_ns() - self._started_ns) / 1e9
+
+    def listens(self) -> Listeners:
+        return {
+            "local": self._on_local,
+            LinkChanged: self._on_link,
+            Counted: lambda counted: self._counts.add(counted.counts),
+            OffersChanged: lambda _: self._publish_resources(),
+        }
+
+    async def start(self) -> None:
+        self._publish_status("up")
+
+    def runs(self) -> Runs:
+        return {"periodic messages": self._run}
+
+    async def stop(self) -> None:
+        self._publish_status("down")
+        self._publish_count()
+
+    def _publish_status(self, state: Literal["up", "down"]) -> None:
+        topic = topic_names.status_topic(site=self._site, device=self._device)
+        self._here.publish(topic, self._presence.own_status(state, self._here.now_ms()))
+
+    def _on_local(self, message: Delivered, _: object) -> None:
+        if message.topic == REMOVE_TOPIC:
+            removed = remove_device(
+                self._here, self._world.snapshot(), message.payload, secured=self._is_secured
+            )
+            self._here.publish_local(REMOVED_TOPIC, removed)
+        elif message.topic.startswith(COUNT_TOPIC):
+            self._counts.correct(message.topic, message.payload)
+
+    def _on_link(self, link: LinkChanged) -> None:
+        peer = link.peer
+        if link.up:
+            self._links_up.add(peer)
+            self._tells_rules = self._has_rules
+            self._links_lost.pop(peer, None)
+        else:
+            self._links_up.discard(peer)
+            self._links_lost[peer] = None
+            if len(self._links_lost) > FORMER_NEIGHBOURS_MAX:
+                del self._links_lost[next(iter(self._links_lost))]
+            self._world.liveness.link_lost(peer)
+            self._links.publish_down(peer)
+
+    async def _run(self) -> None:
+        """Publish until cancelled."""
+        slow_at = 0.0
+        while True:
+            before = time.monotonic()
+            self._publish_often()
+            if before >= slow_at:
+                slow_at = before + SLOW_S
+                self._publish_slow()
+            await asyncio.sleep(HEARTBEAT_S)
+            lag_s = max(0.0, time.monotonic() - before - HEARTBEAT_S)
+            self._loop_lag_ms = lag_s * 1000
+            self._world.liveness.loop_lag(int(lag_s * 1e9))
+            if lag_s > HEARTBEAT_S:
+                self._world.liveness.exclude_pause(int(lag_s * 1e9), time.monotonic_ns())
+
+    def _publish_often(self) -> None:
+        now_ms = self._here.now_ms()
+        self._world.expire_until(time.monotonic_ns())
+        self._seconds_silent += 1
+        if self._seconds_silent >= self._heartbeat_seconds():
+            self._seconds_silent = 0
+            self._publish_heartbeat(now_ms)
+        self._publish_presence(now_ms)
+        self._publish_count()
+        self._counts.publish_totals()
+        if self._tells_rules:
+            self._publish_resources()
+
+    def _heartbeat_seconds(self) -> int:
+        """Return the interval of this device's heartbeats.
+
+        Release 0.1.0, whose resources do not name the release, would declare devices lost that send fewer.
+        """
+        world = self._world.snapshot()
+        heard = map(world.resources.get, world.alive(time.monotonic_ns()))
+        if any(each is not None and not each.message.release for each in heard):
+            return 1
+        return heartbeat_seconds(len(world.peers))
+
+    def _publish_heartbeat(self, now_ms: int) -> None:
+        self._sequence += 1
+        self._here.publish(
+            topic_names.heartbeat_topic(site=self._site, device=self._device),
+            Heartbeat(
+                at_ms=now_ms,
+                incarnation=self._node.incarnation,
+                uptime_s=self.uptime_s,
+                links=len(self._links_up),
+                sequence=self._sequence,
+            ),
+        )
+
+    def _publish_presence(self, now_ms: int) -> None:
+        """Publish this device's status if the fleet has it wrong, and declare silent neighbours lost."""
+        snapshot = self._world.snapshot()
+        answer = self._presence.refute(snapshot.status.get(self._device), now_ms)
+        if answer is not None:
+            self._here.publish(
+                topic_names.status_topic(site=self._site, device=self._device), answer
+            )
+        if self.uptime_s < LOST_FROM_S:
+            return
+        lost = self._presence.lost(self._links_lost, snapshot, time.monotonic_ns(), now_ms)
+        for name, status in lost:
+            self._here.publish(topic_names.status_topic(site=self._site, device=name), status)
+
+    def _publish_count(self) -> None:
+        """Publish what was counted since the last time."""
+        if self._may_count():
+            self._counts.publish()
+
+    def _may_count(self) -> bool:
+        uptime_s = self.uptime_s
+        if self._node.joining:
+            return uptime_s >= COUNT_ALONE_FROM_S
+        return uptime_s >= COUNT_FROM_S
+
+    def _publish_slow(self) -> None:
+        self._publish_resources()
+        self._links.publish_changes()
+        in_use = self._parts.names()
+        if in_use is not None:
+            world = self._world.snapshot()
+            delete_former_names(self._here, world, in_use)
+            if self.uptime_s >= FORMER_RULES_S:
+                delete_former_alerts(self._here, world, in_use["alert"])
+
+    def _publish_resources(self) -> None:
+        self._tells_rules = False
+        resources = Resources(
+            cpu_percent=self._cpu.percent(),
+            rss_mb=rss_mb(),
+            loop_lag_ms=self._loop_lag_ms,
+            temperature_c=temperature_c(),
+            at_ms=self._here.now_ms(),
+            release=self._release,
+        )
+        topic = topic_names.resources_topic(site=self._site, device=self._device)
+        self._here.publish(topic, self._parts.resources(resources))

@@ -1,0 +1,133 @@
+"""Decides when to publish that this device is up or down, and that a neighbour is lost.
+
+A last-will message on a device's own broker would die with the device, so its neighbours publish `lost` in its place.
+They do so when the device is silent for too long, and again if that was not published. If its neighbours have
+failed with it, as in a power cut, the living devices take turns by name a minute later. A device that finds itself
+declared lost refutes it with a higher refutation.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal
+
+from flockmq_agent.contract.messages import Status
+from flockmq_broker.mesh.limits import INCARNATION_KNOWN_MAX
+from flockmq_broker.topics.contract import REFUTATION_BITS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["Presence"]
+
+REFUTATION_MAX: Final = 2**REFUTATION_BITS - 1
+LOST_AGAIN_NS: Final = 10_000_000_000
+"""When to declare a device lost again that still counts as up. The mesh may have been full. Guess."""
+UNDECLARED_NS: Final = 60_000_000_000
+"""For how long a silent device may count as up without a neighbour to declare it lost. Others boot meanwhile. Guess."""
+TURN_NS: Final = 10_000_000_000
+"""How much longer a device waits for each one before it, which may run an earlier release and do nothing. Guess."""
+
+
+class Presence:
+    """Creates the status messages of one device.
+
+    Args:
+        device: The device's id.
+        incarnation: Returns this start's incarnation, which the mesh may raise after a disk was lost.
+        rise_above: Makes the mesh continue with an incarnation above the given one.
+    """
+
+    def __init__(
+        self, device: str, incarnation: Callable[[], int], rise_above: Callable[[int], None]
+    ) -> None:
+        self._device = device
+        self._incarnation = incarnation
+        self._rise_above = rise_above
+        self._refutation = 0
+        self._declared_lost: dict[str, tuple[tuple[int, int], int]] = {}
+        """By device: its incarnation and refutation then, and when."""
+        self._silent: dict[tuple[str, int], tuple[int, int]] = {}
+        """By device and incarnation: its refutation when its heartbeats were first missed, and when that was."""
+
+    def own_status(self, state: Literal["up", "down"], at_ms: int) -> Status:
+        """Return this device's own status."""
+        return Status(
+            state=state,
+            incarnation=self._incarnation(),
+            refutation=self._refutation,
+            at_ms=at_ms,
+            by=self._device,
+        )
+
+    def refute(self, known: Status | None, at_ms: int) -> Status | None:
+        """Return the status to publish if the one that the fleet knows is wrong; None if it is right.
+
+        If that one is of a later incarnation, or its refutation is at the limit, the device continues with a higher
+        incarnation.
+
+        Args:
+            known: This device's status as the fleet knows it; None if it knows none.
+            at_ms: Wall time for the new status.
+        """
+        mine = self._incarnation()
+        if known is not None and (
+            known.incarnation > mine
+            or (known.incarnation == mine and known.refutation >= REFUTATION_MAX)
+        ):
+            self._rise_above(known.incarnation)
+            mine = self._incarnation()
+        if known is not None and known.incarnation == mine:
+            if known.state == "up":
+                return None
+            self._refutation = max(self._refutation, known.refutation) + 1
+        return self.own_status("up", at_ms)
+
+    def lost(
+        self, former_neighbours: Iterable[str], world: Snapshot, now_ns: int, at_ms: int
+    ) -> list[tuple[str, Status]]:
+        """Return the devices to declare lost now, with their status."""
+        alive = set(world.alive(now_ns))
+        found: list[tuple[str, Status]] = []
+        for name in sorted({*former_neighbours, *self._undeclared(world, alive, now_ns)}):
+            status = world.status.get(name)
+            if name in alive or status is None or status.state != "up":
+                continue
+            if status.incarnation > INCARNATION_KNOWN_MAX:
+                continue  # no device would accept it, since it could not be refuted
+            known = (status.incarnation, status.refutation)
+            before, at_ns = self._declared_lost.get(name, ((-1, -1), 0))
+            if before >= known and now_ns - at_ns < LOST_AGAIN_NS:
+                continue
+            self._declared_lost[name] = known, now_ns
+            found.append(
+                (
+                    name,
+                    Status(
+                        state="lost",
+                        incarnation=status.incarnation,
+                        refutation=status.refutation,
+                        at_ms=at_ms,
+                        by=self._device,
+                    ),
+                )
+            )
+        return found
+
+    def _undeclared(self, world: Snapshot, alive: set[str], now_ns: int) -> list[str]:
+        """Return the devices that have been silent until this one's turn.
+
+        One that has refuted meanwhile lives behind a link that drops its heartbeats, and is left to its neighbours.
+        """
+        before, self._silent = self._silent, {}
+        for name, status in world.status.items():
+            if name not in alive and name != self._device:
+                key = name, status.incarnation
+                self._silent[key] = before.get(key, (status.refutation, now_ns))
+        wait_ns = UNDECLARED_NS + TURN_NS * sum(other < self._device for other in alive)
+        return [
+            name
+            for (name, _), (refutation, at_ns) in self._silent.items()
+            if now_ns - at_ns >= wait_ns and refutation == world.status[name].refutation
+        ]

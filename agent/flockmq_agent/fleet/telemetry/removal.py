@@ -1,0 +1,89 @@
+"""Deletes retained topics that nobody writes any more: those of a device that is gone, and those of former names.
+
+`flockmq fleet remove` asks for the former through REMOVE_TOPIC, which any program that may write there can use.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+from flockmq_agent.actions.home_assistant.topics.part import home_assistant_topics
+from flockmq_agent.contract.messages import CLASSES, OF_A_DEVICE
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["delete_former_alerts", "delete_former_names", "remove_device"]
+
+
+def remove_device(
+    here: LocalDevice, world: Snapshot, name: bytes, *, secured: bool
+) -> dict[str, Any]:
+    """Delete the retained topics about a device that is gone, and return the result.
+
+    Of a device that still runs only the links are deleted: it publishes them again, but not the others.
+
+    Args:
+        here: This device.
+        world: What it knows.
+        name: The device's id, from REMOVE_TOPIC.
+        secured: Whether the fleet has identities. Then its status and model status cannot be deleted in its name.
+    """
+    device, site = name.decode(errors="replace"), here.site
+    alive = device in {*world.alive(time.monotonic_ns()), here.device}
+    topics = [
+        topic_names.link_topic(site=site, device=of, neighbour=to)
+        for of, to in world.links
+        if device in {of, to}
+    ]
+    if not alive:
+        topics += home_assistant_topics(here.node, site, device)
+        topics += [
+            topic_names.alert_topic(site=site, rule=rule, device=about, name=value)
+            for (rule, about, value), heard in world.alerts.items()
+            if device in {about, heard.message.by}
+        ]
+    if not alive and not secured:
+        if device in world.status:
+            topics.append(topic_names.status_topic(site=site, device=device))
+        if topic_names.is_id(device):  # it may have been the site's gateway
+            wanted = topic_names.wanted_topic(site=site, device=device)
+            if here.node.retained_value(wanted):
+                topics.append(wanted)
+        topics += [topic for _, _, topic in _named(world, site, device)]
+    removed = sum(here.delete(topic) for topic in topics)
+    return {"device": device, "topics": removed, "alive": alive}
+
+
+def delete_former_names(here: LocalDevice, world: Snapshot, in_use: Mapping[str, set[str]]) -> None:
+    """Delete what this device has published under names that device.toml no longer has."""
+    for topic_class, name, topic in _named(world, here.site, here.device):
+        if name not in in_use[topic_class]:
+            here.delete(topic)
+
+
+def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]) -> None:
+    """Delete this device's alerts of rules that neither it nor any living device has."""
+    own = [key for key, heard in world.alerts.items() if heard.message.by == here.device]
+    if not own:
+        return
+    heard_of = map(world.resources.get, world.alive(time.monotonic_ns()))
+    rules = own_rules.union(*(each.message.rules for each in heard_of if each is not None))
+    for rule, device, name in own:
+        if rule not in rules:
+            here.delete(
+                topic_names.alert_topic(site=here.site, rule=rule, device=device, name=name)
+            )
+
+
+def _named(world: Snapshot, site: str, device: str) -> Iterator[tuple[str, str, str]]:
+    """Yield class, name and topic of what a device has published under names of its own."""
+    for topic_class in OF_A_DEVICE:
+        for of, name in getattr(world, CLASSES[topic_class].field):
+            if of == device:
+                yield topic_class, name, f"flock/v1/{site}/{topic_class}/{device}/{name}"

@@ -1,0 +1,185 @@
+"""The protocol's messages for gRPC, described as data instead of generated code.
+
+Source: the Open Inference Protocol's `GRPCInferenceService`, with the two kinds of parameters that Triton adds.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf.message import DecodeError
+
+from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.limits import FIELDS_MAX, PLAIN_BYTES_MAX
+
+__all__ = ["SERVICE", "message", "read_message"]
+
+PACKAGE: Final = "inference"
+SERVICE: Final = f"{PACKAGE}.GRPCInferenceService"
+
+_Field = descriptor_pb2.FieldDescriptorProto
+_RAW_INPUTS: Final = 7
+"""The number of `raw_input_contents` in ModelInferRequest."""
+_TYPES: Final = {
+    "bool": _Field.TYPE_BOOL,
+    "int32": _Field.TYPE_INT32,
+    "int64": _Field.TYPE_INT64,
+    "uint32": _Field.TYPE_UINT32,
+    "uint64": _Field.TYPE_UINT64,
+    "float": _Field.TYPE_FLOAT,
+    "double": _Field.TYPE_DOUBLE,
+    "string": _Field.TYPE_STRING,
+    "bytes": _Field.TYPE_BYTES,
+}
+_PARAMETERS: Final = "map parameters InferParameter"
+_TENSOR: Final = ("string name", "string datatype", "*int64 shape")
+_MESSAGES: Final[dict[str, tuple[str, ...]]] = {
+    "ServerLiveRequest": (),
+    "ServerLiveResponse": ("bool live",),
+    "ServerReadyRequest": (),
+    "ServerReadyResponse": ("bool ready",),
+    "ModelReadyRequest": ("string name", "string version"),
+    "ModelReadyResponse": ("bool ready",),
+    "ServerMetadataRequest": (),
+    "ServerMetadataResponse": ("string name", "string version", "*string extensions"),
+    "ModelMetadataRequest": ("string name", "string version"),
+    "ModelMetadataResponse": (
+        "string name",
+        "*string versions",
+        "string platform",
+        "*TensorMetadata inputs",
+        "*TensorMetadata outputs",
+    ),
+    "TensorMetadata": _TENSOR,
+    "InferParameter": (
+        "?bool bool_param",
+        "?int64 int64_param",
+        "?string string_param",
+        "?double double_param",
+        "?uint64 uint64_param",
+    ),
+    "InferTensorContents": (
+        "*bool bool_contents",
+        "*int32 int_contents",
+        "*int64 int64_contents",
+        "*uint32 uint_contents",
+        "*uint64 uint64_contents",
+        "*float fp32_contents",
+        "*double fp64_contents",
+        "*bytes bytes_contents",
+    ),
+    "InferInputTensor": (*_TENSOR, _PARAMETERS, "InferTensorContents contents"),
+    "InferRequestedOutputTensor": ("string name", _PARAMETERS),
+    "InferOutputTensor": (*_TENSOR, _PARAMETERS, "InferTensorContents contents"),
+    "ModelInferRequest": (
+        "string model_name",
+        "string model_version",
+        "string id",
+        _PARAMETERS,
+        "*InferInputTensor inputs",
+        "*InferRequestedOutputTensor outputs",
+        "*bytes raw_input_contents",
+    ),
+    "ModelInferResponse": (
+        "string model_name",
+        "string model_version",
+        "string id",
+        _PARAMETERS,
+        "*InferOutputTensor outputs",
+        "*bytes raw_output_contents",
+    ),
+}
+"""Name to fields, which are numbered in this order. `*` is repeated, `?` one of several, `map` from a string."""
+
+
+def _describe(name: str, fields: tuple[str, ...]) -> descriptor_pb2.DescriptorProto:
+    """Return the description of a message."""
+    described = descriptor_pb2.DescriptorProto(name=name)
+    for number, text in enumerate(fields, 1):
+        kind, *named = text.split()
+        label = _Field.LABEL_REPEATED if kind[0] == "*" or kind == "map" else _Field.LABEL_OPTIONAL
+        field = described.field.add(name=named[0], number=number, label=label)
+        if kind == "map":
+            entry = _describe("ParametersEntry", ("string key", f"{named[1]} value"))
+            entry.options.map_entry = True
+            described.nested_type.append(entry)
+            field.type, field.type_name = _Field.TYPE_MESSAGE, f".{PACKAGE}.{name}.{entry.name}"
+        elif (plain := kind.lstrip("*?")) in _TYPES:
+            field.type = _TYPES[plain]
+        else:
+            field.type, field.type_name = _Field.TYPE_MESSAGE, f".{PACKAGE}.{plain}"
+        if kind[0] == "?":
+            field.oneof_index = 0
+    if any(text[0] == "?" for text in fields):
+        described.oneof_decl.add(name="parameter_choice")
+    return described
+
+
+def _classes() -> dict[str, Any]:
+    file = descriptor_pb2.FileDescriptorProto(
+        name="flockmq/open_inference.proto", package=PACKAGE, syntax="proto3"
+    )
+    file.message_type.extend(_describe(name, fields) for name, fields in _MESSAGES.items())
+    pool = descriptor_pool.DescriptorPool()  # of its own: a program may have loaded Triton's
+    pool.Add(file)
+    return {
+        name: message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{PACKAGE}.{name}"))
+        for name in _MESSAGES
+    }
+
+
+_CLASSES: Final = _classes()
+
+
+def message(name: str) -> Any:
+    """Return the class of a message."""
+    return _CLASSES[name]
+
+
+def read_message(name: str, data: bytes) -> Any:
+    """Return a message that a client has sent.
+
+    Raises:
+        InferenceRefused: It cannot be read, or would take much memory.
+    """
+    try:
+        if name == "ModelInferRequest":
+            _check_size(data)
+        return message(name).FromString(data)
+    except (DecodeError, IndexError, ValueError):
+        raise InferenceRefused(Reason.INVALID, f"the {name} cannot be read") from None
+
+
+def _check_size(data: bytes) -> None:
+    """Check the size of a request without its raw tensors: parsed, small fields take many times their size.
+
+    Raises:
+        InferenceRefused: It is too large.
+        IndexError: It ends within a number.
+        ValueError: It has a field of another kind than all of the protocol's.
+    """
+    at = plain_bytes = fields = 0
+    while at < len(data):
+        tag, begin = _read_varint(data, at)
+        if tag & 7 != 2:  # strings, bytes and messages begin with their length
+            raise ValueError(tag)
+        length, begin = _read_varint(data, begin)
+        if tag >> 3 != _RAW_INPUTS:
+            plain_bytes += length
+        fields += 1
+        if fields > FIELDS_MAX or plain_bytes > PLAIN_BYTES_MAX:
+            most = f"{FIELDS_MAX} fields, and {PLAIN_BYTES_MAX} bytes besides raw_input_contents"
+            raise InferenceRefused(Reason.INVALID, f"a request has at most {most}")
+        at = begin + length
+
+
+def _read_varint(data: bytes, at: int) -> tuple[int, int]:
+    """Return a number of protobuf, which has at most ten bytes, and where it ends."""
+    value = 0
+    for index in range(10):
+        byte = data[at + index]
+        value |= (byte & 127) << 7 * index
+        if byte < 128:
+            return value, at + index + 1
+    raise ValueError("a number of more than ten bytes")

@@ -1,0 +1,240 @@
+"""The protocol over gRPC. Needs grpcio, from `flockmq[grpc]`.
+
+Who may call is checked each time (`grpc_access.py`). Calls of Triton that the standard lacks end with UNIMPLEMENTED.
+"""
+
+from __future__ import annotations
+
+import errno
+from typing import TYPE_CHECKING, Any, Final
+
+import grpc
+
+from flockmq_agent.core.config.addresses import Address
+from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.grpc_messages import SERVICE, message, read_message
+from flockmq_agent.http.kserve.limits import CALLS_MAX, DIMENSIONS_MAX, MESSAGE_BYTES_MAX, STOP_S
+from flockmq_agent.http.kserve.tensors import GivenTensor, as_bytes, datatype_of
+from flockmq_agent.http.port_opener import PortOpener
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.server.transport.sockets import listen_on
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Awaitable, Callable
+
+    from flockmq_agent.http.kserve.grpc_access import Access
+    from flockmq_agent.http.kserve.service import OpenInference
+
+__all__ = ["GrpcServer"]
+
+logger = get_logger(__name__)
+
+CONTENTS: Final = {
+    "BOOL": "bool_contents",
+    "INT8": "int_contents",
+    "INT16": "int_contents",
+    "INT32": "int_contents",
+    "INT64": "int64_contents",
+    "UINT8": "uint_contents",
+    "UINT16": "uint_contents",
+    "UINT32": "uint_contents",
+    "UINT64": "uint64_contents",
+    "FP32": "fp32_contents",
+    "FP64": "fp64_contents",
+    "BYTES": "bytes_contents",
+}
+"""Where the values of a tensor are that has no raw bytes."""
+
+
+class GrpcServer:
+    """The gRPC server of one device.
+
+    Args:
+        service: Answers the requests.
+        host: The address to listen on.
+        port: The port; 0 for any free one.
+        access: Decides who may call.
+    """
+
+    def __init__(self, service: OpenInference, host: str, port: int, access: Access) -> None:
+        self._service = service
+        self._access = access
+        self._host = host
+        self._port = port
+        self._server: Any = None
+        self._task: asyncio.Task[None] | None = None
+        """Listens as soon as the port is free."""
+        self.port = 0
+        """The port that it listens on; 0 if it does not."""
+        device = service.server()["name"]
+        self._port_opener = PortOpener(
+            device, "gRPC server", Address(host, port), "grpc_port", self._listen
+        )
+
+    @property
+    def problem(self) -> str:
+        """Why it does not listen; empty if it does."""
+        return self._port_opener.problem
+
+    async def start(self) -> None:
+        """Listen, or go on trying if the port is taken."""
+        self._server = grpc.aio.server(
+            options=[
+                ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+                ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
+                ("grpc.so_reuseport", 0),
+            ],
+            maximum_concurrent_rpcs=CALLS_MAX,
+        )
+        calls = {
+            "ServerLive": self._live,
+            "ServerReady": self._ready,
+            "ServerMetadata": self._server_metadata,
+            "ModelReady": self._model_ready,
+            "ModelMetadata": self._model_metadata,
+            "ModelInfer": self._infer,
+        }
+        handlers = {name: self._handler(name, answer) for name, answer in calls.items()}
+        known = grpc.method_handlers_generic_handler(SERVICE, handlers)
+        self._server.add_generic_rpc_handlers((known, _Unsupported()))
+        await self._port_opener.open()
+        self._task = start_task(self._port_opener.retry(), "gRPC")
+
+    async def _listen(self) -> None:
+        """Open the port.
+
+        Raises:
+            OSError: The address cannot be used.
+        """
+        # This raises the reason, which gRPC only writes to stderr.
+        listen_on(self._host, self._port).close()
+        at = f"{Address(self._host)}:{self._port}"  # gRPC takes 443 if there is no port
+        credentials = self._access.credentials()
+        try:
+            if credentials is None:
+                port = self._server.add_insecure_port(at)
+            else:
+                port = self._server.add_secure_port(at, credentials)
+        except RuntimeError as error:  # another program was quicker
+            raise OSError(errno.EADDRINUSE, str(error)) from None
+        await self._server.start()
+        self.port = int(port)
+        logger.info("gRPC server on %s", Address(self._host, self.port))
+
+    async def stop(self) -> None:
+        """Stop listening. Calls have a second to end."""
+        if self._task is not None:
+            self._task.cancel()
+        if self._server is not None:
+            await self._server.stop(STOP_S)
+
+    def _handler(self, name: str, answer: Callable[[Any], Awaitable[Any]]) -> Any:
+        """Return the handler of a call, which turns refusals into gRPC's status codes."""
+
+        async def handle(data: bytes, context: Any) -> Any:
+            try:
+                await self._access.check(context, infers=name == "ModelInfer")
+                return await answer(read_message(f"{name}Request", data))
+            except InferenceRefused as refusal:
+                self._service.refused[refusal.reason] += 1
+                _, code = refusal.reason.value
+                await context.abort(grpc.StatusCode[code], str(refusal))
+
+        return grpc.unary_unary_rpc_method_handler(
+            handle,
+            response_serializer=message(f"{name}Response").SerializeToString,
+        )
+
+    async def _live(self, request: Any) -> Any:
+        del request
+        return message("ServerLiveResponse")(live=True)
+
+    async def _ready(self, request: Any) -> Any:
+        del request
+        return message("ServerReadyResponse")(ready=self._service.is_server_ready())
+
+    async def _server_metadata(self, request: Any) -> Any:
+        del request
+        return message("ServerMetadataResponse")(**self._service.server())
+
+    async def _model_ready(self, request: Any) -> Any:
+        ready = self._service.is_ready(request.name, request.version)
+        return message("ModelReadyResponse")(ready=ready)
+
+    async def _model_metadata(self, request: Any) -> Any:
+        return message("ModelMetadataResponse")(
+            **self._service.describe(request.name, request.version)
+        )
+
+    async def _infer(self, request: Any) -> Any:
+        timeout = request.parameters.get("timeout")
+        inferred = await self._service.infer(
+            request.model_name,
+            request.model_version,
+            _inputs(request),
+            [output.name for output in request.outputs],
+            _value(timeout) if timeout is not None else None,
+        )
+        outputs = [
+            message("InferOutputTensor")(
+                name=name, datatype=datatype_of(values.dtype), shape=values.shape
+            )
+            for name, values in inferred.outputs.items()
+        ]
+        answer = message("ModelInferResponse")(
+            model_name=inferred.model,
+            model_version=inferred.version,
+            id=request.id,
+            outputs=outputs,
+            raw_output_contents=list(map(as_bytes, inferred.outputs.values())),
+        )
+        for name, value in inferred.parameters.items():
+            kind = "string_param" if isinstance(value, str) else "double_param"
+            setattr(answer.parameters[name], kind, value)
+        return answer
+
+
+class _Unsupported(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no types
+    """Answers all other calls."""
+
+    def service(self, handler_call_details: Any) -> Any:
+        """Return a handler that says what is missing."""
+        method = handler_call_details.method
+
+        async def refuse(_: Any, context: Any) -> None:
+            text = f"{method} is not part of the Open Inference Protocol, and not supported"
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, text)
+
+        return grpc.stream_stream_rpc_method_handler(refuse)
+
+
+def _inputs(request: Any) -> list[GivenTensor]:
+    """Return the inputs, whose data is either raw or in the tensors.
+
+    Raises:
+        InferenceRefused: They cannot be read.
+    """
+    raw = request.raw_input_contents
+    if raw and len(raw) != len(request.inputs):
+        text = f"{len(request.inputs)} inputs, but raw contents for {len(raw)}"
+        raise InferenceRefused(Reason.INVALID, text)
+    return [
+        GivenTensor(
+            tensor.name,
+            tensor.datatype,
+            tuple(tensor.shape[: DIMENSIONS_MAX + 1]),
+            raw[index] if raw else getattr(tensor.contents, _field(tensor.datatype)),
+        )
+        for index, tensor in enumerate(request.inputs)
+    ]
+
+
+def _field(datatype: str) -> str:
+    """Return where a tensor's numbers are; for an unknown type anywhere, since it is refused later."""
+    return CONTENTS.get(datatype, "fp32_contents")
+
+
+def _value(parameter: Any) -> Any:
+    return getattr(parameter, parameter.WhichOneof("parameter_choice") or "string_param")

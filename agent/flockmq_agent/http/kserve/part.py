@@ -1,0 +1,88 @@
+"""The part that lets other programs run a device's models: over HTTP, and over gRPC if there is a `grpc_port`."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from flockmq_agent.contract.errors import ConfigError
+from flockmq_agent.core.config.addresses import is_loopback
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.http.kserve.http_routes import InferenceRoutes
+from flockmq_agent.http.kserve.service import OpenInference
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.reports.fields import HttpStatus
+    from flockmq_agent.http.kserve.grpc_server import GrpcServer
+
+__all__ = ["DeviceOpenInference"]
+
+
+class DeviceOpenInference(Part):
+    """The Open Inference Protocol of a device with `[http]` that shares inference.
+
+    Raises:
+        ConfigError: gRPC is wanted, but not installed.
+    """
+
+    def __init__(self, home: Home) -> None:
+        runner = home.parts.get("inference").shared_inference.runner
+        self._service = OpenInference(home.here, runner)
+        self._grpc = _grpc_server(home, self._service)
+
+    @property
+    def grpc_port(self) -> int:
+        """The port for gRPC; 0 if there is none."""
+        return self._grpc.port if self._grpc is not None else 0
+
+    async def start(self) -> None:
+        if self._grpc is not None:
+            await self._grpc.start()
+
+    async def stop(self) -> None:
+        if self._grpc is not None:
+            await self._grpc.stop()
+
+    def report(self, report: dict[str, Any]) -> None:
+        http: HttpStatus = report["http"]
+        report["http"] = msgspec.structs.replace(
+            http,
+            refused_requests={why.name.lower(): n for why, n in self._service.refused.items()},
+            problem=http.problem or (self._grpc.problem if self._grpc is not None else ""),
+        )
+
+    def routes(self, routes: HttpRoutes) -> None:
+        InferenceRoutes(self._service).add_to(routes)
+
+
+def _grpc_server(home: Home, service: OpenInference) -> GrpcServer | None:
+    """Return the gRPC server, if one is wanted.
+
+    Raises:
+        ConfigError: grpcio is not installed.
+    """
+    config, http = home.config, home.config.http
+    if http is None or http.grpc_port is None:
+        return None
+    # Or gRPC logs each process that the device starts.
+    os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "False")
+    try:
+        from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: PLC0415 - takes 24 MB
+        from flockmq_agent.http.kserve.grpc_server import GrpcServer  # noqa: PLC0415 - as above
+    except ImportError as error:
+        raise ConfigError(
+            f"grpc_port in [http] needs gRPC, which is not installed ({error}); pip install 'flockmq[grpc]'"
+        ) from None
+    if is_loopback(http.host):
+        return GrpcServer(service, http.host, http.grpc_port, ProgramAccess(home.node))
+    assert home.tls is not None, "device.toml was checked"
+    assert config.tls is not None, "device.toml was checked"
+    access = MemberAccess(Path(config.tls.identity), home.tls.trust)
+    return GrpcServer(service, http.host, http.grpc_port, access)

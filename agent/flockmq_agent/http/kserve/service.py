@@ -1,0 +1,282 @@
+"""Answers requests of programs with the models of the fleet: on this device, or wherever the answer comes soonest.
+
+A program sees all models that this device or another one shares, in their current versions. Input and output are
+float32, whatever the model's file has. Models with several inputs or outputs, or others, only run on this device.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from flockmq.version import version
+from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.limits import DEADLINE_S, DEADLINE_S_MAX
+from flockmq_agent.http.kserve.tensors import FLOAT, datatype_of
+from flockmq_agent.inference.models.manifest import NOT_SHARED
+from flockmq_agent.inference.offload.published_models import PublishedModels
+from flockmq_agent.inference.offload.runner import Job
+from flockmq_agent.inference.offload.serving.served_model import Refusal
+from flockmq_agent.inference.offload.wire.tensors import Form, Packed
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.backend import Array
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.http.kserve.tensors import GivenTensor
+    from flockmq_agent.inference.models.manifest import Manifest, Tensor, TensorForm
+    from flockmq_agent.inference.offload.runner import Runner
+    from flockmq_agent.inference.offload.serving.served_model import ServedModel
+    from flockmq_agent.inference.offload.wire.messages import Failure, Step
+
+__all__ = ["EXTENSIONS", "Inferred", "OpenInference"]
+
+EXTENSIONS: Final = ("binary_tensor_data",)
+PLATFORM: Final = "flockmq"
+
+_REASONS: Final[dict[Failure, Reason]] = {
+    "unknown": Reason.BUSY,  # the fleet has the model, but no device runs it now
+    "busy": Reason.BUSY,
+    "late": Reason.LATE,
+    "invalid": Reason.INVALID,
+    "failed": Reason.FAILED,
+    "unreachable": Reason.BUSY,
+}
+
+PROGRAMS: Final = "/programs"
+"""Stands for all programs that ask over HTTP or gRPC; no device has such a name."""
+
+
+class Inferred(NamedTuple):
+    """An answer."""
+
+    model: str
+    version: str
+    outputs: Mapping[str, Array]
+    """By name."""
+    parameters: dict[str, str | float]
+    """Who answered, and how long each part took."""
+
+
+class OpenInference:
+    """The models that programs can use through this device.
+
+    Args:
+        here: This device.
+        runner: Runs requests.
+    """
+
+    def __init__(self, here: LocalDevice, runner: Runner) -> None:
+        self._node = here.node
+        self._runner = runner
+        self._published = PublishedModels(here)
+        self._release = version()
+        self.refused: Counter[Reason] = Counter()
+        """Requests without an answer, over HTTP and gRPC."""
+
+    def server(self) -> dict[str, Any]:
+        """Return the description of this server."""
+        return {
+            "name": self._node.device,
+            "version": self._release,
+            "extensions": list(EXTENSIONS),
+        }
+
+    def is_server_ready(self) -> bool:
+        """Return whether the models of this device can be used now; if it shares none, whether any other can."""
+        own = [served.model for served in self._runner.shared if not served.stage]
+        return all(map(self.is_ready, own)) if own else any(map(self.is_ready, self._published))
+
+    def is_ready(self, name: str, version: str = "") -> bool:
+        """Return whether a model can be used now."""
+        try:
+            self.describe(name, version)
+        except InferenceRefused:
+            return False
+        if not self._manifest(name, version).plain:
+            return self._here(name) is not None
+        served = self._runner.served(name, own=False)
+        return served is not None or bool(self._runner.ranked(name, 0))
+
+    def describe(self, name: str, version: str = "") -> dict[str, Any]:
+        """Return the description of a model.
+
+        Raises:
+            InferenceRefused: The fleet has no such model, or another version.
+        """
+        manifest = self._manifest(name, version)
+        inputs = [_described(tensor, "input") for tensor in manifest.inputs]
+        outputs = [_described(tensor, "output") for tensor in manifest.outputs]
+        if manifest.tensors is not None:
+            inputs, outputs = (
+                list(map(_described_form, tensors))
+                for tensors in (manifest.tensors.inputs, manifest.tensors.outputs)
+            )
+        return {
+            "name": name,
+            "versions": [manifest.version],
+            "platform": PLATFORM,
+            "inputs": inputs,
+            "outputs": outputs,
+        }
+
+    async def infer(
+        self,
+        name: str,
+        version: str,
+        inputs: Sequence[GivenTensor],
+        outputs: Sequence[str],
+        timeout_us: object,
+    ) -> Inferred:
+        """Run a model.
+
+        Args:
+            name: The model's name.
+            version: Its version; empty for the current one.
+            inputs: The inputs.
+            outputs: The names of the wanted outputs; empty for all.
+            timeout_us: How long the answer may take, as the client sent it.
+
+        Raises:
+            InferenceRefused: There is no answer.
+        """
+        manifest = self._manifest(name, version)
+        if manifest.tensors is not None:
+            return await self._infer_named(manifest, inputs, outputs, _within_s(timeout_us))
+        given = _only_input(manifest, inputs)
+        names = _tensor_names(manifest)
+        unknown = next((wanted for wanted in outputs if wanted not in names.values()), None)
+        if unknown is not None:
+            text = f"{name} has no output {unknown!r:.60}; its output is {_either(names.values())}"
+            raise InferenceRefused(Reason.INVALID, text)
+        output = outputs[0] if outputs else names[given.name]
+        form = Form.of(manifest.inputs[0])
+        packed = Packed(form, values=given.values())
+        now_s = time.monotonic()
+        job = Job(
+            packed, now_s + _within_s(timeout_us), now_s, model=name, own=False, caller=PROGRAMS
+        )
+        if version:  # otherwise any version answers, as devices change theirs one after the other
+            job = job._replace(stages=(manifest.variants[0].content.sha256,))
+        try:
+            result = await self._runner.run(job)
+            values = result.values(manifest.outputs[0].shape)
+        except Refusal as refusal:
+            raise InferenceRefused(_REASONS[refusal.failure], refusal.reason) from None
+        version = result.steps[-1].version
+        return Inferred(name, version, {output: values}, _parameters(result.steps, result.kind))
+
+    async def _infer_named(
+        self,
+        manifest: Manifest,
+        inputs: Sequence[GivenTensor],
+        outputs: Sequence[str],
+        within_s: float,
+    ) -> Inferred:
+        """Run a model that is not plain on this device. Raises InferenceRefused."""
+        assert manifest.tensors is not None
+        name, known = manifest.name, [each.name for each in manifest.tensors.outputs]
+        unknown = next((wanted for wanted in outputs if wanted not in known), None)
+        if unknown is not None:
+            text = f"{name} has no output {unknown!r:.60}; its outputs are {', '.join(known)}"
+            raise InferenceRefused(Reason.INVALID, text)
+        served = self._here(name)
+        if served is None:
+            text = (
+                f"{name} runs only where [share] names it, and not on this device now; {NOT_SHARED}"
+            )
+            raise InferenceRefused(Reason.BUSY, text)
+        given = {each.name: each.array() for each in inputs}
+        try:
+            result, step = await served.run_named(given, time.monotonic() + within_s)
+        except Refusal as refusal:
+            raise InferenceRefused(_REASONS[refusal.failure], refusal.reason) from None
+        wanted = {each: result.outputs[each] for each in outputs or known}
+        return Inferred(name, step.version, wanted, _parameters((step,), "full"))
+
+    def _here(self, name: str) -> ServedModel | None:
+        """Return a model that this device runs and shares, also if other devices cannot use it; None if it does not."""
+        served = self._runner.served(name)
+        return served if served is not None and served.shared and not served.stage else None
+
+    def _manifest(self, name: str, version: str) -> Manifest:
+        """Return the manifest of a model's current version.
+
+        Raises:
+            InferenceRefused: There is none, or it is of another version.
+        """
+        served = self._runner.served(name, own=False)
+        manifest = served.manifest if served is not None and not served.stage else None
+        manifest = manifest or self._published.manifest(name)
+        if manifest is None:
+            raise InferenceRefused(Reason.UNKNOWN, f"the fleet has no model {name!r:.40}")
+        if version and version != manifest.version:
+            text = f"{name} has the version {manifest.version}, not {version!r:.40}"
+            raise InferenceRefused(Reason.UNKNOWN, text)
+        return manifest
+
+
+def _only_input(manifest: Manifest, inputs: Sequence[GivenTensor]) -> GivenTensor:
+    """Return the input, checked against the model's.
+
+    Raises:
+        InferenceRefused: There is another number of them, or it has another name or shape.
+    """
+    wanted, names = manifest.inputs[0], _tensor_names(manifest)
+    name = _either(names)
+    if len(inputs) != 1:
+        text = f"{manifest.name} takes one input, {name}, not {len(inputs)}"
+        raise InferenceRefused(Reason.INVALID, text)
+    given = inputs[0]
+    if given.name not in names:
+        text = f"{manifest.name} has no input {given.name!r:.60}; its input is {name}"
+        raise InferenceRefused(Reason.INVALID, text)
+    if given.shape != wanted.shape:
+        text = f"input {given.name} has the shape {list(wanted.shape)}, not {list(given.shape)}"
+        raise InferenceRefused(Reason.INVALID, text)
+    return given
+
+
+def _tensor_names(manifest: Manifest) -> dict[str, str]:
+    """Return the names under which programs may send the input, and how each calls the output."""
+    usual = {_name(manifest.inputs[0], "input"): _name(manifest.outputs[0], "output")}
+    return usual | {taken: given for taken, given in manifest.tensor_names if taken not in usual}
+
+
+def _either(names: Iterable[str]) -> str:
+    return " or ".join(dict.fromkeys(names))
+
+
+def _within_s(timeout_us: object) -> float:
+    """Return how long an answer may take: what the client wants, or the usual time if that is no positive number."""
+    if not isinstance(timeout_us, int | float) or not timeout_us > 0:
+        return DEADLINE_S
+    return min(timeout_us, DEADLINE_S_MAX * 1e6) / 1e6
+
+
+def _described(tensor: Tensor, kind: str) -> dict[str, Any]:
+    return {"name": _name(tensor, kind), "datatype": FLOAT, "shape": list(tensor.shape)}
+
+
+def _described_form(tensor: TensorForm) -> dict[str, Any]:
+    """Describe an input or output that has a name. Open dimensions are -1."""
+    shape = [-1 if at in tensor.open else length for at, length in enumerate(tensor.shape)]
+    return {"name": tensor.name, "datatype": datatype_of(tensor.dtype), "shape": shape}
+
+
+def _name(tensor: Tensor, kind: str) -> str:
+    """Return a tensor's name; some files have none."""
+    return tensor.name or kind
+
+
+def _parameters(steps: Sequence[Step], kind: str) -> dict[str, str | float]:
+    """Return who answered."""
+    return {
+        "kind": kind,
+        "device": steps[-1].device,
+        "runtime": steps[-1].runtime,
+        "waited_ms": round(sum(step.waited_ms for step in steps), 3),
+        "ran_ms": round(sum(step.ran_ms for step in steps), 3),
+    }

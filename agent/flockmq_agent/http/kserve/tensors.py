@@ -1,0 +1,228 @@
+"""Tensors of the protocol: their types, and their data as bytes or as numbers in JSON.
+
+Most models take and return one float32 tensor. Other numbers are converted if float32 holds them exactly enough, so a
+client may send what it has: pixels as UINT8, or FP64. Large tensors must come as bytes (`NUMBERS_MAX`). Text is called
+`BYTES`, and must be UTF-8; as bytes, each text has its length before it.
+
+Source: the Open Inference Protocol's tensor data types, and Triton's binary tensor data extension.
+"""
+
+from __future__ import annotations
+
+import math
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.core.interfaces.backend import is_finite
+from flockmq_agent.http.kserve.errors import InferenceRefused, Reason
+from flockmq_agent.http.kserve.limits import NUMBER_CHARACTERS_MAX, NUMBERS_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    import numpy.typing as npt
+
+    from flockmq_agent.core.interfaces.backend import FloatArray
+
+__all__ = ["AS_BYTES", "DATATYPES", "FLOAT", "TEXT", "GivenTensor", "as_bytes", "datatype_of"]
+
+FLOAT: Final = "FP32"
+TEXT: Final = "BYTES"
+LENGTH_BYTES: Final = 4
+"""Before each text."""
+DATATYPES: Final[dict[str, np.dtype[Any]]] = {
+    "BOOL": np.dtype("|u1"),
+    "UINT8": np.dtype("|u1"),
+    "UINT16": np.dtype("<u2"),
+    "UINT32": np.dtype("<u4"),
+    "UINT64": np.dtype("<u8"),
+    "INT8": np.dtype("|i1"),
+    "INT16": np.dtype("<i2"),
+    "INT32": np.dtype("<i4"),
+    "INT64": np.dtype("<i8"),
+    "FP16": np.dtype("<f2"),
+    "FP32": np.dtype("<f4"),
+    "FP64": np.dtype("<f8"),
+}
+"""Name to numpy's type, little-endian."""
+
+AS_BYTES: Final = (
+    "send and ask for large tensors as bytes: binary_data_size and binary_data_output over HTTP, "
+    "raw_input_contents over gRPC"
+)
+"""What to do about a tensor that is too large as numbers."""
+
+
+def datatype_of(dtype: npt.DTypeLike) -> str:
+    """Return the protocol's name for a type; text is `BYTES`."""
+    kind = np.dtype(dtype)
+    if kind.kind == "U":
+        return TEXT
+    if kind.kind == "b":
+        return "BOOL"
+    return next(name for name, each in DATATYPES.items() if each == kind and name != "BOOL")
+
+
+def as_bytes(values: npt.NDArray[Any]) -> bytes:
+    """Return the data of an output."""
+    if values.dtype.kind == "U":
+        texts = [text.encode() for text in values.ravel().tolist()]
+        return b"".join(len(text).to_bytes(LENGTH_BYTES, "little") + text for text in texts)
+    return np.ascontiguousarray(values, values.dtype.newbyteorder("<")).tobytes()
+
+
+class GivenTensor(NamedTuple):
+    """An input, as a client sends it. Compare its name and shape with the model's before its values are read."""
+
+    name: str
+    datatype: str
+    shape: tuple[int, ...]
+    data: bytes | msgspec.Raw | Sequence[float] | Sequence[bytes]
+    """Bytes, or values: in JSON, flat or nested, or as a flat sequence."""
+
+    def values(self) -> FloatArray:
+        """Return the values as float32.
+
+        Raises:
+            InferenceRefused: The data does not fit type and shape, is text, or there is NaN or infinity in it.
+        """
+        if self.datatype == TEXT:
+            text = f"input {self.name} is {TEXT}, and the model takes numbers; send {FLOAT}"
+            raise InferenceRefused(Reason.INVALID, text)
+        floats = self.array()
+        if floats.dtype != np.float32:
+            with np.errstate(over="ignore"):
+                floats = floats.astype(np.float32)
+        if not is_finite(floats):
+            raise InferenceRefused(Reason.INVALID, f"input {self.name} contains NaN or infinity")
+        return floats
+
+    def array(self) -> npt.NDArray[Any]:
+        """Return the values as they were sent.
+
+        Raises:
+            InferenceRefused: The data does not fit type and shape.
+        """
+        if min(self.shape, default=0) < 0:
+            text = f"input {self.name} has the shape {list(self.shape)}; send lengths from 0 on"
+            raise InferenceRefused(Reason.INVALID, text)
+        if self.datatype == TEXT:
+            return np.array(self._texts(), object).reshape(self.shape)
+        kind = DATATYPES.get(self.datatype)
+        if kind is None:
+            known = ", ".join([*DATATYPES, TEXT])
+            text = f"input {self.name} has the type {self.datatype!r:.40}, which is not supported; use one of {known}"
+            raise InferenceRefused(Reason.INVALID, text)
+        data: Any = self.data
+        from_data = self._from_bytes if isinstance(data, bytes) else self._from_numbers
+        values = from_data(data, kind)
+        return values.reshape(self.shape)
+
+    def _texts(self) -> list[str]:
+        """Return texts as they were sent. Raises InferenceRefused."""
+        size = math.prod(self.shape)
+        if size > NUMBERS_MAX:
+            text = f"input {self.name} has {size} texts, and at most {NUMBERS_MAX} are read; send several requests"
+            raise InferenceRefused(Reason.INVALID, text)
+        try:
+            if isinstance(self.data, msgspec.Raw):
+                texts = _texts_of_json(self.data, len(self.shape))
+            else:
+                given: Any = self.data
+                parts = _divided(given) if isinstance(given, bytes) else given
+                texts = [bytes(part).decode() for part in parts]
+        except ValueError as error:  # those of msgspec and of UTF-8, too
+            text = f"input {self.name} is not an array of texts in UTF-8: {error}"
+            raise InferenceRefused(Reason.INVALID, text) from None
+        if len(texts) != size:
+            shape = list(self.shape)
+            text = f"input {self.name} has {len(texts)} texts, which do not fit its shape {shape}"
+            raise InferenceRefused(Reason.INVALID, text)
+        return texts
+
+    def _from_bytes(self, data: bytes, kind: np.dtype[Any]) -> npt.NDArray[Any]:
+        size_bytes = math.prod(self.shape) * kind.itemsize
+        if len(data) != size_bytes:
+            shape = list(self.shape)
+            text = f"input {self.name} has {len(data)} bytes, but {self.datatype} of shape {shape} has {size_bytes}"
+            raise InferenceRefused(Reason.INVALID, text)
+        return np.frombuffer(data, kind)
+
+    def _from_numbers(
+        self, data: msgspec.Raw | Sequence[float], kind: np.dtype[Any]
+    ) -> npt.NDArray[Any]:
+        size = math.prod(self.shape)
+        if size > NUMBERS_MAX:
+            text = f"input {self.name} has {size} values, and at most {NUMBERS_MAX} are read as numbers; {AS_BYTES}"
+            raise InferenceRefused(Reason.INVALID, text)
+        if isinstance(data, msgspec.Raw) and len(data) > NUMBER_CHARACTERS_MAX * (size + 1):
+            text = f"input {self.name} has {len(data)} characters for {size} values"
+            raise InferenceRefused(Reason.INVALID, text)
+        try:
+            numbers = msgspec.json.decode(data) if isinstance(data, msgspec.Raw) else data
+            values = np.asarray(numbers)
+            _check_numbers(values, kind)
+        except (ValueError, RecursionError) as error:
+            text = f"input {self.name} is not an array of {self.datatype}: {error}"
+            raise InferenceRefused(Reason.INVALID, text) from None
+        if values.ndim > 1 and _lengths(values.shape) != _lengths(self.shape):
+            text = (
+                f"input {self.name} has data of shape {list(values.shape)}, not {list(self.shape)}"
+            )
+            raise InferenceRefused(Reason.INVALID, text)
+        if values.size != size:
+            text = f"input {self.name} has {values.size} values, which do not fit its shape {list(self.shape)}"
+            raise InferenceRefused(Reason.INVALID, text)
+        return values
+
+
+def _divided(data: bytes) -> Iterator[bytes]:
+    """Yield texts, each of which follows its length. Raises ValueError."""
+    at = 0
+    while at < len(data):
+        begin = at + LENGTH_BYTES
+        at = begin + int.from_bytes(data[at:begin], "little")
+        if not begin <= at <= len(data):
+            raise ValueError(f"a text ends after byte {at}, and there are {len(data)}")
+        yield data[begin:at]
+
+
+def _texts_of_json(data: msgspec.Raw, dimensions: int) -> list[str]:
+    """Return the texts in a list, or in lists as deep as the shape. Raises ValueError."""
+    nested: Any = list[str]
+    try:
+        return msgspec.json.decode(data, type=list[str])
+    except msgspec.ValidationError:
+        if dimensions < 2:
+            raise
+    for _ in range(dimensions - 1):
+        nested = list[nested]
+    texts = msgspec.json.decode(data, type=nested)
+    for _ in range(dimensions - 1):
+        texts = list(chain.from_iterable(texts))
+    return texts  # type: ignore[no-any-return]  # its type depends on the shape
+
+
+def _lengths(shape: tuple[int, ...]) -> list[int]:
+    """Return a shape without the dimensions of length 1, which change no order."""
+    return [length for length in shape if length != 1]
+
+
+def _check_numbers(values: npt.NDArray[Any], kind: np.dtype[Any]) -> None:
+    """Check that values are numbers of a type.
+
+    Raises:
+        ValueError: They are not.
+    """
+    if values.ndim == 0 and values.item() is None:
+        raise ValueError("it has no data")
+    if values.dtype.kind not in "biuf":
+        raise ValueError("some values are no numbers, or too large")
+    if kind.kind == "f":
+        return
+    bounds = np.iinfo(kind)
+    if not ((values == np.trunc(values)) & (values >= bounds.min) & (values <= bounds.max)).all():
+        raise ValueError(f"some values are no integers from {bounds.min} to {bounds.max}")

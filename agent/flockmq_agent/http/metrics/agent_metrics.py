@@ -1,0 +1,127 @@
+"""The metrics of a device's agent: the fleet as it knows it, its sensor, model and HTTP server."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.core.reports.process_usage import rss_mb
+from flockmq_agent.http.metrics.families import count, counts, gauge, gauges
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from flockmq_agent.http.metrics.families import Families
+    from flockmq_agent.world.reducer import World
+
+__all__ = ["report_metrics", "world_metrics"]
+
+_SKIPPED: Final = ("superseded", "late", "stale", "failed")
+"""Why readings led to no decision, as `agent.infer.loop` counts them."""
+
+
+def world_metrics(world: World) -> Families:
+    """Return what a device knows of the fleet, and of itself."""
+    snapshot, counted = world.snapshot(), world.statistics()
+    alive = len(snapshot.alive(time.monotonic_ns()))
+    devices = {"alive": alive, "silent": len(snapshot.peers) - alive}
+    yield gauges("devices", "Other devices, alive or silent", "state", devices)
+    yield gauge("obstacles", "Objects that the device knows", len(snapshot.obstacles))
+    yield counts(
+        "world_messages",
+        "Messages that the world has read, by topic class and outcome",
+        "class outcome",
+        {
+            (name, outcome.value): n
+            for name, outcomes in counted.outcomes.items()
+            for outcome, n in outcomes.items()
+        },
+    )
+    heard = snapshot.resources.get(world.device)
+    own = heard.message if heard is not None else None
+    lag_s = own.loop_lag_ms / 1000 if own is not None else None
+    yield gauge("event_loop_lag_seconds", "How late the event loop's last timer was", lag_s)
+    celsius = own.temperature_c if own is not None else None
+    yield gauge("temperature_celsius", "The processor's temperature", celsius)
+
+
+def report_metrics(report: Mapping[str, Any]) -> Families:
+    """Return what stands in the device's report, and nowhere else."""
+    yield gauges(
+        "device_info",
+        "Always 1; the labels describe the device",
+        "device site",
+        {(report["device"], report["site"]): 1},
+    )
+    yield gauges(
+        "model_info",
+        "Always 1; the labels are the model's version and its state",
+        "model version state",
+        {key: 1 for name, model in report["models"].items() for key in _versions(name, model)},
+    )
+    yield gauges(
+        "forecast_error",
+        "Mean absolute error of the forecasts of a version since the device started",
+        "model version",
+        {
+            (name, version): error
+            for name, model in report["models"].items()
+            for version, error in model.get("errors", {}).items()
+        },
+    )
+    worker = report["worker"]
+    yield count("inferences", "Inferences of the model", worker.get("inferences"))
+    skipped = {name: worker[name] for name in _SKIPPED if name in worker}
+    yield counts("skipped_readings", "Readings without a result", "reason", skipped)
+    lost = worker.get("workers_lost")
+    yield count("lost_workers", "Model processes that crashed or hung", lost)
+    pid = worker.get("pid")
+    memory_bytes = rss_mb(pid) * 1e6 if pid else None
+    yield gauge("worker_resident_memory_bytes", "Memory of the model's process", memory_bytes)
+    together = report.get("together") or {"serves": {}}
+    yield counts(
+        "shared_inferences",
+        "Requests of others, by model and outcome",
+        "model outcome",
+        {
+            (model, outcome): n
+            for model, served in together["serves"].items()
+            for outcome, n in {"served": served["served"], **served["refused"]}.items()
+        },
+    )
+    yield from _sensor_metrics(report)
+    http = report["http"]
+    yield gauge("http_connections", "Open HTTP connections", http["connections"])
+    yield counts(
+        "http_refused_connections", "Closed or refused connections", "reason", http["refused"]
+    )
+    refused = http["refused_requests"]
+    yield counts("refused_requests", "Refused inference requests of programs", "reason", refused)
+
+
+def _sensor_metrics(report: Mapping[str, Any]) -> Families:
+    """Return the metrics of the sensors. Those with a name have it as a label."""
+    delivers = ("sensor_delivering", "1 if the sensor delivers")
+    counted = ("sensor_events", "What it has counted, by kind")
+    sensors = report.get("sensors")
+    if sensors is None:
+        sensor = report.get("sensor") or {"state": None, "counters": {}}
+        yield gauge(*delivers, sensor["state"] and sensor["state"] == "delivering")
+        yield counts(*counted, "event", sensor["counters"])
+        return
+    states = {name: sensor["state"] == "delivering" for name, sensor in sensors.items()}
+    yield gauges(*delivers, "sensor", states)
+    events = {
+        (name, event): n
+        for name, sensor in sensors.items()
+        for event, n in sensor["counters"].items()
+    }
+    yield counts(*counted, "sensor event", events)
+
+
+def _versions(name: str, model: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
+    """Yield name, version and state of the version that runs, and of the one that the last report is about."""
+    running, about = model["version"], model["about"]
+    if running is not None and running != about:
+        yield name, running, "active"
+    yield name, about or "", model["state"]

@@ -1,0 +1,77 @@
+"""`GET /metrics`: the device's statistics in the formats of Prometheus and OpenMetrics.
+
+Everything but the histograms is taken from statistics that exist anyway, when somebody asks.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from aiohttp import hdrs, web
+from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client.exposition import choose_encoder
+from prometheus_client.registry import Collector
+
+from flockmq_agent.http.metrics.agent_metrics import report_metrics, world_metrics
+from flockmq_agent.http.metrics.families import histograms
+from flockmq_agent.http.metrics.latencies import Latencies
+from flockmq_agent.http.metrics.node_metrics import identity_metrics, node_metrics
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+    from flockmq_agent.http.metrics.families import Families
+    from flockmq_agent.world.reducer import World
+    from flockmq_broker.base.values.histogram import Histogram
+    from flockmq_broker.node.node import Node
+
+__all__ = ["Metrics"]
+
+
+class Metrics(Collector):
+    """The metrics of one device.
+
+    Args:
+        node: The device's node.
+        world: The device's world.
+        report: Returns the device's report.
+        more: Return the metrics of other parts of the device.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        world: World,
+        report: Callable[[], dict[str, Any]],
+        *more: Callable[[], Families],
+    ) -> None:
+        self._node = node
+        self._world = world
+        self._report = report
+        self._more = (Latencies(node, world.site).collect, *more)
+        self._durations: dict[str, Histogram] = {}
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        """Add the route."""
+        self._durations = routes.durations
+        routes.add("GET", "/metrics", self._answer)
+
+    def collect(self) -> Families:
+        """Return all metrics but those of the process."""
+        yield from node_metrics(self._node.statistics())
+        yield from identity_metrics(self._node.admission.trust)
+        yield from world_metrics(self._world)
+        yield from report_metrics(self._report())
+        about = "From a request's headers to its answer, without live streams"
+        yield histograms("http_request_seconds", about, "route", self._durations)
+        for collect in self._more:
+            yield from collect()
+
+    async def _answer(self, request: web.Request) -> web.Response:
+        encode, content_type = choose_encoder(request.headers.get(hdrs.ACCEPT, ""))
+        text = encode(self._registry)
+        return web.Response(body=text, headers={hdrs.CONTENT_TYPE: content_type})

@@ -1,0 +1,67 @@
+"""Makes metrics of the prefix `flockmq_` from plain numbers.
+
+Every device exports every metric, some of them without a value, so that one page describes all devices. Metrics with
+several labels have tuples as keys.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from prometheus_client.core import Metric
+
+    from flockmq_broker.base.values.histogram import Histogram
+
+__all__ = ["Families", "count", "counts", "gauge", "gauges", "histograms"]
+
+Families: TypeAlias = "Iterable[Metric]"
+Key = TypeVar("Key", str, tuple[str, str], tuple[str, str, str])
+"""The values of a metric's labels."""
+_PREFIX: Final = "flockmq_"
+
+
+def gauge(name: str, about: str, value: float | None) -> Metric:
+    """Return a number that rises and falls; None: there is none now."""
+    return GaugeMetricFamily(_PREFIX + name, about, value=value)
+
+
+def count(name: str, about: str, value: float | None) -> Metric:
+    """Return a number that only rises; its name ends with `_total` when it is written. None: there is none."""
+    return CounterMetricFamily(_PREFIX + name, about, value=value)
+
+
+def gauges(name: str, about: str, labels: str, values: Mapping[Key, float]) -> Metric:
+    """Return numbers that rise and fall, by labels; these are separated by spaces."""
+    family = GaugeMetricFamily(_PREFIX + name, about, labels=labels.split())
+    _fill(family, values)
+    return family
+
+
+def counts(name: str, about: str, labels: str, values: Mapping[Key, float]) -> Metric:
+    """Return numbers that only rise, by labels."""
+    family = CounterMetricFamily(_PREFIX + name, about, labels=labels.split())
+    _fill(family, values)
+    return family
+
+
+def histograms(name: str, about: str, label: str, values: Mapping[str, Histogram]) -> Metric:
+    """Return histograms, by one label; with an empty label there is one, under any key."""
+    family = HistogramMetricFamily(_PREFIX + name, about, labels=label.split())
+    for key, value in values.items():
+        family.add_metric([key] if label else [], value.cumulated(), value.sum_s)
+    return family
+
+
+def _fill(family: GaugeMetricFamily | CounterMetricFamily, values: Mapping[Key, float]) -> None:
+    for key, value in values.items():
+        labels: str | tuple[str, ...] = key
+        family.add_metric([labels] if isinstance(labels, str) else labels, value)

@@ -1,0 +1,66 @@
+"""Histograms of what takes time on a device. They are filled by events, and exist only with an HTTP server."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_agent.http.metrics.families import histograms
+from flockmq_broker.base.values.histogram import Histogram
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from flockmq_agent.http.metrics.families import Families
+    from flockmq_broker.node.node import Delivered, Node
+
+__all__ = ["Latencies"]
+
+
+class _Inference(msgspec.Struct):
+    """The part of `agent.messages.Inference` that is counted."""
+
+    latency_ms: float
+
+
+class Latencies:
+    """The histograms of one device.
+
+    Args:
+        node: The device's node.
+        site: The device's site.
+    """
+
+    def __init__(self, node: Node, site: str) -> None:
+        self._device = node.device
+        topic = topic_names.inference_topic(site=site, device=node.device, name="x")
+        self._inferences = topic.removesuffix("x")
+        self._decode = msgspec.json.Decoder(_Inference).decode
+        self._decisions = Histogram()
+        self._waits = Histogram()
+        self._syncs = Histogram()
+        node.subscribe(self._on_messages)
+        node.watch_syncs(self._syncs.add)
+
+    def collect(self) -> Families:
+        """Return the histograms."""
+        for name, about, histogram in (
+            ("decision_seconds", "From a reading's capture to the result", self._decisions),
+            ("message_wait_seconds", "How long others' messages waited on devices", self._waits),
+            ("store_sync_seconds", "How long the disk took to sync", self._syncs),
+        ):
+            yield histograms(name, about, "", {"": histogram})
+
+    def _on_messages(self, batch: list[Delivered]) -> None:
+        """Count a batch, whose messages have one origin and time."""
+        first = batch[0]
+        if first.origin == self._device:
+            for message in batch:
+                if message.topic.startswith(self._inferences) and not message.rebuild:
+                    # A program here may publish anything.
+                    with suppress(ValueError, RecursionError):
+                        self._decisions.add(self._decode(message.payload).latency_ms / 1000)
+        elif first.made_ns and not first.rebuild:
+            self._waits.add(max(0, time.monotonic_ns() - first.made_ns) / 1e9)

@@ -1,0 +1,220 @@
+"""The fleet as records for the browser, and what has changed in it.
+
+The world's snapshot shares unchanged values with the one before, so changes are found by identity, in a microsecond for
+ten values. A record is only sent if it differs from the one that the page has.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+
+from flockmq_agent.core.interfaces.sensor import silent_sensors
+from flockmq_agent.http.page.limits import OBSTACLES_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from flockmq_agent.contract.messages import Inference, Link, Model, ModelStatus, Resources
+    from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
+
+__all__ = ["Changes", "FleetView"]
+
+KeyT = TypeVar("KeyT")
+ValueT = TypeVar("ValueT")
+Changes: TypeAlias = "dict[str, dict[str, Any]]"
+"""By section: records by key; None removes one."""
+
+CLOCK_OFF_MS: Final = 10_000
+"""A device's clock that differs by more from this device's is reported. Resources live for so long on their way."""
+
+
+class Section(Generic[KeyT, ValueT]):
+    """One map of the world as the page has it.
+
+    Args:
+        describe: Returns the key and the record of a value.
+        records_max: Further values are left out.
+    """
+
+    def __init__(
+        self,
+        describe: Callable[[KeyT, ValueT], tuple[str, Any]],
+        records_max: int | None = None,
+    ) -> None:
+        self._describe = describe
+        self._records_max = records_max
+        self._source: Mapping[KeyT, ValueT] = {}
+        self.records: dict[str, Any] = {}
+
+    @property
+    def left_out(self) -> int:
+        """How many values have no record, since there are too many."""
+        return len(self._source) - len(self.records)
+
+    def update(self, source: Mapping[KeyT, ValueT]) -> dict[str, Any]:
+        """Return the records that have changed."""
+        before, self._source = self._source, source
+        if source is before:
+            return {}
+        changed: dict[str, Any] = {}
+        records = self.records
+        for key in before.keys() - source.keys():
+            name, _ = self._describe(key, before[key])
+            if records.pop(name, None) is not None:
+                changed[name] = None
+        # Values that were left out have their turn when there is room again.
+        some_return = self._records_max is not None and len(records) < self._records_max < len(
+            before
+        )
+        for key, value in source.items():
+            if before.get(key) is value and not some_return:
+                continue
+            name, record = self._describe(key, value)
+            known = records.get(name)
+            is_full = known is None and len(records) == self._records_max
+            if known != record and not is_full:
+                records[name] = changed[name] = record
+        return changed
+
+
+class FleetView:
+    """What the pages of one device show of the fleet."""
+
+    def __init__(self) -> None:
+        self._states: dict[str, str] = {}
+        self._since: dict[str, int] = {}
+        """When a lost or stopped device was last heard, in monotonic milliseconds."""
+        self._clock_ms = 0.0
+        """The hybrid clock at monotonic time 0."""
+        self._sections: dict[str, Section[Any, Any]] = {
+            "resources": Section(self._resources),
+            "links": Section(_link),
+            "obstacles": Section(_obstacle, OBSTACLES_MAX),
+            "models": Section(_model),
+            "running": Section(_running),
+            "decisions": Section(_decision),
+            "readings": Section(_reading),
+            "measurements": Section(_reading),
+        }
+
+    @property
+    def obstacles_left_out(self) -> int:
+        """How many obstacles the page does not have."""
+        return self._sections["obstacles"].left_out
+
+    def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Changes:
+        """Return what has changed since the last call.
+
+        Args:
+            world: The world now.
+            now_ns: Monotonic time.
+            clock_ms: The hybrid clock, in milliseconds since 1970.
+        """
+        self._clock_ms = clock_ms - now_ns / 1e6
+        changed = self._update_states(world.states(now_ns))
+        changes: Changes = {"states": changed, "since": self._update_since(world, changed)}
+        sources: dict[str, Mapping[Any, Any]] = {
+            "resources": world.resources,
+            "links": world.links,
+            "obstacles": world.obstacles,
+            "models": world.models,
+            "running": world.model_status,
+            "decisions": world.inferences,
+            "readings": world.readings,
+            "measurements": world.measurements,
+        }
+        for name, source in sources.items():
+            changes[name] = self._sections[name].update(source)
+        return {name: changed for name, changed in changes.items() if changed}
+
+    def everything(self) -> Changes:
+        """Return all records."""
+        records = {name: section.records for name, section in self._sections.items()}
+        return {"states": self._states, "since": self._since, **records}
+
+    def _update_states(self, states: dict[str, str]) -> dict[str, str | None]:
+        before, self._states = self._states, states
+        if states == before:
+            return {}
+        changed: dict[str, str | None] = dict.fromkeys(before.keys() - states.keys())
+        return changed | {name: now for name, now in states.items() if before.get(name) != now}
+
+    def _update_since(
+        self, world: Snapshot, states: Mapping[str, str | None]
+    ) -> dict[str, int | None]:
+        """Return since when devices are gone whose states have changed."""
+        found: dict[str, int | None] = {}
+        for name, state in states.items():
+            peer, status = world.peers.get(name), world.status.get(name)
+            self._since.pop(name, None)
+            found[name] = None
+            if state not in {"lost", "stopped"}:
+                continue
+            if peer is not None:
+                found[name] = self._since[name] = peer.heard_ns // 1_000_000
+            elif status is not None:  # it was gone before this device started
+                found[name] = self._since[name] = status.at_ms - int(self._clock_ms)
+        return found
+
+    def _resources(self, device: str, heard: Heard[Resources]) -> tuple[str, Any]:
+        resources = heard.message
+        record: dict[str, Any] = {
+            "cpu": round(resources.cpu_percent),
+            "mb": round(resources.rss_mb),
+            "lag": round(resources.loop_lag_ms),
+            "release": resources.release,
+            "runtime": resources.runtime,
+        }
+        if resources.temperature_c is not None:
+            record["celsius"] = round(resources.temperature_c)
+        if resources.battery_percent is not None:
+            record["battery"] = round(resources.battery_percent)
+        if resources.accelerators:
+            record["accelerators"] = resources.accelerators
+        if resources.sensors:
+            record["sensors"] = resources.sensors
+        if silent := silent_sensors(resources.sensors):
+            record["silent"] = silent
+        if resources.serves:
+            record["serves"] = [offer.name for offer in resources.serves]
+        ahead_ms = resources.at_ms - self._clock_ms - heard.heard_ns / 1e6
+        if abs(ahead_ms) > CLOCK_OFF_MS:
+            record["ahead"] = round(ahead_ms / 1000)
+        return device, record
+
+
+def _link(key: tuple[str, str], heard: Heard[Link]) -> tuple[str, Any]:
+    link = heard.message
+    rtt_ms = None if link.rtt_ms is None else round(link.rtt_ms, 2)
+    return " ".join(key), [link.state == "up", rtt_ms]
+
+
+def _obstacle(key: tuple[str, str], seen: Seen) -> tuple[str, Any]:
+    event = seen.event
+    record = [event.kind, event.approach, round(event.distance_m, 1)]
+    if event.x_m is not None and event.y_m is not None:
+        record += [round(event.x_m, 1), round(event.y_m, 1), event.frame]
+    return " ".join(key), record
+
+
+def _model(name: str, model: Model) -> tuple[str, Any]:
+    return name, model.version
+
+
+def _running(key: tuple[str, str], status: ModelStatus) -> tuple[str, Any]:
+    return " ".join(key), [
+        status.state,
+        status.version,
+        status.running,
+        status.reason,
+        status.errors,
+    ]
+
+
+def _decision(key: tuple[str, str], heard: Heard[Inference]) -> tuple[str, Any]:
+    return " ".join(key), round(heard.message.latency_ms, 1)
+
+
+def _reading(key: tuple[str, str], heard: Heard[Any]) -> tuple[str, Any]:
+    del heard  # the page shows values among the topics
+    return " ".join(key), 1

@@ -1,0 +1,170 @@
+"""Serves pictures of cameras, to those who may see them.
+
+    GET  /pictures/{sensor}            the newest picture of a sensor of this device
+    GET  /pictures/{device}/{sensor}   the newest one that another device has published
+    GET  /pictures/{name}.jpg          a kept picture of an object
+    POST /page/pictures                which there are, for the page
+
+With `pictures = "device"` only programs on this machine get them. Whoever comes through a reverse proxy does not count
+as one. With "fleet", all who are let in get them.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import time
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from aiohttp import web
+
+from flockmq_agent.core.config.addresses import AddressInvalid, parse_address
+from flockmq_agent.core.interfaces.http_routes import RouteAccess
+from flockmq_agent.http.client import client_of
+from flockmq_agent.http.page.requests import check_reader
+from flockmq_agent.sensors.images.limits import HEARD_MAX, SENT_BYTES_MAX
+from flockmq_broker.topics import contract
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+    from flockmq_agent.sensors.images.part import DevicePictures
+    from flockmq_broker.node.node import Delivered, Node
+
+__all__ = ["PictureRoutes"]
+
+FORWARDED: Final = ("Forwarded", "X-Forwarded-For", "X-Real-IP", "Via")
+"""Headers that reverse proxies add."""
+_JPEG: Final = b"\xff\xd8"
+
+
+class _Heard(NamedTuple):
+    jpeg: bytes
+    heard_ns: int
+
+
+class PictureRoutes:
+    """The pictures that one device shows.
+
+    Args:
+        node: The device's node.
+        site: Its site.
+        own: The pictures of its own cameras; None: none may be shown.
+        proxy_names: Host names by which a reverse proxy serves the device.
+    """
+
+    def __init__(
+        self, node: Node, site: str, own: DevicePictures | None, proxy_names: Iterable[str] = ()
+    ) -> None:
+        self._device = node.device
+        self._site = site
+        self._own = own
+        self._proxy_names = {name.lower().rstrip(".") for name in proxy_names}
+        self._heard: dict[tuple[str, str], _Heard] = {}
+        """Newest pictures of other devices; the one that was replaced longest ago first."""
+        node.subscribe(self._on_messages)
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        """Add the routes."""
+        routes.add("GET", r"/pictures/{name:[^/]+\.jpg}", self._send_kept)
+        routes.add("GET", "/pictures/{sensor}", self._send_newest)
+        routes.add("GET", "/pictures/{device}/{sensor}", self._send_heard)
+        routes.add("POST", "/page/pictures", self._list, access=RouteAccess.READ)
+
+    async def _send_newest(self, request: web.Request) -> web.Response:
+        sensor = request.match_info["sensor"]
+        own = self._allowed(request, sensor)
+        jpeg = await own.newest(sensor)
+        if jpeg is None:
+            raise web.HTTPNotFound(text=f"{sensor} has no picture yet\n")
+        return _answer(jpeg)
+
+    async def _send_kept(self, request: web.Request) -> web.Response:
+        name = request.match_info["name"]
+        own = self._allowed(request, name.split("_")[1] if name.count("_") == 3 else "")
+        jpeg = await own.read(name)
+        if jpeg is None:
+            raise web.HTTPNotFound(text="this picture was deleted, or never existed\n")
+        return _answer(jpeg)
+
+    async def _send_heard(self, request: web.Request) -> web.Response:
+        check_reader(client_of(request))
+        device, sensor = request.match_info["device"], request.match_info["sensor"]
+        if device == self._device:
+            return await self._send_newest(request)
+        heard = self._heard.get((device, sensor))
+        if heard is None:
+            raise web.HTTPNotFound(
+                text=f'{device} has published no picture of {sensor}; it does with pictures = "fleet"\n'
+            )
+        return _answer(heard.jpeg)
+
+    async def _list(self, request: web.Request) -> web.Response:
+        """Return the cameras with a picture, and the kept pictures, that the reader may see."""
+        check_reader(client_of(request))
+        now_ns, own = time.monotonic_ns(), self._own
+        cameras: list[dict[str, Any]] = [
+            {"device": device, "sensor": sensor, "age": (now_ns - heard.heard_ns) // 1_000_000}
+            for (device, sensor), heard in self._heard.items()
+        ]
+        kept: list[dict[str, Any]] = []
+        if own is not None:
+            shown = [name for name in own.sensors if self._may_see(request, own, name)]
+            cameras += [{"device": self._device, "sensor": name, "age": 0} for name in shown]
+            kept = [each._asdict() for each in await own.kept() if each.sensor in shown]
+        cameras.sort(key=lambda camera: (camera["device"], camera["sensor"]))
+        return web.json_response({"cameras": cameras, "kept": kept})
+
+    def _allowed(self, request: web.Request, sensor: str) -> DevicePictures:
+        """Return this device's pictures if the client may see those of a sensor.
+
+        Raises:
+            web.HTTPException: It may not, or there are none.
+        """
+        check_reader(client_of(request))
+        if self._own is None or sensor not in self._own.sensors:
+            raise web.HTTPNotFound(
+                text='there are no such pictures; set pictures = "device" in [sensor] of a camera\n'
+            )
+        if not self._may_see(request, self._own, sensor):
+            raise web.HTTPForbidden(
+                text=f'pictures of {sensor} do not leave the device; its owner can set pictures = "fleet"\n'
+            )
+        return self._own
+
+    def _may_see(self, request: web.Request, own: DevicePictures, sensor: str) -> bool:
+        return own.sensors[sensor].access == "fleet" or self._is_here(request)
+
+    def _is_here(self, request: web.Request) -> bool:
+        """Return whether a request comes from a program or browser on this machine."""
+        try:
+            peer = ipaddress.ip_address((request.remote or "").partition("%")[0])
+            name = parse_address(request.host).host.lower().rstrip(".")
+        except (ValueError, AddressInvalid):
+            return False
+        is_forwarded = any(header in request.headers for header in FORWARDED)
+        mapped = getattr(peer, "ipv4_mapped", None) or peer
+        return mapped.is_loopback and not is_forwarded and name not in self._proxy_names
+
+    def _on_messages(self, batch: list[Delivered]) -> None:
+        for message in batch:
+            if "/picture/" not in message.topic or message.origin == self._device:
+                continue
+            if contract.classify(message.topic).name != "picture":
+                continue
+            ids, jpeg = contract.parse(message.topic), message.payload
+            if (
+                ids["site"] != self._site
+                or not jpeg.startswith(_JPEG)
+                or len(jpeg) > SENT_BYTES_MAX
+            ):
+                continue
+            key = ids["device"], ids["sensor"]
+            self._heard.pop(key, None)
+            self._heard[key] = _Heard(jpeg, time.monotonic_ns())
+            if len(self._heard) > HEARD_MAX:
+                del self._heard[next(iter(self._heard))]
+
+
+def _answer(jpeg: bytes) -> web.Response:
+    return web.Response(body=jpeg, content_type="image/jpeg")

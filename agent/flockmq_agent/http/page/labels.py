@@ -1,0 +1,58 @@
+"""What people have taught the device's model, for the live page.
+
+POST /page/labels   all labels, and the one of the newest result
+POST /page/teach    say what the last seconds showed, or forget a label; operators and programs of this device only
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from aiohttp import web
+
+from flockmq_agent.contract.errors import NotTaught
+from flockmq_agent.core.interfaces.http_routes import RouteAccess
+from flockmq_agent.http.bodies import body_of
+from flockmq_agent.http.client import client_of
+from flockmq_agent.http.page.requests import check_reader
+from flockmq_agent.inference.learning.requests import read_request
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+    from flockmq_agent.inference.learning.learner import Learner
+
+__all__ = ["LabelRoutes"]
+
+
+class LabelRoutes:
+    """The routes about labels.
+
+    Args:
+        learner: Learns them.
+    """
+
+    def __init__(self, learner: Learner) -> None:
+        self._learner = learner
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        """Add the routes."""
+        routes.add("POST", "/page/labels", self._list, access=RouteAccess.READ)
+        routes.add("POST", "/page/teach", self._teach)
+
+    async def _list(self, request: web.Request) -> web.Response:
+        check_reader(client_of(request))
+        return web.json_response(self._learner.report())
+
+    async def _teach(self, request: web.Request) -> web.Response:
+        client = client_of(request)
+        try:
+            asked = read_request(body_of(request))
+            if asked.forget:
+                done = await self._learner.forget(asked.label)
+            else:
+                done = await self._learner.teach(asked.label, asked.seconds, client.name)
+        except ValueError as error:
+            raise web.HTTPBadRequest(text=f"the request is malformed: {error}\n") from None
+        except NotTaught as error:
+            raise web.HTTPConflict(text=f"{error}\n") from None
+        return web.json_response(done._asdict())

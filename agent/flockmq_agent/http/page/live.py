@@ -1,0 +1,227 @@
+"""The live feed of one site: one WebSocket for each open page, all with the same frames.
+
+A frame is JSON and is encoded once, however many pages are open. It has what changed since the last one:
+
+    now       this device's monotonic time in milliseconds, which all times in frames refer to
+    fleet     by section: records by key, null for removed ones (`fleet_view.py`)
+    events, seconds, figures    what is new in the journal
+    more      how many obstacles were left out
+    silent    since when another site was not heard; 0: for longer than is known
+    full      true: forget what was before
+
+A page that reads too slowly gets no more changes, but a full frame when it has read what was sent. Without a page,
+nothing runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from aiohttp import WSMsgType, web
+
+from flockmq_agent.http.page.fleet_view import FleetView
+from flockmq_agent.http.page.limits import (
+    CPU_SHARE_MAX,
+    FRAMES_MAX,
+    PAGES_MAX,
+    PING_S,
+    UPDATE_S,
+    UPDATE_S_MAX,
+)
+from flockmq_agent.world.reducer import World
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.clock import wall_ms_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from flockmq_agent.fleet.history.recent_events import Journal
+    from flockmq_agent.fleet.sites.remote_site import OtherSite
+
+__all__ = ["Live"]
+
+_MESSAGE_BYTES_MAX: Final = 1_024
+"""Pages send nothing."""
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class _Page:
+    """What waits for one open page."""
+
+    def __init__(self, transport: asyncio.Transport | None) -> None:
+        self.transport = transport
+        self.frames: deque[bytes] = deque()
+        self.ready = asyncio.Event()
+        self.is_behind = True
+        """Whether it needs a full frame next."""
+
+    def add(self, frame: bytes) -> None:
+        if len(self.frames) >= FRAMES_MAX:
+            self.frames.clear()
+            self.is_behind = True
+        if not self.is_behind:
+            self.frames.append(frame)
+        self.ready.set()
+
+
+class Live:
+    """The live feed of one site.
+
+    Args:
+        world: The device's world, or what it is told of another site.
+        clock: Returns the hybrid clock.
+        journal: What happened.
+        on_watched: Is called with True when the first page opens, and with False after the last one.
+    """
+
+    def __init__(
+        self,
+        world: World | OtherSite,
+        clock: Callable[[], int],
+        journal: Journal,
+        on_watched: Callable[[bool], None],
+    ) -> None:
+        self._world = world
+        self._clock = clock
+        self._journal = journal
+        self._on_watched = on_watched
+        self._pages: dict[_Page, None] = {}
+        self._task: asyncio.Task[None] | None = None
+        self._view = FleetView()
+        self._full: bytes | None = None
+        """The last full frame; None after a change."""
+        self._event, self._second_ms = 0, 0
+        """The newest event and second in a frame."""
+        self._spent_s = 0.0
+        """Processor time since the last frame."""
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether a page is open."""
+        return bool(self._pages)
+
+    async def serve(self, request: web.Request) -> web.WebSocketResponse:
+        """Serve one page until it is closed."""
+        if len(self._pages) >= PAGES_MAX:
+            raise web.HTTPServiceUnavailable(text=f"{PAGES_MAX} pages are open already\n")
+        socket = web.WebSocketResponse(
+            compress=False, heartbeat=PING_S, max_msg_size=_MESSAGE_BYTES_MAX
+        )
+        await socket.prepare(request)
+        page = _Page(request.transport)
+        self._open(page)
+        sending = start_task(self._send(socket, page), "live page")
+        try:
+            async for _ in socket:  # answers pings, and ends with the connection
+                pass
+        finally:
+            sending.cancel()
+            self._close(page)
+        return socket
+
+    async def stop(self, app: web.Application) -> None:
+        """Disconnect all pages; they connect again when the device is back."""
+        del app
+        for page in list(self._pages):
+            if page.transport is not None:
+                page.transport.abort()
+
+    # Inside.
+
+    def _open(self, page: _Page) -> None:
+        if not self._pages:
+            self._on_watched(True)  # noqa: FBT003 - as the callbacks of the node
+            self._view = FleetView()
+            self._task = start_task(self._run(), "live pages")
+        self._pages[page] = None
+        self._update()  # for a full frame of now
+        page.ready.set()
+
+    def _close(self, page: _Page) -> None:
+        del self._pages[page]
+        if not self._pages and self._task is not None:
+            self._task.cancel()
+            self._full = None
+            self._on_watched(False)  # noqa: FBT003 - as above
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(min(max(UPDATE_S, self._spent_s / CPU_SHARE_MAX), UPDATE_S_MAX))
+            self._spent_s = -time.thread_time()
+            self._update()
+            self._spent_s += time.thread_time()
+
+    async def _send(self, socket: web.WebSocketResponse, page: _Page) -> None:
+        try:
+            while True:
+                await page.ready.wait()
+                page.ready.clear()
+                while page.is_behind or page.frames:
+                    began_s = time.thread_time()
+                    if page.is_behind:
+                        page.is_behind = False
+                        frame = self._full_frame()
+                    else:
+                        frame = page.frames.popleft()
+                    await socket.send_frame(frame, WSMsgType.TEXT)
+                    self._spent_s += time.thread_time() - began_s
+        except ConnectionError:
+            return  # `serve` ends as well
+
+    def _update(self) -> None:
+        """Send all pages what has changed."""
+        now_ns, journal = time.monotonic_ns(), self._journal
+        events = [event for event in journal.events if event.number > self._event]
+        seconds = [second for second in journal.seconds if second.at_ms > self._second_ms]
+        shown_ns, clock_ms = now_ns, wall_ms_of(self._clock())
+        if not isinstance(self._world, World):
+            shown_ns = self._world.shown_ns(now_ns)
+            clock_ms -= (now_ns - shown_ns) // 1_000_000
+        changes = self._view.update(self._world.snapshot(), shown_ns, clock_ms)
+        if not (events or seconds or changes):
+            return
+        self._full = None
+        self._event = events[-1].number if events else self._event
+        self._second_ms = seconds[-1].at_ms if seconds else self._second_ms
+        frame = self._frame(changes, events, seconds, now_ns)
+        for page in self._pages:
+            page.add(frame)
+
+    def _full_frame(self) -> bytes:
+        if self._full is None:
+            journal, now_ns = self._journal, time.monotonic_ns()
+            everything = self._view.everything()
+            self._full = self._frame(
+                everything, journal.events, journal.seconds, now_ns, is_full=True
+            )
+        return self._full
+
+    def _frame(
+        self,
+        fleet: dict[str, dict[str, Any]],
+        events: Iterable[tuple[Any, ...]],
+        seconds: Iterable[tuple[Any, ...]],
+        now_ns: int,
+        *,
+        is_full: bool = False,
+    ) -> bytes:
+        frame: dict[str, Any] = {"now": now_ns // 1_000_000, "fleet": fleet}
+        new_events, new_seconds = list(events), list(seconds)
+        if new_events:
+            frame["events"] = new_events
+        if new_seconds:
+            frame["seconds"] = new_seconds
+            frame["figures"] = self._journal.figures
+        if "obstacles" in fleet:
+            frame["more"] = self._view.obstacles_left_out
+        if not isinstance(self._world, World):
+            silent_ms = self._world.silent_since_ms(now_ns)
+            if silent_ms is not None:
+                frame["silent"] = silent_ms
+        if is_full:
+            frame["full"] = True
+        return _encode(frame)

@@ -1,0 +1,162 @@
+"""The pages of other sites, as this device is told of them.
+
+`?site=north` in a page's address means another site. This device asks for everything of that site as long as such a
+page is open. What it has heard is kept, and shown as old when the page is opened again, until the site answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from aiohttp import web
+
+from flockmq_agent.core.problems.fleet_problems import fleet_problems
+from flockmq_agent.core.problems.problem_list import ProblemList
+from flockmq_agent.fleet.history.fleet_statistics import second_of
+from flockmq_agent.fleet.history.recent_events import Journal
+from flockmq_agent.fleet.sites.remote_site import OtherSite
+from flockmq_agent.http.page.limits import SITES_MAX
+from flockmq_agent.http.page.live import Live
+from flockmq_agent.http.page.queries import Answers
+from flockmq_agent.http.page.topics import Topics
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.fleet.sites.part import DeviceSites
+
+__all__ = ["OtherPage", "OtherSites"]
+
+LOOK_S: Final = 1.0
+"""How often events are looked for, as on a device's own page."""
+
+
+class OtherPage:
+    """What all pages of one other site share.
+
+    Args:
+        name: The site.
+        sites: Asks other sites.
+        clock: Returns the hybrid clock.
+    """
+
+    def __init__(self, name: str, sites: DeviceSites, clock: Callable[[], int]) -> None:
+        self.name = name
+        self._sites = sites
+        self._site = OtherSite(name, sites.current, time.monotonic_ns, clock)
+        self._journal = Journal()
+        self._problems = ProblemList()
+        self._is_silent = False
+        self._looking: asyncio.Task[None] | None = None
+        """Runs while a page is open."""
+        self.answers = Answers(self._site.snapshot, Topics(self._site))
+        self.live = Live(self._site, clock, self._journal, self._watch)
+
+    def _watch(self, watched: bool) -> None:  # noqa: FBT001 - a callback
+        self.answers.watch(watched)
+        if watched:
+            self._site.begin()
+            self._sites.watch(self.name, self._site.receive)
+            self._looking = start_task(self._look_forever(), f"page of {self.name}")
+        else:
+            self._sites.unwatch(self.name)
+            if self._looking is not None:
+                self._looking.cancel()
+
+    async def _look_forever(self) -> None:
+        while True:
+            self._look(time.monotonic_ns())
+            await asyncio.sleep(LOOK_S)
+
+    def _look(self, now_ns: int) -> None:
+        """Note what has happened at the site, as its own devices do."""
+        site, journal = self._site, self._journal
+        site.expire(now_ns)
+        was_silent, self._is_silent = self._is_silent, site.silent_since_ms(now_ns) is not None
+        if self._is_silent and not was_silent:
+            journal.add("device", "bad", f"{self.name} is lost")
+        elif was_silent and not self._is_silent:
+            journal.add("device", "good", f"{self.name} is back")
+        if not site.is_complete(now_ns):
+            journal.seconds.append(second_of(now_ns // 1_000_000, (), ()))
+            journal.figures = {"rate": 0, "links": {}}
+            return
+        world = site.snapshot()
+        links = [
+            {
+                "name": " ".join(ends),
+                "established": heard.message.state == "up",
+                "rtt_ms": heard.message.rtt_ms,
+                "queued_bundles": 0,
+                "dropped": 0,
+            }
+            for ends, heard in world.links.items()
+        ]
+        found = self._problems.look(fleet_problems(world, now_ns), now_ns / 1e9)
+        report: dict[str, Any] = {
+            "problems": msgspec.to_builtins(found),
+            "counters": {"delivered": site.received},
+            "last_problem": "",
+            "links": links,
+        }
+        journal.look(world, report)
+        journal.figures["links"] = {}  # the page expects those of the device that serves it
+
+
+class OtherSites:
+    """The pages of all other sites on one device.
+
+    Args:
+        own: The device's site.
+        sites: Asks other sites; None: only the own one can be shown.
+        clock: Returns the hybrid clock.
+    """
+
+    def __init__(self, own: str, sites: DeviceSites | None, clock: Callable[[], int]) -> None:
+        self._own = own
+        self._sites = sites
+        self._clock = clock
+        self._pages: dict[str, OtherPage] = {}
+        """The one that was asked for longest ago first."""
+
+    def find(self, request: web.Request) -> OtherPage | None:
+        """Return what knows the site that a request is about; None: it is the own one.
+
+        Raises:
+            web.HTTPException: There is no such site, or too many are shown already.
+        """
+        name = request.query.get("site", self._own)
+        if name == self._own:
+            return None
+        if self._sites is None or not is_id(name):
+            raise web.HTTPNotFound(
+                text=f"{name[:32]!r} is no site; names have 1 to 32 of a-z, 0-9 and -\n"
+            )
+        page = self._pages.pop(name, None)
+        if page is None:
+            self._make_room()
+            page = OtherPage(name, self._sites, self._clock)
+        self._pages[name] = page
+        return page
+
+    async def stop(self, app: web.Application) -> None:
+        """Disconnect all pages."""
+        for page in self._pages.values():
+            await page.live.stop(app)
+
+    def _make_room(self) -> None:
+        """Forget the site that nobody has looked at for longest, if there are too many."""
+        if len(self._pages) < SITES_MAX:
+            return
+        for name, page in self._pages.items():
+            if not page.live.is_watched:
+                del self._pages[name]
+                return
+        raise web.HTTPServiceUnavailable(
+            text=f"this device shows {SITES_MAX} other sites already; close the page of one\n"
+        )

@@ -1,0 +1,246 @@
+"""Answers what the browser asks about topics and readings, and does what operators ask for.
+
+    POST /page/topics   topics below a level, or found by a text
+    POST /page/value    the newest value of a topic
+    POST /page/readings values in the readings of all devices
+    POST /page/clients  the MQTT clients of this device
+    POST /page/backlogs who waits for messages, and who has lost some
+    POST /page/history  some of these values over time, with `[history]`
+    POST /page/publish  publish a message, where the client may do so over MQTT
+    POST /page/rollback publish the previous version of a model; operators only, and with an operator's identity here
+    POST /page/drill    what a demo offers: kill a device, cut the network, roll a model back; operators only
+
+A request has a JSON object as its body, since a topic may be longer than a URL. The first three may ask about another
+site: `?site=north`. On failure: an error status, with the reason for people as text.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, TypeVar
+
+import msgspec
+from aiohttp import web
+
+from flockmq_agent.core.interfaces.http_routes import RouteAccess
+from flockmq_agent.fleet.history.limits import MINUTES_MAX, PATHS_MAX, POINTS_MAX
+from flockmq_agent.http.bodies import body_of
+from flockmq_agent.http.client import HttpClient, client_of
+from flockmq_agent.http.page.limits import PUBLISH_BYTES_MAX
+from flockmq_agent.http.page.queries import AskTopics, AskValue
+from flockmq_agent.http.page.readings import AskReadings
+from flockmq_broker.base.errors import NotBelieved, Refused, StoreFailed
+from flockmq_broker.topics.topic_names import TopicError, check_topic_name
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+    from flockmq_agent.core.parts.base import Drills
+    from flockmq_agent.fleet.history.recent_events import Journal
+    from flockmq_agent.fleet.history.recorder import Recorder
+    from flockmq_agent.http.page.queries import Answers
+    from flockmq_agent.http.page.remote_sites import OtherSites
+    from flockmq_agent.http.page.rollbacks import Rollbacks
+    from flockmq_broker.node.node import Node
+
+__all__ = ["Requests", "check_reader"]
+
+QuestionT = TypeVar("QuestionT")
+
+
+class _AskHistory(msgspec.Struct):
+    """A question about values over time."""
+
+    paths: Annotated[tuple[str, ...], msgspec.Meta(max_length=PATHS_MAX)]
+    """Such as `sensor/pump/motor/rms`."""
+    minutes: Annotated[int, msgspec.Meta(ge=1, le=MINUTES_MAX)] = 24 * 60
+    """How far to look back."""
+    points: Annotated[int, msgspec.Meta(ge=1, le=POINTS_MAX)] = 24
+
+
+class _Publish(msgspec.Struct):
+    """A message to publish."""
+
+    topic: str
+    payload: str = ""
+    qos: int = 1
+    retained: bool = False
+
+
+class _Rollback(msgspec.Struct):
+    """A model to roll back."""
+
+    model: str
+    version: str
+    """The current version, as the page shows it."""
+
+
+class _Drill(msgspec.Struct):
+    """Something that a demo does on request."""
+
+    drill: str
+    subject: str = ""
+    """The device or model that it is about."""
+
+
+class Requests:
+    """The requests of all pages of one device.
+
+    Args:
+        node: The device's node.
+        answers: Answers questions about the device's own site.
+        others: Knows other sites.
+        journal: Notes what operators do.
+        drills: What operators may ask for.
+        rollbacks: Rolls models back; None: this device has no operator's identity.
+        recorder: The history of readings; None without `[history]`.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        answers: Answers,
+        others: OtherSites,
+        journal: Journal,
+        drills: Drills,
+        rollbacks: Rollbacks | None = None,
+        recorder: Recorder | None = None,
+    ) -> None:
+        self._node = node
+        self._answers = answers
+        self._others = others
+        self._journal = journal
+        self._drills = drills
+        self._rollbacks = rollbacks
+        self._recorder = recorder
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        """Add the routes."""
+        routes.add("POST", "/page/topics", self._list_topics, access=RouteAccess.READ)
+        routes.add("POST", "/page/value", self._show_value, access=RouteAccess.READ)
+        routes.add("POST", "/page/readings", self._list_readings, access=RouteAccess.READ)
+        routes.add("POST", "/page/backlogs", self._list_backlogs, access=RouteAccess.READ)
+        routes.add("POST", "/page/clients", self._list_clients, access=RouteAccess.READ)
+        routes.add("POST", "/page/history", self._show_history, access=RouteAccess.READ)
+        routes.add(
+            "POST",
+            "/page/publish",
+            self._publish,
+            access=RouteAccess.PUBLISH,
+            body_bytes_max=PUBLISH_BYTES_MAX,
+        )
+        routes.add("POST", "/page/rollback", self._roll_back)
+        routes.add("POST", "/page/drill", self._drill)
+
+    async def _list_topics(self, request: web.Request) -> web.Response:
+        return await self._answer(request, AskTopics)
+
+    async def _list_readings(self, request: web.Request) -> web.Response:
+        return await self._answer(request, AskReadings)
+
+    async def _answer(
+        self, request: web.Request, kind: type[AskTopics | AskReadings]
+    ) -> web.Response:
+        answers, ask = self._question(request, kind)
+        try:
+            return _json(await answers.answer(ask))
+        except TopicError as error:
+            raise web.HTTPBadRequest(text=f"{error}\n") from None
+
+    async def _show_value(self, request: web.Request) -> web.Response:
+        answers, ask = self._question(request, AskValue)
+        return _json(answers.value(ask))
+
+    async def _list_backlogs(self, request: web.Request) -> web.Response:
+        check_reader(client_of(request))
+        return _json(msgspec.json.encode(self._node.clients.statistics().log))
+
+    async def _list_clients(self, request: web.Request) -> web.Response:
+        check_reader(client_of(request))
+        return _json(msgspec.json.encode([row._asdict() for row in self._node.list_clients()]))
+
+    async def _show_history(self, request: web.Request) -> web.Response:
+        answers, ask = self._question(request, _AskHistory)
+        if answers is not self._answers:
+            raise web.HTTPNotFound(text="only devices of that site record its readings\n")
+        if self._recorder is None:
+            raise web.HTTPNotFound(text="nothing is recorded; add [history] to device.toml\n")
+        found = await self._recorder.read(ask.paths, ask.minutes, ask.points)
+        return _json(msgspec.json.encode(found))
+
+    def _question(self, request: web.Request, kind: type[QuestionT]) -> tuple[Answers, QuestionT]:
+        """Decode a question about a site, of which topics are only known while a page is open."""
+        check_reader(client_of(request))
+        other = self._others.find(request)
+        answers = self._answers if other is None else other.answers
+        if not answers.is_watched:
+            raise web.HTTPConflict(text="open the page first\n")
+        return answers, _read(request, kind)
+
+    async def _publish(self, request: web.Request) -> web.Response:
+        client, ask = client_of(request), _read(request, _Publish)
+        try:
+            check_topic_name(ask.topic, deletes=ask.retained and not ask.payload)
+            if not client.may_publish(ask.topic):
+                raise web.HTTPForbidden(text=f"{client.name} may not publish on {ask.topic}\n")
+            await self._node.publish(ask.topic, ask.payload, qos=ask.qos, retained=ask.retained)
+        except NotBelieved as error:
+            raise web.HTTPForbidden(text=f"{error}\n") from None
+        except ValueError as error:
+            raise web.HTTPBadRequest(text=f"{error}\n") from None
+        except (Refused, StoreFailed) as error:
+            raise web.HTTPServiceUnavailable(text=f"{error}\n") from None
+        self._note(client, f"published on {ask.topic[:200]}")
+        return web.Response(status=204)
+
+    async def _roll_back(self, request: web.Request) -> web.Response:
+        client, ask = client_of(request), _read(request, _Rollback)
+        check_reader(client)
+        if self._rollbacks is None:
+            raise web.HTTPNotFound(text="no operator's key is here; use `flockmq model rollback`\n")
+        outcome = await self._rollbacks.run(_described(client), ask.model, ask.version)
+        if not outcome.succeeded:
+            raise web.HTTPConflict(text=f"{outcome.text}\n")
+        return _json(msgspec.json.encode(outcome.text))
+
+    async def _drill(self, request: web.Request) -> web.Response:
+        client, ask = client_of(request), _read(request, _Drill)
+        if ask.drill not in self._drills:
+            raise web.HTTPNotFound(text="only devices of a demo do this\n")
+        self._drills[ask.drill](ask.subject)
+        self._note(client, f"asked the demo to {ask.drill} {ask.subject[:32]}".strip())
+        return web.Response(status=204)
+
+    def _note(self, client: HttpClient, what: str) -> None:
+        self._journal.add("act", "note", f"{_described(client)} {what}")
+
+
+def _described(client: HttpClient) -> str:
+    """Return who has sent a request, for the events."""
+    return client.admitted.described("somebody on this device")
+
+
+def check_reader(client: HttpClient) -> None:
+    """Check that a client may read all topics.
+
+    Raises:
+        web.HTTPForbidden: It may not.
+    """
+    if not client.may_subscribe:
+        raise web.HTTPForbidden(
+            text="plugins of this device decide who may read which topic, and the page shows all; use MQTT\n"
+        )
+
+
+def _read(request: web.Request, kind: type[QuestionT]) -> QuestionT:
+    """Decode the body of a request.
+
+    Raises:
+        web.HTTPBadRequest: It is malformed.
+    """
+    try:
+        return msgspec.json.decode(body_of(request), type=kind)
+    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
+        raise web.HTTPBadRequest(text=f"the request is malformed: {error}\n") from None
+
+
+def _json(body: bytes) -> web.Response:
+    return web.Response(body=body, content_type="application/json")

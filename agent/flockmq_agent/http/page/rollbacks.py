@@ -1,0 +1,110 @@
+"""Rolls models back from the page of a device that has an operator's identity (`operator` in `[http]`).
+
+Decides: one rollback runs at a time, and only if the version that the page has shown is still the current one.
+Otherwise two clicks would bring the bad version back. On failure: one line for the page and for its events. A rollback
+continues if the browser disconnects. If the device stops, the version is published as a whole or not at all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.inference.models.publishing.node_access import NodeAccess
+from flockmq_agent.inference.models.publishing.rollback import prepare_rollback
+from flockmq_broker.base.errors import FlockmqError
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+    from flockmq_agent.fleet.history.recent_events import Journal
+    from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
+    from flockmq_broker.node.node import Node
+
+__all__ = ["Outcome", "Rollbacks"]
+
+STOPPED: Final = "the device stops, and nothing was published"
+
+
+class Outcome(NamedTuple):
+    """How a rollback has ended."""
+
+    succeeded: bool
+    text: str
+    """One line for people."""
+
+
+class Rollbacks:
+    """The rollbacks of one device.
+
+    Args:
+        node: The device's node.
+        operator: The operator who signs.
+        journal: Notes how each rollback has ended.
+    """
+
+    def __init__(self, node: Node, operator: OperatorIdentity, journal: Journal) -> None:
+        self._operator = operator
+        self._journal = journal
+        self._access = NodeAccess(node, operator.folder)
+        self._task: asyncio.Task[Outcome] | None = None
+        self._is_stopped = False
+
+    async def run(self, who: str, model: str, replaces: str) -> Outcome:
+        """Publish the previous version of a model.
+
+        Args:
+            who: Who asks for it, for the events.
+            model: The model.
+            replaces: The version that the page has shown as the current one.
+        """
+        problem = ""
+        if self._is_stopped:
+            problem = STOPPED
+        elif self._task is not None and not self._task.done():
+            problem = "another rollback is running; wait for its end"
+        if problem:
+            return self._note(who, model, Outcome(succeeded=False, text=problem))
+        self._task = asyncio.create_task(self._run(who, model, replaces))
+        return await asyncio.shield(self._task)
+
+    async def stop(self, app: web.Application) -> None:
+        """Stop a rollback that has not begun to publish, and wait for the end of any other."""
+        del app
+        self._is_stopped = True
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _run(self, who: str, model: str, replaces: str) -> Outcome:
+        try:
+            outcome = Outcome(succeeded=True, text=await self._roll_back(model, replaces))
+        except asyncio.CancelledError:
+            outcome = Outcome(succeeded=False, text=STOPPED)
+        except (FlockmqError, OSError) as error:
+            outcome = Outcome(succeeded=False, text=str(error))
+        return self._note(who, model, outcome)
+
+    async def _roll_back(self, model: str, replaces: str) -> str:
+        if not is_id(model):
+            raise ModelMissing(f"{model[:32]!r} is not the name of a model")
+        await asyncio.to_thread(self._operator.check)
+        prepared = await prepare_rollback(
+            model, self._access, self._operator.folder, replaces=replaces
+        )
+        publishing = asyncio.create_task(prepared.publish())
+        try:
+            _, lines = await asyncio.shield(publishing)
+        except asyncio.CancelledError:
+            _, lines = await publishing
+        return "; ".join(lines)
+
+    def _note(self, who: str, model: str, outcome: Outcome) -> Outcome:
+        what = f"{model[:32]} back: {outcome.text}"
+        if outcome.succeeded:
+            self._journal.add("act", "note", f"{who} rolled {what}")
+        else:
+            self._journal.add("act", "bad", f"{who} tried to roll {what}")
+        return outcome

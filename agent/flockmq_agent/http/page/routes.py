@@ -1,0 +1,146 @@
+"""Adds the live page to the device's HTTP server.
+
+    GET  /              the page, with its other files below /page/ (`files.py`)
+    POST /page/enter    who the reader is, and a ticket for the live feed
+    GET  /page/live     the live feed (`live.py`), for a ticket
+    POST /page/...      questions about topics, and what operators may do (`requests.py`)
+
+With `?site=north` they are about another site (`remote_sites.py`).
+
+Apple's browsers send no password when they open a WebSocket, hence the ticket.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from typing import TYPE_CHECKING, NamedTuple
+
+from aiohttp import web
+
+from flockmq_agent.core.interfaces.http_routes import RouteAccess
+from flockmq_agent.http.client import HttpClient, client_of
+from flockmq_agent.http.connections import HttpConnection
+from flockmq_agent.http.page.files import PageFiles
+from flockmq_agent.http.page.limits import TICKET_S, TICKETS_MAX
+from flockmq_agent.http.page.live import Live
+from flockmq_agent.http.page.queries import Answers
+from flockmq_agent.http.page.remote_sites import OtherSites
+from flockmq_agent.http.page.requests import Requests, check_reader
+from flockmq_agent.http.page.topics import Topics
+from flockmq_broker.security.acl.rights import Right
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+    from flockmq_agent.core.parts.base import Drills
+    from flockmq_agent.fleet.history.recent_events import Journal
+    from flockmq_agent.fleet.history.recorder import Recorder
+    from flockmq_agent.fleet.sites.part import DeviceSites
+    from flockmq_agent.http.page.rollbacks import Rollbacks
+    from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
+    from flockmq_agent.world.reducer import World
+    from flockmq_broker.node.node import Node
+
+__all__ = ["Page"]
+
+
+class _Ticket(NamedTuple):
+    client: HttpClient
+    until_s: float
+    live: Live
+
+
+class Page:
+    """The live page of one device.
+
+    Args:
+        node: The device's node.
+        world: The device's world.
+        journal: What happened lately.
+        recorder: The history of readings; None without `[history]`.
+        drills: What operators may ask for.
+        operator: Signs when models are rolled back on the page; None: that is not possible.
+        sites: Asks other sites; None: the page shows the own one only.
+        learns: Whether people can teach the device labels.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        world: World,
+        journal: Journal,
+        recorder: Recorder | None = None,
+        drills: Drills | None = None,
+        operator: OperatorIdentity | None = None,
+        sites: DeviceSites | None = None,
+        *,
+        learns: bool = False,
+    ) -> None:
+        self._node = node
+        self._world = world
+        self._learns = learns
+        self._drills = tuple(drills or ())
+        self.journal = journal
+        self._rollbacks: Rollbacks | None = None
+        if operator is not None:
+            from flockmq_agent.http.page.rollbacks import Rollbacks  # noqa: PLC0415 - few devices need it
+
+            self._rollbacks = Rollbacks(node, operator, self.journal)
+        self._records = recorder is not None
+        recorded = tuple if recorder is None else recorder.paths
+        answers = Answers(world.snapshot, Topics(node), recorded, node.writers_of)
+        self._others = OtherSites(world.site, sites, node.clock)
+        self._requests = Requests(
+            node, answers, self._others, self.journal, drills or {}, self._rollbacks, recorder
+        )
+        self._live = Live(world, node.clock, self.journal, answers.watch)
+        self._tickets: dict[str, _Ticket] = {}
+
+    def add_to(self, routes: HttpRoutes) -> None:
+        """Add the routes."""
+        PageFiles().add_to(routes)
+        routes.add("POST", "/page/enter", self._enter, access=RouteAccess.READ)
+        routes.add("GET", "/page/live", self._serve_live, access=RouteAccess.ANYONE)
+        routes.app.on_shutdown.append(self._live.stop)
+        routes.app.on_shutdown.append(self._others.stop)
+        if self._rollbacks is not None:
+            routes.app.on_shutdown.append(self._rollbacks.stop)
+        self._requests.add_to(routes)
+
+    async def _enter(self, request: web.Request) -> web.Response:
+        client = client_of(request)
+        check_reader(client)
+        other = self._others.find(request)
+        now_s = time.monotonic()
+        for key in [key for key, ticket in self._tickets.items() if ticket.until_s < now_s]:
+            del self._tickets[key]
+        if len(self._tickets) >= TICKETS_MAX:
+            raise web.HTTPServiceUnavailable(text="too many pages are being opened; try again\n")
+        key = secrets.token_urlsafe()
+        live = self._live if other is None else other.live
+        self._tickets[key] = _Ticket(client, now_s + TICKET_S, live)
+        may_act = client.has(Right.MANAGE) and other is None
+        return web.json_response(
+            {
+                "ticket": key,
+                "device": self._node.device,
+                "site": self._world.site,
+                "other": None if other is None else other.name,
+                "reader": client.name,
+                "acts": may_act,
+                "secured": client.secured,
+                "records": self._records and other is None,
+                "learns": self._learns and other is None,
+                "drills": self._drills if may_act else (),
+                "signs": may_act and self._rollbacks is not None,
+            }
+        )
+
+    async def _serve_live(self, request: web.Request) -> web.StreamResponse:
+        ticket = self._tickets.pop(request.query.get("ticket", ""), None)
+        if ticket is None or ticket.until_s < time.monotonic():
+            raise web.HTTPForbidden(text="the page needs a new ticket\n")
+        connection = request.protocol
+        assert isinstance(connection, HttpConnection)
+        connection.client = ticket.client  # it is disconnected when it may no longer read
+        return await ticket.live.serve(request)

@@ -1,0 +1,272 @@
+"""A searchable tree of the topics that the device knows, with their newest values.
+
+Retained values are there at once. Others appear as they arrive, and only while a page is open. The topics are one
+sorted list, so that those below a level are a range of it, and their number is known without counting.
+
+Theory of operation: `_retained` and `_passing` have the values, `_sorted` the topics of both. What was added or removed
+since the last question is merged then.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from bisect import bisect_left
+from codecs import getincrementaldecoder
+from os.path import commonprefix
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from flockmq_agent.http.page.limits import (
+    PREVIEW_BYTES,
+    SEARCH_STEP,
+    VALUE_BYTES,
+    VALUE_OVERHEAD_BYTES,
+    VALUE_S,
+    VALUES_BYTES_MAX,
+)
+from flockmq_broker.topics.contract import classify
+from flockmq_broker.topics.topic_names import topic_matcher
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.fleet.sites.remote_site import OtherSite
+    from flockmq_broker.node.node import Delivered, Node
+
+__all__ = ["Topics"]
+
+_AFTER_SLASH: Final = chr(ord("/") + 1)
+_OBSTACLE: Final = "/obstacle/"
+_LAST: Final = chr(0x10FFFF)
+_utf8: Final = getincrementaldecoder("utf-8")
+
+
+class _Value(NamedTuple):
+    """The newest value of a topic."""
+
+    payload: bytes
+    origin: str
+    """The device that published it; empty: unknown, since it was retained before."""
+    heard_ns: int
+    """When it arrived; 0: before the page was opened."""
+    retained: bool
+
+
+class Topics:
+    """The topics of one device, or of another site.
+
+    Args:
+        node: The device's node, or the other site.
+        clock: Returns monotonic time in nanoseconds.
+    """
+
+    def __init__(
+        self, node: Node | OtherSite, clock: Callable[[], int] = time.monotonic_ns
+    ) -> None:
+        self._node = node
+        self._clock = clock
+        self.is_watched = False
+        """Whether a page is open."""
+        self._clear()
+        node.subscribe(self._on_messages)
+
+    def watch(self, watched: bool) -> None:  # noqa: FBT001 - a callback
+        """Start to collect values, or stop and forget them."""
+        self.is_watched = watched
+        self._clear()
+
+    def below(self, prefix: str, rows_max: int) -> dict[str, Any]:
+        """Return the next level of the tree. Levels that have only one below them are joined with it.
+
+        Args:
+            prefix: Empty, or some levels with a slash at the end.
+            rows_max: Further topics are only counted.
+        """
+        topics = self._merged()
+        at, end = bisect_left(topics, prefix), bisect_left(topics, prefix + _LAST)
+        rows: list[dict[str, Any]] = []
+        while at < end and len(rows) < rows_max:
+            name, slash, _ = topics[at][len(prefix) :].partition("/")
+            after = at + 1
+            if slash:
+                after = bisect_left(topics, prefix + name + _AFTER_SLASH, at, end)
+            if after - at > 1:
+                shared = commonprefix([topics[at], topics[after - 1]])  # noqa: RUF071 - cut at a slash below
+                branch = shared[len(prefix) : shared.rindex("/") + 1]
+                rows.append({"name": branch, "topics": after - at})
+            else:
+                rows.append({"name": topics[at][len(prefix) :], **self._preview(topics[at])})
+            at = after
+        return self._answer(rows, end - at)
+
+    async def find(self, text: str, rows_max: int) -> dict[str, Any]:
+        """Return the topics that contain all words of a text, or match it if it is a filter with wildcards."""
+        matches = _matcher(text)
+        topics = self._merged()
+        rows: list[dict[str, Any]] = []
+        more = 0
+        for start in range(0, len(topics), SEARCH_STEP):
+            found = [topic for topic in topics[start : start + SEARCH_STEP] if matches(topic)]
+            room = rows_max - len(rows)
+            rows += [{"name": topic, **self._preview(topic)} for topic in found[:room]]
+            more += len(found[room:])
+            await asyncio.sleep(0)  # others' turn
+        return self._answer(rows, more)
+
+    def value(self, topic: str, *, whole: bool = False) -> dict[str, Any] | None:
+        """Return the newest value of a topic for people; None if there is none."""
+        value = self._passing.get(topic)
+        if value is None:
+            value = self._retained.get(topic)
+            if value is not None and not any(self._node.retained_matching(topic)):
+                self._forget_retained(topic)  # it has expired
+                return None
+        if value is None:
+            return None
+        payload = value.payload
+        shown = payload if whole else payload[:VALUE_BYTES]
+        described = self._describe(value)
+        text = _text(shown, is_cut=len(shown) < len(payload))
+        described |= {"hex": shown[:VALUE_BYTES].hex()} if text is None else {"text": text}
+        return {**described, "origin": value.origin, "retained": value.retained}
+
+    # Inside.
+
+    def _clear(self) -> None:
+        self._retained: dict[str, _Value] = {}
+        self._passing: dict[str, _Value] = {}
+        """Not retained; the one that was quiet for longest first."""
+        self._passing_bytes = 0
+        self._sorted: list[str] = []
+        self._added: set[str] = set()
+        self._removed: set[str] = set()
+        self._is_full = False
+        """Whether topics were left out."""
+        self._is_loaded = False
+        """Whether the retained values from before are here."""
+
+    def _load(self) -> None:
+        """Add what was retained before the page was opened; takes a microsecond for each value."""
+        self._is_loaded = True
+        now_ns = self._clock()
+        for topic, payload, _ in self._node.retained_matching("#"):
+            if topic in self._retained or topic in self._passing:
+                continue
+            self._add(topic)
+            if _OBSTACLE in topic and classify(topic).name == "obstacle":  # kept, but not retained
+                self._passing[topic] = _Value(payload, "", now_ns, retained=False)
+                self._passing_bytes += len(topic) + len(payload) + VALUE_OVERHEAD_BYTES
+            else:
+                self._retained[topic] = _Value(payload, "", 0, retained=True)
+
+    def _on_messages(self, batch: list[Delivered]) -> None:
+        if not self.is_watched:
+            return
+        now_ns, passing = self._clock(), self._passing
+        for message in batch:
+            topic, payload = message.topic, message.payload
+            value = _Value(payload, message.origin, now_ns, message.retained)
+            if message.retained:
+                if not payload:
+                    self._forget_retained(topic)
+                    continue
+                if topic in passing:
+                    self._forget_passing(topic)
+                if topic not in self._retained:
+                    self._add(topic)
+                self._retained[topic] = value
+                continue
+            before = passing.pop(topic, None)
+            if before is None:
+                self._passing_bytes += len(topic) + VALUE_OVERHEAD_BYTES
+                if topic not in self._retained:
+                    self._add(topic)
+            else:
+                self._passing_bytes -= len(before.payload)
+            passing[topic] = value
+            self._passing_bytes += len(payload)
+        while self._passing_bytes > VALUES_BYTES_MAX:
+            self._is_full = True
+            self._forget_passing(next(iter(passing)))
+
+    def _forget_retained(self, topic: str) -> None:
+        if self._retained.pop(topic, None) is not None and topic not in self._passing:
+            self._remove(topic)
+
+    def _forget_passing(self, topic: str) -> None:
+        value = self._passing.pop(topic)
+        self._passing_bytes -= len(topic) + len(value.payload) + VALUE_OVERHEAD_BYTES
+        if topic not in self._retained:
+            self._remove(topic)
+
+    def _add(self, topic: str) -> None:
+        if topic in self._removed:
+            self._removed.remove(topic)
+        else:
+            self._added.add(topic)
+
+    def _remove(self, topic: str) -> None:
+        if topic in self._added:
+            self._added.remove(topic)
+        else:
+            self._removed.add(topic)
+
+    def _merged(self) -> list[str]:
+        """Return all topics in order. The list never changes afterwards."""
+        if not self._is_loaded:
+            self._load()
+        until_ns = self._clock() - int(VALUE_S * 1e9)
+        while self._passing:
+            topic, value = next(iter(self._passing.items()))
+            if value.heard_ns > until_ns:
+                break
+            self._forget_passing(topic)
+        if self._removed:
+            self._sorted = [topic for topic in self._sorted if topic not in self._removed]
+        if self._added:
+            self._sorted = [*self._sorted, *sorted(self._added)]
+            self._sorted.sort()  # merges two sorted runs
+        self._added, self._removed = set(), set()
+        return self._sorted
+
+    def _answer(self, rows: list[dict[str, Any]], more: int) -> dict[str, Any]:
+        return {"rows": rows, "more": more, "all": len(self._sorted), "full": self._is_full}
+
+    def _preview(self, topic: str) -> dict[str, Any]:
+        value = self._passing.get(topic) or self._retained.get(topic)
+        if value is None:
+            return {}
+        shown = value.payload[:PREVIEW_BYTES]
+        text = _text(shown, is_cut=len(shown) < len(value.payload))
+        return {**self._describe(value), "text": text}
+
+    def _describe(self, value: _Value) -> dict[str, Any]:
+        age_ms = (self._clock() - value.heard_ns) // 1_000_000 if value.heard_ns else None
+        return {"bytes": len(value.payload), "age": age_ms}
+
+
+def _text(payload: bytes, *, is_cut: bool) -> str | None:
+    """Return a payload as text; None if it is binary."""
+    if b"\0" in payload:
+        return None
+    try:
+        return _utf8().decode(payload, final=not is_cut)
+    except UnicodeDecodeError:
+        return None
+
+
+def _matcher(text: str) -> Callable[[str], object]:
+    """Return whether a topic fits what somebody has typed.
+
+    Raises:
+        TopicError: It is an invalid filter.
+    """
+    if "#" in text or "+" in text:
+        return topic_matcher(text)
+    words = text.lower().split()
+
+    def has_all(topic: str) -> bool:
+        lower = topic.lower()
+        return all(word in lower for word in words)
+
+    return has_all

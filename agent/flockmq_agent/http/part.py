@@ -1,0 +1,90 @@
+"""The part that serves health, metrics, the live page and the routes of other parts over HTTP."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from flockmq_agent.core.parts.base import Part
+from flockmq_agent.http.health import HealthCheck
+from flockmq_agent.http.metrics.endpoint import Metrics
+from flockmq_agent.http.page.images import PictureRoutes
+from flockmq_agent.http.page.routes import Page
+from flockmq_agent.http.server import HttpServer
+from flockmq_agent.http.sites import SiteRoutes
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.fleet.history.part import DeviceHistory
+    from flockmq_agent.fleet.sites.part import DeviceSites
+    from flockmq_agent.fleet.status.part import DeviceReports
+    from flockmq_agent.inference.learning.part import DeviceLearning
+    from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity
+    from flockmq_broker.security.trust import Trust
+
+__all__ = ["DeviceHttp"]
+
+
+class DeviceHttp(Part):
+    """The HTTP server of a device with `[http]`."""
+
+    def __init__(self, home: Home) -> None:
+        config, node, world = home.config, home.node, home.world
+        assert config.http is not None, "there is [http]"
+        reports: DeviceReports = home.parts.get("reports")
+        history: DeviceHistory = home.parts.get("history")
+        sites: DeviceSites = home.parts.get("sites")
+        health = HealthCheck(config.device, lambda: reports.known.now)
+        self.page = Page(
+            node,
+            world,
+            history.journal,
+            history.recorder,
+            home.parts.drills(),
+            _operator(config, home.tls.trust if home.tls is not None else None),
+            sites,
+            learns=config.learn is not None,
+        )
+        routes = [
+            health.add_to,
+            Metrics(node, world, reports.collect, health.collect).add_to,
+            self.page.add_to,
+            PictureRoutes(node, config.site, home.parts.get("pictures"), config.http.names).add_to,
+            SiteRoutes(sites.summaries, home.here.now_ms).add_to,
+            home.parts.routes,
+        ]
+        learning: DeviceLearning = home.parts.get("learning")
+        if learning.learner is not None:
+            from flockmq_agent.http.page.labels import LabelRoutes  # noqa: PLC0415 - few devices need it
+
+            routes.append(LabelRoutes(learning.learner).add_to)
+        self._server = HttpServer(config.http, node, routes)
+
+    @property
+    def port(self) -> int:
+        """The port for HTTP; 0 if it is taken."""
+        return self._server.port
+
+    async def start(self) -> None:
+        await self._server.start()
+
+    async def stop(self) -> None:
+        await self._server.stop()
+
+    def report(self, report: dict[str, Any]) -> None:
+        report["http"] = self._server.report()
+
+
+def _operator(config: Config, trust: Trust | None) -> OperatorIdentity | None:
+    """Return the operator with whose identity the page rolls models back, if there is one."""
+    assert config.http is not None, "there is [http]"
+    if not config.http.operator:
+        return None
+    from flockmq_agent.inference.models.publishing.operator_identity import OperatorIdentity  # noqa: PLC0415 - few devices need it
+
+    assert trust is not None, "device.toml was checked"
+    assert config.tls is not None, "device.toml was checked"
+    return OperatorIdentity(Path(config.http.operator), Path(config.tls.identity), trust)

@@ -1,0 +1,235 @@
+"""The device's one HTTP server. Parts of the device add their pages and calls to it (`interfaces/http_routes.py`).
+
+Decides: who may send a request, and where it may come from. On loopback it speaks plain HTTP, and whoever may use the
+device's plain MQTT port is let in. On other addresses it speaks TLS with the device's certificate, and a client needs a
+certificate of the fleet, or the name and password of one of the device's users.
+
+Assumes: a started node. On failure: a port that is taken is reported and tried again; the device goes on without it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Final, Protocol
+
+from aiohttp import hdrs, web
+
+from flockmq_agent.core.config.addresses import Address, is_loopback
+from flockmq_agent.core.interfaces.http_limits import CHECK_S, STOP_S
+from flockmq_agent.core.interfaces.http_routes import HttpRoutes
+from flockmq_agent.core.reports.fields import HttpStatus
+from flockmq_agent.http.bodies import Bodies
+from flockmq_agent.http.browser_security import BrowserRules, add_headers
+from flockmq_agent.http.client import CLIENT, HttpClient, name_and_password
+from flockmq_agent.http.connections import HttpConnection, HttpConnections
+from flockmq_agent.http.port_opener import PortOpener
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mqtt.client_packets import REFUSED_UNAVAILABLE
+from flockmq_broker.server.admission.logins import ConnectRefused
+from flockmq_broker.server.admission.tls_listener import TlsListener
+from flockmq_broker.server.transport.sockets import listen_on
+
+if TYPE_CHECKING:
+    import socket
+    import ssl
+    from collections.abc import Awaitable, Callable, Iterable
+
+    from flockmq_agent.core.config.device_config import HttpConfig
+    from flockmq_broker.node.node import Node
+
+__all__ = ["HttpServer"]
+
+logger = get_logger(__name__)
+
+_LOGIN: Final = {hdrs.WWW_AUTHENTICATE: 'Basic realm="flockmq", charset="UTF-8"'}
+
+
+class _HttpListener(Protocol):
+    """A server of asyncio, or for TLS."""
+
+    @property
+    def sockets(self) -> Iterable[socket.socket]: ...
+
+    def close(self) -> None: ...
+
+
+class HttpServer:
+    """The HTTP server of one device.
+
+    Args:
+        config: `[http]` of device.toml.
+        node: The device's node, which decides who is let in.
+        routes: Add the routes, at the start.
+    """
+
+    def __init__(
+        self, config: HttpConfig, node: Node, routes: Iterable[Callable[[HttpRoutes], None]]
+    ) -> None:
+        self._config = config
+        self._node = node
+        self._admission = node.admission
+        self._tls: ssl.SSLContext | None = None
+        if not is_loopback(config.host):
+            assert self._admission.trust is not None, "device.toml was checked"
+            self._tls = self._admission.trust.server_for_browsers()
+        self._browser_rules = BrowserRules(node.device, config.host, config.names)
+        self._bodies = Bodies()
+        app = web.Application(middlewares=[self._handle])
+        app.on_response_prepare.append(_on_answer)
+        self._routes = HttpRoutes(app)
+        self._adding = list(routes)
+        self._runner = web.AppRunner(
+            app, access_log=None, handler_cancellation=True, shutdown_timeout=STOP_S
+        )
+        self._connections: HttpConnections | None = None
+        self._listener: _HttpListener | None = None
+        self._task: asyncio.Task[None] | None = None
+        at = Address(config.host, config.port)
+        self._port_opener = PortOpener(node.device, "HTTP server", at, "port", self._listen)
+
+    # Start and stop.
+
+    async def start(self) -> None:
+        """Listen, or go on trying if the port is taken."""
+        while self._adding:
+            self._adding.pop(0)(self._routes)
+        await self._runner.setup()
+        assert self._runner.server is not None
+        self._connections = HttpConnections(self._runner.server)
+        await self._port_opener.open()
+        self._task = start_task(self._keep(self._connections), f"{self._node.device} HTTP")
+
+    async def stop(self) -> None:
+        """Close everything. Harmless if the server was not started."""
+        if self._task is not None:
+            self._task.cancel()
+        if self._listener is not None:
+            self._listener.close()
+        await self._runner.cleanup()
+
+    @property
+    def port(self) -> int:
+        """The port that it listens on; 0: none, since it is taken."""
+        if self._listener is None:
+            return 0
+        port: int = next(iter(self._listener.sockets)).getsockname()[1]
+        return port
+
+    def report(self) -> HttpStatus:
+        """Return the state for `flockmq status`."""
+        scheme = "http" if self._tls is None else "https"
+        connections = self._connections
+        return HttpStatus(
+            address=f"{scheme}://{Address(self._config.host, self.port or self._config.port)}",
+            problem=self._port_opener.problem,
+            connections=len(connections.open) if connections is not None else 0,
+            refused=dict(connections.counters) if connections is not None else {},
+        )
+
+    async def _listen(self) -> None:
+        """Open the port.
+
+        Raises:
+            OSError: The address cannot be used.
+        """
+        assert self._connections is not None, "the server was started"
+        host, port, new = self._config.host, self._config.port, self._connections.new
+        trust = self._admission.trust
+        if self._tls is not None and trust is not None:
+            listener = TlsListener(trust, self._tls, self._admission.connections, new)
+            listener.listen(host, port)
+            self._listener = listener
+        else:
+            loop = asyncio.get_running_loop()
+            self._listener = await loop.create_server(new, sock=listen_on(host, port))
+        logger.info("%s: HTTP server on %s", self._node.device, self.report().address)
+
+    async def _keep(self, connections: HttpConnections) -> None:
+        """Listen as soon as the port is free, and disconnect clients that may no longer use the device."""
+        await self._port_opener.retry()
+        while True:
+            await asyncio.sleep(CHECK_S)
+            for connection in list(connections.open):
+                client = connection.client
+                if client is not None and not self._admission.is_valid(client.admitted):
+                    connection.abort()
+
+    # Requests.
+
+    @web.middleware
+    async def _handle(
+        self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        """Check a request, read its body, and call its handler."""
+        connection = request.protocol
+        assert isinstance(connection, HttpConnection)
+        connection.on_request()
+        self._browser_rules.check(request, self._certified_names())
+        rule = self._routes.rule(request)
+        if rule.access.value is not None:
+            client = await self._admit(request, connection)
+            if not client.has(rule.access.value):
+                raise web.HTTPForbidden(text=f"{client.name} may only read\n")
+            request[CLIENT] = client
+        started_s = time.monotonic()
+        held = await self._bodies.read(request, rule.body_bytes_max)
+        try:
+            response = await handler(request)
+        finally:
+            self._bodies.release(held)
+        resource = request.match_info.route.resource
+        if (
+            resource is not None and not response.prepared
+        ):  # a stream lasts as long as its reader stays
+            self._routes.durations[resource.canonical].add(time.monotonic() - started_s)
+        return response
+
+    def _certified_names(self) -> Iterable[str]:
+        """Return the host names in the device's certificate, if the server presents it."""
+        trust = self._admission.trust
+        return trust.host_names if self._tls is not None and trust is not None else ()
+
+    async def _admit(self, request: web.Request, connection: HttpConnection) -> HttpClient:
+        """Return who has sent a request.
+
+        Raises:
+            web.HTTPException: The client is not let in.
+        """
+        credentials = request.headers.get(hdrs.AUTHORIZATION)
+        known = connection.client
+        if (
+            known is not None
+            and connection.credentials == credentials
+            and self._admission.is_valid(known.admitted)
+        ):
+            return known
+        name, password = name_and_password(credentials, self._admission.users)
+        if connection.transport is None:
+            raise web.HTTPBadRequest  # the client has disconnected
+        try:
+            admitted = await self._admission.admit(name, password, connection.transport)
+        except ConnectRefused as refusal:
+            raise self._refusal(refusal) from None
+        connection.credentials = credentials
+        secured = self._admission.trust is not None
+        connection.client = HttpClient(admitted, self._node.device, secured)
+        return connection.client
+
+    def _refusal(self, refusal: ConnectRefused) -> web.HTTPException:
+        if refusal.code == REFUSED_UNAVAILABLE:
+            return web.HTTPTooManyRequests(
+                text="passwords cannot be checked now; try again later\n",
+                headers={hdrs.RETRY_AFTER: "10"},
+            )
+        if self._tls is not None and self._admission.logins is None:
+            return web.HTTPForbidden(text="a valid certificate of the fleet is required\n")
+        return web.HTTPUnauthorized(
+            text="a user's name and password are required\n", headers=_LOGIN
+        )
+
+
+async def _on_answer(request: web.Request, response: web.StreamResponse) -> None:
+    del request
+    add_headers(response)

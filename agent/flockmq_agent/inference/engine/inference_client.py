@@ -1,0 +1,531 @@
+"""The device's side of inference: keeps one model running in one worker process.
+
+Decides when a worker and a model are usable. A model's digest is checked first; the model is accepted once it has
+loaded and run in the worker. A lost worker is replaced and the last good model is loaded again: at once the first time,
+then with growing pauses until an inference succeeds. Requests run one at a time, so a model is replaced between two
+inferences and none is lost. Features are written just before the inference, so they are as recent as possible.
+
+Assumes one event loop; `start` comes first and `stop` last. On failure: each method raises an InferenceError for its
+own request. The next request uses a working worker, or waits for one for at most `recovery_wait_s`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import hashlib
+import logging
+import os
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, NoReturn, Self, TypeVar
+
+import numpy as np
+
+from flockmq_agent.core.interfaces.backend import (
+    InferenceError,
+    InvokeFailed,
+    ModelRejected,
+    NoRoom,
+    NoTime,
+    OutputNotFinite,
+    in_a_row,
+    is_finite,
+    join_row,
+    split_row,
+)
+from flockmq_agent.inference.engine.limits import InferenceLimits
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.results import (
+    Busy,
+    ClientStatistics,
+    InferenceResult,
+    InputRefused,
+    ModelInfo,
+    NoModel,
+    WorkerLost,
+)
+from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of, read_outputs
+from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
+from flockmq_agent.inference.engine.worker import protocol as wire
+from flockmq_agent.inference.engine.worker.fork_server.shared import SharedTemplate
+from flockmq_agent.inference.engine.worker.process import WorkerProcess
+from flockmq_agent.inference.engine.worker.process_exit import KILLED, LATE
+from flockmq_agent.inference.engine.worker.protocol import Verb
+from flockmq_agent.inference.engine.worker.settings import WorkerSettings
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.completion import run_to_completion
+from flockmq_broker.base.runtime.tasks import start_task
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
+    from flockmq_agent.inference.engine.tensors.image_input import Pixels
+
+__all__ = ["InferenceClient"]
+
+logger = get_logger(__name__)
+
+M = TypeVar("M")
+
+PROCESSOR: Final = (Kind.TFLITE, Kind.ONNX)
+"""The kinds that run in a worker without an accelerator."""
+ANY_EDGE_TPU: Final = EdgeTpu()
+
+
+class InferenceClient:
+    """Runs inferences in a worker process. Use `start` and `stop`, or `async with`.
+
+    `kinds` are the kinds of models that the worker runs; `edge_tpu` is the accelerator, if it is one of them. With
+    `pixels`, callers write pictures as uint8 instead of float32, and the worker normalises them for the model. `nice`
+    is how much other processes come first.
+    """
+
+    def __init__(
+        self,
+        limits: InferenceLimits | None = None,
+        *,
+        num_threads: int = 1,
+        kinds: Sequence[Kind] = PROCESSOR,
+        edge_tpu: EdgeTpu = ANY_EDGE_TPU,
+        pixels: Pixels | None = None,
+        nice: int = 0,
+    ) -> None:
+        self._limits = limits or InferenceLimits()
+        self._settings = WorkerSettings(
+            tuple(kinds),
+            num_threads,
+            self._limits.tensor_bytes_max,
+            self._limits.load_timeout_s,
+            edge_tpu,
+            pixels,
+            nice,
+        )
+        self._invoke_ns_max = (self._settings.alarm_s + 1) * 1_000_000_000
+        """A longer inference is impossible: the worker's alarm, in whole seconds, would have killed it."""
+        self._load_s = 0.0
+        """How long the last load took."""
+        self._template: SharedTemplate
+        self._memory: BinaryIO | None = None
+        self._worker: WorkerProcess | None = None
+        self._worker_changed = asyncio.Event()
+        self._supervision: asyncio.Task[None] | None = None
+        self._stopping = asyncio.Lock()
+        """Lets every caller of `stop` wait for the end."""
+        self._requests = _BoundedLock(self._limits.callers_waiting_max)
+        self._losses_in_row = 0
+        self._model: ModelInfo | None = None
+        self._model_file: BinaryIO | None = None
+        self._input: InputArray
+        self._output: FloatArray
+        self._arrays: SharedArrays | None = None
+        self._inferences = 0
+        self._inferences_failed = 0
+        self._last_rejected = ("", "")
+        """Digest and reason, to log a file that is tried again and again once."""
+        self._models_loaded = 0
+        self._models_rejected = 0
+        self._workers_lost = 0
+        self._workers_started = 0
+        self._runtime = ""
+        self._last_loss = ""
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()
+
+    @property
+    def model(self) -> ModelInfo | None:
+        """The model in use."""
+        return self._model
+
+    async def start(self) -> None:
+        """Start the worker. Raises RuntimeUnavailable, WorkerLost."""
+        self._memory = wire.nameless_file()
+        self._arrays = SharedArrays(self._memory.fileno(), self._limits.tensor_bytes_max)
+        self._template = SharedTemplate.hold()
+        try:
+            self._worker = await self._start_worker(self._memory)
+        except BaseException:
+            self._memory.close()
+            await self._template.release()
+            raise
+        self._supervision = start_task(
+            self._supervise(self._memory, self._worker), "supervision of an inference worker"
+        )
+
+    async def stop(self) -> None:
+        """Stop the worker and wait until it has ended, even if cancelled. Open requests raise WorkerLost."""
+        supervision, self._supervision = self._supervision, None
+        await run_to_completion(self._stop(supervision))
+
+    async def _stop(self, supervision: asyncio.Task[None] | None) -> None:
+        async with self._stopping:
+            if supervision is None:
+                return
+            supervision.cancel()
+            self._worker_changed.set()
+            await asyncio.gather(supervision, return_exceptions=True)
+            if self._worker is not None:
+                await self._worker.close()
+                self._worker = None
+            for file in (self._memory, self._model_file):
+                if file is not None:
+                    file.close()
+            await self._template.release()
+
+    async def finish(self) -> None:
+        """Stop after the current inference."""
+        async with self._requests.unbounded:
+            await self.stop()
+
+    @property
+    def ready(self) -> bool:
+        """Whether there is a model and a working worker."""
+        return self._model is not None and self._current_worker is not None
+
+    async def load(self, model: bytes, sha256: str, kind: Kind = Kind.TFLITE) -> ModelInfo:
+        """Use a model if its bytes match the SHA-256 (lower-case hex) and it runs.
+
+        Raises ModelRejected, NoRoom or NoTime, and the previous model stays in use; WorkerLost if there was no worker
+        to try it; Busy.
+        """
+        try:
+            info = await self._load(model, sha256, kind)
+        except ModelRejected as problem:
+            self._models_rejected += 1
+            rejected = (sha256, problem.reason)
+            level = logging.DEBUG if rejected == self._last_rejected else logging.WARNING
+            self._last_rejected = rejected
+            logger.log(level, "model %.12s rejected: %s", *rejected)
+            raise
+        self._models_loaded += 1
+        return info
+
+    async def infer(self, features: InputArray) -> InferenceResult:
+        """Run the model on float32 of its input's shape, or on pixels.
+
+        Raises InputRefused, NoModel, InvokeFailed, WorkerLost, Busy. Cancelling it during the inference kills the
+        worker, since nothing else can stop an inference.
+        """
+
+        def fill(into: InputArray) -> None:
+            if features.shape != into.shape:
+                raise InputRefused(
+                    f"the features have shape {features.shape}, but the model takes {into.shape}"
+                )
+            if into.dtype != features.dtype and into.dtype == np.uint8:
+                raise InputRefused(f"the features are {features.dtype}, but pixels are uint8")
+            into[...] = features
+
+        _, inference = await self.infer_filled(fill)
+        return inference
+
+    async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """Run the model on the input that `fill` writes. Return the result of `fill`, and the inference.
+
+        `fill(into)` is called just before the model runs. It overwrites all of `into`, which has the input's shape and
+        is float32 or pixels, and keeps no reference to it. If it raises, nothing runs and the exception is passed on.
+        Otherwise raises the same as `infer`.
+        """
+        async with self._requests:
+            worker = await self._wait_for_worker()
+            model = self._model
+            if model is None:
+                raise NoModel("no model is loaded")
+            into = self._input if model.plain else self._row(model)
+            filled = fill(into)
+            if self._settings.pixels is None and not is_finite(into):
+                raise InputRefused("the features contain NaN or infinity")
+            if not model.plain:
+                return filled, await self._run(worker, model, split_row(into, model.inputs))
+            self._inferences_failed += 1  # taken back on success
+            answer = await worker.request(Verb.INVOKE, self._limits.invoke_s(self._load_s))
+            if answer.verb is not Verb.DONE or answer.value > self._invoke_ns_max:
+                self._fail(worker, answer)
+            output = self._output.copy()
+            if not is_finite(output):
+                raise OutputNotFinite("the output contains NaN or infinity")
+            self._note_success()
+            return filled, InferenceResult(output, answer.value, model)
+
+    async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
+        """Run the model on inputs with names. Return the result of `fill`, and the inference.
+
+        `fill(into)` is called just before the model runs. It puts something that numpy turns into an array into `into`,
+        which is NamedInputs, for each input of the model. Where the file leaves a dimension open, it may have any
+        length, with up to ROWS_MAX rows. A picture is uint8 and the first input. Raises the same as `infer_filled`.
+        """
+        async with self._requests:
+            worker = await self._wait_for_worker()
+            model = self._model
+            if model is None:
+                raise NoModel("no model is loaded")
+            into = NamedInputs(model.inputs)
+            filled = fill(into)
+            arrays = arrays_of(into, model.inputs, is_picture=self._settings.pixels is not None)
+            return filled, await self._run(worker, model, arrays)
+
+    def _row(self, model: ModelInfo) -> InputArray:
+        """Return an array for the values of all inputs."""
+        return np.zeros(model.input.shape, self._settings.input_dtype)
+
+    async def _run(
+        self, worker: WorkerProcess, model: ModelInfo, arrays: Sequence[Array]
+    ) -> InferenceResult:
+        """Run the model on an array for each input. Raises InputRefused, NoRoom, InvokeFailed, WorkerLost."""
+        assert self._arrays is not None, "it belongs to the shared memory"
+        try:
+            place = self._arrays.write(arrays)
+        except ValueError as problem:
+            raise InputRefused(f"the inputs have {problem}") from problem
+        except OSError as problem:
+            raise NoRoom(f"not enough memory for the inputs: {problem}") from problem
+        self._inferences_failed += 1  # taken back on success
+        answer = await worker.request(
+            Verb.INVOKE, self._limits.invoke_s(self._load_s), value=place.forms_bytes
+        )
+        if answer.verb is not Verb.DONE or answer.value > self._invoke_ns_max:
+            self._fail(worker, answer)
+        try:
+            outputs = read_outputs(self._arrays, answer.tail, place.end, model.outputs)
+        except (ValueError, OSError) as problem:  # the model may have taken control of the worker
+            reason = f"sent {problem}"
+            worker.kill(reason)
+            raise WorkerLost(reason) from problem
+        self._note_success()
+        names = [tensor.name for tensor in model.outputs]
+        row = join_row(outputs, model.outputs)
+        return InferenceResult(
+            row, answer.value, model, None, dict(zip(names, outputs, strict=True))
+        )
+
+    def _fail(self, worker: WorkerProcess, answer: wire.WorkerMessage) -> NoReturn:
+        """End an inference that has failed. Raises InputRefused, InvokeFailed, WorkerLost."""
+        if answer.verb is Verb.REFUSED:
+            self._inferences_failed -= 1
+            raise InputRefused(answer.text)
+        if answer.verb is not Verb.DONE:
+            raise InvokeFailed(answer.text)
+        reason = f"reported an inference of {answer.value / 1e9:g} s"
+        worker.kill(reason)  # the model may have taken control of it
+        raise WorkerLost(reason)
+
+    def _note_success(self) -> None:
+        self._inferences_failed -= 1
+        self._inferences += 1
+        self._losses_in_row = 0
+
+    def statistics(self) -> ClientStatistics:
+        """Return the counts so far."""
+        worker = self._current_worker
+        return ClientStatistics(
+            inferences=self._inferences,
+            inferences_failed=self._inferences_failed,
+            models_loaded=self._models_loaded,
+            models_rejected=self._models_rejected,
+            workers_lost=self._workers_lost,
+            workers_started=self._workers_started,
+            worker_pid=worker.pid if worker is not None else None,
+            runtime=self._runtime,
+            last_loss=self._last_loss,
+        )
+
+    async def _load(self, model: bytes, sha256: str, kind: Kind) -> ModelInfo:
+        """Load a model, without counting the result."""
+        if len(model) > self._limits.model_bytes_max:
+            raise ModelRejected(
+                f"the model has {len(model)} bytes; the limit is {self._limits.model_bytes_max}"
+            )
+        # In a thread: 4 MB take 3 ms here (measured), and ten times that on a Pi 4.
+        digest = await asyncio.to_thread(lambda: hashlib.sha256(model).hexdigest())
+        if digest != sha256:
+            raise ModelRejected(f"its digest is {digest}, not {sha256}")
+        async with self._requests:
+            worker = await self._wait_for_worker()
+            assert self._memory is not None
+            with contextlib.ExitStack() as cleanup:
+                try:
+                    file = cleanup.enter_context(wire.nameless_file())
+                    _write(file, model)
+                except OSError as problem:
+                    raise NoRoom(f"not enough memory for the model: {problem}") from problem
+                try:
+                    answer = await self._ask_to_load(worker, file, len(model), kind)
+                    size = min(answer.value, wire.DESCRIPTION_BYTES_MAX)
+                    loaded = wire.unpack_loaded(os.pread(self._memory.fileno(), size, 0))
+                    takes, gives = in_a_row(loaded.inputs), in_a_row(loaded.outputs)
+                    if loaded.plain:
+                        self._input, self._output = wire.map_tensors(
+                            self._memory.fileno(), takes, gives, self._settings.input_dtype
+                        )
+                except OSError as problem:  # the worker already uses the new model
+                    worker.kill(f"has tensors that cannot be mapped here: {problem}")
+                    raise NoRoom(f"not enough memory for its tensors: {problem}") from problem
+                except ValueError as problem:  # the model may have taken control of the worker
+                    worker.kill(f"sent {problem}")
+                    raise ModelRejected(f"the worker sent {problem} while loading it") from problem
+                except WorkerLost as problem:
+                    if self._supervision is None:
+                        raise
+                    if problem.reason.startswith(KILLED):
+                        raise NoRoom(
+                            f"the worker {problem.reason} while loading the model, as happens if memory runs out"
+                        ) from problem
+                    if problem.reason.startswith(LATE):
+                        raise NoTime(
+                            f"the worker {problem.reason} while loading the model"
+                        ) from problem
+                    raise ModelRejected(
+                        f"the worker {problem.reason} while loading it"
+                    ) from problem
+                cleanup.pop_all()
+            if self._model_file is not None:
+                self._model_file.close()
+            self._model_file = file
+            self._model = ModelInfo(
+                sha256,
+                len(model),
+                takes,
+                gives,
+                kind,
+                loaded.runtime,
+                loaded.inputs,
+                loaded.outputs,
+                loaded.plain,
+            )
+            return self._model
+
+    async def _ask_to_load(
+        self, worker: WorkerProcess, file: BinaryIO, model_bytes: int, kind: Kind
+    ) -> wire.WorkerMessage:
+        """Send a model to the worker. Raises ModelRejected, NoRoom, WorkerLost."""
+        loop = asyncio.get_running_loop()
+        started_s = loop.time()
+        answer = await worker.request(
+            Verb.LOAD,
+            self._limits.load_timeout_s,
+            value=model_bytes,
+            text=kind,
+            file=file.fileno(),
+        )
+        if answer.verb is Verb.NO_ROOM:
+            raise NoRoom(f"not enough memory for its tensors: {answer.text}")
+        if answer.verb is not Verb.LOADED:
+            raise ModelRejected(answer.text)
+        if kind is not Kind.EDGETPU:  # opening that takes seconds, and an inference does not
+            self._load_s = loop.time() - started_s
+        return answer
+
+    @property
+    def _current_worker(self) -> WorkerProcess | None:
+        """The worker, if it is usable."""
+        worker = self._worker
+        if worker is None or worker.lost.is_set() or self._supervision is None:
+            return None
+        return worker
+
+    async def _wait_for_worker(self) -> WorkerProcess:
+        """Wait for a usable worker. Raises WorkerLost."""
+        worker = self._current_worker
+        if worker is not None:
+            return worker  # without a time-out, which costs an inference 4 us even if there is no wait (measured)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._limits.recovery_wait_s):
+                while self._supervision is not None:
+                    self._worker_changed.clear()
+                    await self._worker_changed.wait()
+                    if self._current_worker is not None:
+                        return self._current_worker
+                raise WorkerLost("is not started")
+        raise WorkerLost(
+            f"was unavailable for {self._limits.recovery_wait_s:g} s: {self._last_loss}"
+        )
+
+    async def _supervise(self, memory: BinaryIO, worker: WorkerProcess) -> None:
+        """Replace each lost worker, until cancelled."""
+        while True:
+            self._record_loss(await worker.wait_lost())
+            self._worker = None
+            while self._worker is None:
+                await asyncio.sleep(self._pause_s())
+                try:
+                    self._worker = worker = await self._start_worker(memory)
+                except (InferenceError, OSError) as problem:
+                    self._record_loss(str(problem))
+            self._worker_changed.set()
+
+    async def _start_worker(self, memory: BinaryIO) -> WorkerProcess:
+        """Start a worker with the last good model. Raises InferenceError, OSError."""
+        worker = await WorkerProcess.start(
+            self._template, memory.fileno(), self._settings, self._limits
+        )
+        self._workers_started += 1
+        self._runtime = worker.runtime
+        if self._model is not None and self._model_file is not None:
+            try:
+                model = self._model
+                await self._ask_to_load(worker, self._model_file, model.model_bytes, model.kind)
+            except BaseException:
+                await worker.close()
+                raise
+        return worker
+
+    def _record_loss(self, reason: str) -> None:
+        self._workers_lost += 1
+        self._losses_in_row += 1
+        # An unplugged accelerator may be away for months.
+        repeated = self._losses_in_row > 1 and reason == self._last_loss
+        self._last_loss = reason
+        level = logging.DEBUG if repeated else logging.WARNING
+        logger.log(
+            level, "inference worker lost, loss %d in a row: %s", self._losses_in_row, reason
+        )
+
+    def _pause_s(self) -> float:
+        """Return the pause before the next start, in seconds."""
+        if self._losses_in_row <= 1:
+            return 0.0
+        doublings = min(self._losses_in_row - 2, 32)
+        pause_s: float = self._limits.restart_backoff_s * 2**doublings
+        return min(pause_s, self._limits.restart_backoff_max_s)
+
+
+def _write(file: BinaryIO, model: bytes) -> None:
+    """Write the whole model. Raises OSError."""
+    if file.write(model) != len(model):  # the memory ran out
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+class _BoundedLock:
+    """A fair lock for `async with`. Too many callers get Busy, since their features would be outdated.
+
+    It is a class and not a decorated generator, which costs each inference 2 us (measured).
+
+    Args:
+        waiting_max: Number of callers that may wait.
+
+    Attributes:
+        unbounded: The lock itself, for callers that must not be refused.
+    """
+
+    def __init__(self, waiting_max: int) -> None:
+        self.unbounded = asyncio.Lock()
+        self._waiting = 0
+        self._waiting_max = waiting_max
+
+    async def __aenter__(self) -> None:
+        if self._waiting >= self._waiting_max:
+            raise Busy(f"{self._waiting} callers are already waiting")
+        self._waiting += 1
+        try:
+            await self.unbounded.acquire()
+        finally:
+            self._waiting -= 1
+
+    async def __aexit__(self, *_: object) -> None:
+        self.unbounded.release()

@@ -1,0 +1,330 @@
+"""The ONNX backend: ONNX Runtime on the processor, or on a GPU where the installed build supports one.
+
+Each model has one session. If it is plain, as quantised networks are, too (QDQ), its input and output are bound to
+fixed arrays once, so the runtime allocates nothing during an inference (83 us instead of 105 us for a network of 600
+kB, measured). That happens after the first inference, unless it gives another shape than the file says: CatBoost writes
+(N) for (N, 1), and PyTorch the batch of its example. Others take and return any numbers and text. Classifiers that
+scikit-learn exports return their probabilities as a list of maps from class to number; these become an array with the
+classes as `labels`.
+
+Errors while loading become ModelRejected, and errors while running InvokeFailed; the runtime's own classes share no
+base except Exception. Damaged files often run without an error (30 of 30 with one bit flipped, measured), so the bytes
+must be verified before.
+
+The official builds of ONNX Runtime send usage data to their vendor as soon as they are imported. flockmq turns that
+off, so only `find_runtime` may import it.
+"""
+
+from __future__ import annotations
+
+import importlib
+import math
+import os
+import re
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import numpy as np
+
+from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
+from flockmq_agent.contract.text.printable import one_line
+from flockmq_agent.core.interfaces.backend import (
+    NAME_CHARACTERS_MAX,
+    Backend,
+    InputUnknown,
+    InvokeFailed,
+    ModelRejected,
+    Runtime,
+    RuntimeUnavailable,
+    TensorInfo,
+    distinct_names,
+    first_line,
+)
+from flockmq_agent.inference.engine.limits import TENSORS_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
+    from flockmq_agent.inference.engine.runtimes.onnx_categories import Known
+
+__all__ = ["GPU", "OnnxBackend", "find_runtime", "is_installed"]
+
+GPU: Final = "on a GPU"
+"""In the name of a runtime that uses one."""
+GPU_PROVIDERS: Final = (
+    "TensorrtExecutionProvider",
+    "CUDAExecutionProvider",
+    "MIGraphXExecutionProvider",
+    "ROCMExecutionProvider",
+)
+"""In order of preference. The usual build of ONNX Runtime has none of them."""
+FLOAT: Final = "tensor(float)"
+NUMBERS: Final = {
+    FLOAT: "float32",
+    "tensor(double)": "float64",
+    "tensor(float16)": "float16",
+    "tensor(bool)": "bool",
+    **{
+        f"tensor({kind}{bits})": f"{kind}{bits}"
+        for kind in ("int", "uint")
+        for bits in (8, 16, 32, 64)
+    },
+}
+"""ONNX's types to numpy's."""
+ARRAYS: Final = {**NUMBERS, "tensor(string)": "str"}
+OTHER_OUTPUTS: Final = {
+    "seq(map(int64,tensor(float)))": "float32",
+    "seq(map(string,tensor(float)))": "float32",
+}
+ENCODERS: Final = (b"OneHotEncoder", b"LabelEncoder", b"CategoryMapper")
+"""Operators that take categories."""
+EXACT_MAX: Final = 2**24
+"""Larger whole numbers are not exact as float32."""
+UNKNOWN: Final = "Unknown Category"
+"""In the error of an encoder that does not know a category."""
+FATAL_ONLY: Final = 4
+"""Log level: the runtime otherwise also writes to standard error what it raises."""
+_STATUS: Final = re.compile(r"^\[ONNXRuntimeError\] : \d+ : \w+ : ")
+_SOURCE_LINE: Final = re.compile(r"^/\S+:\d+ ")
+
+
+def is_installed() -> bool:
+    """Return whether ONNX Runtime is installed, without importing it."""
+    return find_spec("onnxruntime") is not None
+
+
+def find_runtime() -> Runtime:
+    """Import ONNX Runtime with its telemetry off. Raises RuntimeUnavailable."""
+    os.environ["ORT_DISABLE_TELEMETRY"] = "1"
+    try:
+        runtime = importlib.import_module("onnxruntime")
+        runtime.SessionOptions()
+    except Exception as problem:  # noqa: BLE001 - a mismatched binary wheel can raise anything
+        raise RuntimeUnavailable(
+            f"ONNX Runtime does not work here; onnxruntime: {type(problem).__name__}: {first_line(problem)}"
+        ) from None
+
+    gpu = _gpu_providers(runtime.get_available_providers())
+
+    def load(model: bytes, num_threads: int) -> OnnxBackend:
+        return OnnxBackend(runtime, model, num_threads, gpu)
+
+    return Runtime(f"onnxruntime {GPU}" if gpu else "onnxruntime", load)
+
+
+def _gpu_providers(installed: Sequence[str]) -> list[str]:
+    """Return the providers for a GPU, if the kernel shows one for computing."""
+    has_gpu = any(Path("/dev").glob("nvidia[0-9]*")) or Path("/dev/kfd").exists()
+    return [provider for provider in GPU_PROVIDERS if has_gpu and provider in installed]
+
+
+class OnnxBackend(Backend):
+    """Runs one model in one session. Raises ModelRejected."""
+
+    def __init__(
+        self, runtime: Any, model: bytes, num_threads: int, gpu: Sequence[str] = ()
+    ) -> None:
+        options = runtime.SessionOptions()
+        options.intra_op_num_threads, options.inter_op_num_threads = num_threads, 1
+        options.log_severity_level = FATAL_ONLY
+        # Spinning threads would take processor time from the broker.
+        options.add_session_config_entry("session.intra_op.allow_spinning", "0")
+        try:
+            self._session = runtime.InferenceSession(
+                model, options, providers=[*gpu, "CPUExecutionProvider"]
+            )
+        except Exception as problem:
+            raise ModelRejected(f"does not load: {_reason(problem)}") from problem
+        taken, given = self._session.get_inputs(), self._session.get_outputs()
+        self._taken, self._given = ([each.name for each in tensors] for tensors in (taken, given))
+        self.inputs, self.outputs = _described("input", taken), _described("output", given)
+        self.plain = _is_plain(taken, given)
+        self._has_run = False
+        self._binding: Any = None
+        self._known = self._known_categories(model)
+
+    def _known_categories(self, model: bytes) -> dict[int, list[Known]]:
+        """Return what the values of inputs with categories may be, by place, and add samples of them to `inputs`."""
+        takes_text = any(tensor.is_text for tensor in self.inputs)
+        if not takes_text and not any(name in model for name in ENCODERS):
+            return {}
+        from flockmq_agent.inference.engine.runtimes.onnx_categories import (  # noqa: PLC0415 - few models need it
+            VALUES_MAX,
+            known_categories,
+        )
+
+        rows: dict[str, int] = {}
+        for name, tensor in zip(self._taken, self.inputs, strict=True):
+            values = math.prod(tensor.shape)
+            if values <= VALUES_MAX:
+                rows[name] = math.prod(tensor.shape[1:] or tensor.shape)
+            elif tensor.is_text:
+                raise ModelRejected(
+                    f"input {tensor.name} has {values} texts; the limit is {VALUES_MAX}"
+                )
+        inputs, found = list(self.inputs), {}
+        for name, known in known_categories(model, rows).items():
+            at = self._taken.index(name)
+            if inputs[at].is_text or any(each.only for each in known):
+                found[at] = known
+                samples = tuple(_sample(each, is_text=inputs[at].is_text) for each in known)
+                inputs[at] = inputs[at]._replace(known=samples)
+        self.inputs = tuple(inputs)
+        return found
+
+    def _check_categories(self, arrays: Sequence[Array]) -> None:
+        """Raise InputUnknown for a category that the model does not know."""
+        from flockmq_agent.inference.engine.runtimes.onnx_categories import unknown_category  # noqa: PLC0415 - few models need it
+
+        for at, known in self._known.items():
+            problem = unknown_category(self.inputs[at].name, arrays[at], known)
+            if problem:
+                raise InputUnknown(problem)
+
+    def _failure(self, problem: Exception) -> InvokeFailed:
+        """Return the error of an inference that failed."""
+        reason = _reason(problem)
+        if UNKNOWN not in reason:
+            return InvokeFailed(reason)
+        # It reached its encoder in a way that onnx_categories.py does not follow.
+        names = " or ".join(
+            f"inputs.{each.name}"
+            for at, each in enumerate(self.inputs)
+            if at in self._known or not self._known
+        )
+        return InputUnknown(
+            f"the model does not know a category in {names}; correct it, or train the model with it"
+        )
+
+    def _bind(self) -> None:
+        """Bind input and output to fixed arrays."""
+        self._features = np.zeros(self.input.shape, np.float32)
+        self._result = np.zeros(self.output.shape, np.float32)
+        self._binding = self._session.io_binding()
+        for bind, name, array in (
+            (self._binding.bind_input, self._taken[0], self._features),
+            (self._binding.bind_output, self._given[0], self._result),
+        ):
+            bind(name, "cpu", 0, np.float32, array.shape, array.ctypes.data)
+
+    def tensor_names(self) -> list[tuple[str, str]]:
+        """See Backend.tensor_names."""
+        return [(self._taken[0], self._given[0])]
+
+    def invoke(self, features: InputArray) -> FloatArray:
+        """Run one inference; see Backend.invoke."""
+        if not self.plain:
+            return super().invoke(features)
+        if self._binding is None:
+            is_first, stated = not self._has_run, self.output.shape
+            (result,) = self.run([np.asarray(features, np.float32)])
+            if is_first and result.shape == stated:
+                self._bind()
+            return result
+        if self._known:
+            self._check_categories([features])
+        self._features[...] = features
+        try:
+            self._session.run_with_iobinding(self._binding)
+        except Exception as problem:
+            raise self._failure(problem) from problem
+        return self._result.copy()
+
+    def run(self, arrays: Sequence[Array]) -> list[Array]:
+        """Run one inference; see Backend.run. Raises InputUnknown for a category that the model does not know."""
+        if self._known:
+            self._check_categories(arrays)
+        try:
+            results = self._session.run(self._given, dict(zip(self._taken, arrays, strict=True)))
+        except Exception as problem:
+            raise self._failure(problem) from problem
+        if not self._has_run:
+            self._has_run = True
+            self.outputs = tuple(map(_seen, self.outputs, results))
+        return list(map(_array, results))
+
+
+def _reason(problem: Exception) -> str:
+    """Return an error without its status code and the C++ function that raised it."""
+    text = _STATUS.sub("", one_line(problem))
+    if _SOURCE_LINE.match(text):
+        text = _after_parameters(text)
+    return text[:REASON_CHARACTERS_MAX] or type(problem).__name__
+
+
+def _after_parameters(text: str) -> str:
+    """Return the text after a function's parameters, or all of it if they do not end."""
+    depth = 0
+    for at, character in enumerate(text):
+        if character == "(":
+            depth += 1
+        elif character == ")":
+            depth -= 1
+            if depth == 0:
+                return text[at + 1 :].strip()
+    return text
+
+
+def _described(kind: str, tensors: Sequence[Any]) -> tuple[TensorInfo, ...]:
+    """Describe the inputs or outputs. Raises ModelRejected."""
+    if not 0 < len(tensors) <= TENSORS_MAX:
+        raise ModelRejected(f"has {len(tensors)} {kind}s; the limit is {TENSORS_MAX}")
+    names = distinct_names([tensor.name for tensor in tensors], kind)
+    return tuple(map(partial(_described_one, kind), tensors, names))
+
+
+def _described_one(kind: str, tensor: Any, name: str) -> TensorInfo:
+    """Describe an input or output. Raises ModelRejected."""
+    known = ARRAYS if kind == "input" else ARRAYS | OTHER_OUTPUTS
+    dtype = known.get(tensor.type)
+    if dtype is None:
+        raise ModelRejected(
+            f"{kind} {name} is {tensor.type}, which is not supported; export the model with numbers or text"
+        )
+    lengths = tensor.shape if tensor.type in ARRAYS else [None, None]
+    shape = tuple(length if isinstance(length, int) else 1 for length in lengths)
+    if not all(length > 0 for length in shape):
+        raise ModelRejected(f"{kind} {name} has the empty shape {shape}")
+    free = tuple(at for at, length in enumerate(lengths) if not isinstance(length, int))
+    return TensorInfo(shape, dtype, name=name, open=free)
+
+
+def _sample(known: Known, *, is_text: bool) -> str | float | None:
+    """Return a category for samples; None if any number will do."""
+    if is_text:
+        texts = (each for each in known.categories if isinstance(each, str))
+        return next((text for text in texts if len(text) <= NAME_CHARACTERS_MAX), "")
+    numbers = (each for each in known.only if not isinstance(each, str))
+    return min((number for number in numbers if abs(number) <= EXACT_MAX), default=None)
+
+
+def _is_plain(inputs: Sequence[Any], outputs: Sequence[Any]) -> bool:
+    """Return whether a model is plain; see Backend. An open number of rows may be the same in input and output."""
+    if len(inputs) != 1 or len(outputs) != 1 or {inputs[0].type, outputs[0].type} != {FLOAT}:
+        return False
+    free_in, free_out = (
+        [at for at, length in enumerate(tensor.shape) if not isinstance(length, int)]
+        for tensor in (inputs[0], outputs[0])
+    )
+    # The runtime shows an unknown number of dimensions as none.
+    return bool(outputs[0].shape) and free_in in ([], [0]) and free_out in ([], free_in)
+
+
+def _seen(tensor: TensorInfo, result: Any) -> TensorInfo:
+    """Describe an output, with its result on zeros."""
+    shape = tuple(max(length, 1) for length in _array(result).shape)
+    labels: tuple[str, ...] = ()
+    if isinstance(result, list) and result:
+        labels = tuple(map(str, result[0]))
+    return tensor._replace(shape=shape, labels=labels)
+
+
+def _array(result: Any) -> Array:
+    """Return a result as an array. A list of maps has a row for each map."""
+    if isinstance(result, list):
+        labels = list(result[0]) if result else []
+        return np.array([[row[label] for label in labels] for row in result], np.float32)
+    return result.astype(str) if result.dtype == object else result  # type: ignore[no-any-return]  # the runtime has no types

@@ -1,0 +1,26 @@
+"""Finds the backend for a kind of model file.
+
+A backend is imported when the first model of its kind is loaded, since each needs 30 MB and more.
+"""
+
+from __future__ import annotations
+
+import importlib
+from typing import TYPE_CHECKING
+
+from flockmq_agent.inference.engine.model_kinds import Kind
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.interfaces.backend import Runtime
+    from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+
+__all__ = ["find_runtime"]
+
+
+def find_runtime(kind: Kind, edge_tpu: EdgeTpu) -> Runtime:
+    """Return the runtime for a kind of file. Raises RuntimeUnavailable."""
+    backend = importlib.import_module(f"flockmq_agent.inference.engine.runtimes.{kind}")
+    runtime: Runtime = (
+        backend.find_runtime(edge_tpu) if kind is Kind.EDGETPU else backend.find_runtime()
+    )
+    return runtime

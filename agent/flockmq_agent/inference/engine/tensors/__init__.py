@@ -1,0 +1,1 @@
+"""Conversions between values, images and the tensors that a model takes and returns."""

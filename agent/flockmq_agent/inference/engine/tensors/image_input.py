@@ -1,0 +1,105 @@
+"""Converts camera pictures to the input of a model.
+
+Pixels stay uint8 until they reach the worker: a picture is a quarter of the size, needs no check for NaN, and the
+device, which also runs a broker, only copies it. For a quantised model, a table maps each of the 256 values to the
+model's integers. Converting to float32 and quantising took four times as long (measured). The same
+normalisation applies to all pixels of a picture.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.core.interfaces.backend import Backend, quantise
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    import numpy.typing as npt
+
+    from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray, TensorInfo
+
+__all__ = ["PictureBackend", "PixelConverter", "Pixels"]
+
+
+class Pixels(NamedTuple):
+    """Normalisation of a pixel from 0 to 255: (pixel - mean) / deviation.
+
+    Both are one number, or one for each colour of a picture of shape (1, colours, height, width).
+    """
+
+    mean: float | Sequence[float]
+    deviation: float | Sequence[float]
+
+
+class PixelConverter:
+    """Converts pictures to the input of a model: to its own integers, or to float32.
+
+    Args:
+        tensor: The input.
+        pixels: The normalisation.
+    """
+
+    def __init__(self, tensor: TensorInfo, pixels: Pixels) -> None:
+        self._tensor = tensor
+        self._mean, self._deviation = map(_broadcast, pixels)
+        self._table = b""
+        if tensor.scale == 0:
+            self._values = np.empty(tensor.shape, np.float32)
+        else:
+            every = self._normalise(np.arange(256, dtype=np.uint8), np.empty(256, np.float32))
+            integers = np.empty(256, tensor.dtype)
+            self._table = quantise(every, tensor, np.empty_like(every), integers).tobytes()
+
+    def convert(self, picture: npt.NDArray[np.uint8]) -> InputArray:
+        """Convert uint8 pixels of the input's shape. The next call may overwrite the result."""
+        if self._tensor.dtype == "uint8" and not self._table:
+            return picture  # such a model takes the pixels as they are
+        if not self._table:
+            if picture.shape != self._values.shape:
+                self._values = np.empty(picture.shape, np.float32)
+            return self._normalise(picture, self._values).astype(self._tensor.dtype, copy=False)
+        integers = np.frombuffer(picture.tobytes().translate(self._table), self._tensor.dtype)
+        return integers.reshape(picture.shape)
+
+    def _normalise(self, picture: npt.NDArray[np.uint8], into: FloatArray) -> FloatArray:
+        np.subtract(picture, self._mean, out=into, dtype=np.float32)
+        into /= self._deviation
+        return into
+
+
+def _broadcast(of_colours: float | Sequence[float]) -> float | FloatArray:
+    """Return one number, or an array that fits pictures with colours first."""
+    if isinstance(of_colours, int | float):
+        return of_colours
+    return np.array(of_colours, np.float32).reshape(-1, 1, 1)
+
+
+class PictureBackend(Backend):
+    """Wraps a backend to take uint8 pixels of the first input's shape."""
+
+    def __init__(self, backend: Backend, pixels: Pixels) -> None:
+        self.inputs, self.outputs, self.plain = backend.inputs, backend.outputs, backend.plain
+        self._backend = backend
+        self._convert = PixelConverter(self.inputs[0], pixels).convert
+
+    def tensor_names(self) -> list[tuple[str, str]]:
+        """See Backend.tensor_names."""
+        return self._backend.tensor_names()
+
+    def invoke(self, features: InputArray) -> FloatArray:
+        """Run one inference; see Backend.invoke."""
+        if not self.plain:
+            return super().invoke(features)
+        result = self._backend.invoke(self._convert(features))
+        self.outputs = self._backend.outputs
+        return result
+
+    def run(self, arrays: Sequence[Array]) -> list[Array]:
+        """Run one inference; see Backend.run."""
+        picture, *others = arrays
+        results = self._backend.run([self._convert(picture), *others])
+        self.outputs = self._backend.outputs
+        return results

@@ -1,0 +1,248 @@
+"""Turns values into the inputs that a model takes by name, and checks the outputs of a worker."""
+
+from __future__ import annotations
+
+import math
+import re
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import numpy as np
+
+from flockmq_agent.contract.text.written_values import value_of
+from flockmq_agent.core.interfaces.backend import OutputNotFinite, is_finite
+from flockmq_agent.inference.engine.limits import ROWS_MAX, TEXT_CHARACTERS_MAX
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.shared_arrays import is_text_valid
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.backend import Array, TensorInfo
+    from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
+    from flockmq_agent.world.values.paths import ValuePath
+
+__all__ = ["NamedInputs", "arrays_of", "checked", "flat", "read_outputs", "renamed", "wrong_names"]
+
+V = TypeVar("V")
+
+_SHOWN_MAX: Final = 40
+_NUMBERED: Final = re.compile(r"^(keras_tensor|input_layer|input)_\d+$|_\d+(_input)$")
+
+
+class NamedInputs(dict[str, Any]):
+    """The inputs that a caller fills by name.
+
+    Args:
+        tensors: Describes them.
+    """
+
+    def __init__(self, tensors: Sequence[TensorInfo]) -> None:
+        super().__init__()
+        self.tensors = tensors
+
+
+def flat(place: str, path: ValuePath, value: Any, names: Sequence[str] = ()) -> list[Any]:
+    """Return a value, or those of an array. Numbers become floats; false and true become `names`, if there are any.
+
+    Raises:
+        InputRefused: There is none, or it is neither a number nor text.
+    """
+    if value is None:
+        raise InputRefused(
+            f"{place}: there is no value at {path}; publish one, or correct the path"
+        )
+    values = value if isinstance(value, list | tuple) else [value]
+    kinds: dict[type, str] = {type(None): "null", dict: "an object", list: "an array"}
+    for each in values:
+        if not isinstance(each, int | float | str):
+            kind = kinds.get(type(each), "an object")
+            raise InputRefused(f"{place}: {path} is {kind}; name a field with a number or text")
+    return [_plain(each, names) for each in values]
+
+
+def _plain(value: float | str, names: Sequence[str]) -> Any:
+    if isinstance(value, bool) and names:
+        return names[value]
+    return value if isinstance(value, bool | str) else float(value)
+
+
+def checked(place: str, path: ValuePath, value: Any, *, is_text: bool) -> Any:
+    """Return a value as the model takes it: a number in a text, or a whole number as text. Raises InputRefused."""
+    if isinstance(value, str) and not is_text:
+        meant = value_of(value)
+        value = value if meant is None else meant
+    if isinstance(value, str) is is_text:
+        return value if is_text else float(value)
+    if is_text and isinstance(value, bool):
+        raise InputRefused(
+            f"{place}: {path} is {str(value).lower()}, but the model takes text; name both, as in "
+            f'{{ of = "{path}", on = "open", off = "closed" }}'
+        )
+    if is_text:
+        if (
+            float(value).is_integer() and abs(value) < 1e15
+        ):  # with decimals it may have been 2.5 or 2.50
+            return f"{value:.0f}"
+        raise InputRefused(
+            f"{place}: {path} is the number {value:g}, but the model takes text; publish text, or name another field"
+        )
+    shown = value if len(value) <= _SHOWN_MAX else f"{value[:_SHOWN_MAX]}..."
+    raise InputRefused(
+        f'{place}: {path} is text, "{shown}", but the model takes numbers; publish a number such as 21.5, or name '
+        "another field"
+    )
+
+
+def arrays_of(
+    given: Mapping[str, Any], inputs: Sequence[TensorInfo], *, is_picture: bool = False
+) -> list[Array]:
+    """Return an array for each input, in the order of the file and of the type that the worker takes.
+
+    Args:
+        given: Anything that numpy turns into arrays, by the names of the inputs. One row may be a flat list.
+        inputs: The inputs.
+        is_picture: Whether the first one is a picture, as uint8.
+
+    Raises:
+        InputRefused: An input is missing, unknown, or has the wrong shape or type.
+    """
+    given = renamed(given, inputs)
+    wrong = wrong_names(given, inputs)
+    if wrong:
+        raise InputRefused(wrong)
+    arrays = []
+    for number, tensor in enumerate(inputs):
+        dtype = "float32" if tensor.is_float else tensor.dtype
+        if is_picture and number == 0:
+            dtype = "uint8"
+        arrays.append(_array_of(given[tensor.name], tensor, np.dtype(dtype)))
+    return arrays
+
+
+def renamed(given: Mapping[str, V], inputs: Sequence[TensorInfo]) -> Mapping[str, V]:
+    """Return an only input under the model's name for it, if Keras has just numbered that again.
+
+    Each training in a program does that to inputs without a name: `keras_tensor` becomes `keras_tensor_12`, and
+    `dense_input` becomes `dense_3_input`.
+    """
+    if len(given) != 1 or len(inputs) != 1:
+        return given
+    ((name, values),) = given.items()
+    own = inputs[0].name
+    return {own: values} if _unnumbered(name) == _unnumbered(own) else given
+
+
+def _unnumbered(name: str) -> str:
+    """Return the name of an input without the number that Keras adds."""
+    return _NUMBERED.sub(lambda found: found[1] or found[2], name)
+
+
+def wrong_names(names: Mapping[str, Any], inputs: Sequence[TensorInfo]) -> str:
+    """Describe how names differ from those of the inputs; empty if they do not."""
+    known = [tensor.name for tensor in inputs]
+    for name in names:
+        if name not in known:
+            return f"inputs.{name:.60} is no input of the model; write {' or '.join(known)}"
+    missing = next((name for name in known if name not in names), None)
+    return "" if missing is None else f"inputs.{missing} is missing; add its values"
+
+
+def _array_of(values: Any, tensor: TensorInfo, dtype: np.dtype[Any]) -> Array:
+    """Return the array for an input. Raises InputRefused."""
+    name = f"inputs.{tensor.name}"
+    array = _texts(name, values) if tensor.is_text else _numbers(name, values)
+    if array.ndim == 1 < len(tensor.shape):
+        # A file may also leave the length of a row open.
+        shape = [
+            -1 if at and at in tensor.open else length for at, length in enumerate(tensor.shape)
+        ]
+        try:
+            array = array.reshape(shape)
+        except ValueError:
+            raise InputRefused(
+                f"{name} has {array.size} values, but the model takes {math.prod(tensor.shape)}; add or remove some"
+            ) from None
+    lengths = zip(array.shape, tensor.shape, strict=False)
+    fits = array.ndim == len(tensor.shape) and all(
+        length > 0 and (length == wanted or at in tensor.open)
+        for at, (length, wanted) in enumerate(lengths)
+    )
+    if not fits:
+        wanted = ", ".join(
+            "any" if at in tensor.open else str(length) for at, length in enumerate(tensor.shape)
+        )
+        raise InputRefused(f"{name} has the shape {array.shape}, but the model takes ({wanted})")
+    if tensor.open == (0,) and len(array) > ROWS_MAX:
+        raise InputRefused(f"{name} has {len(array)} rows; give at most {ROWS_MAX} at once")
+    if array.dtype != dtype and not tensor.is_text:
+        with np.errstate(over="ignore", invalid="ignore"):
+            cast = array.astype(dtype)
+        if dtype.kind != "f" and not np.array_equal(cast, array):
+            raise InputRefused(f"{name} has values that are no {dtype}; convert them")
+        array = cast
+    if dtype.kind == "f" and not _is_finite(array):
+        raise InputRefused(f"{name} contains NaN or infinity; leave such values out")
+    return array
+
+
+def _numbers(name: str, values: Any) -> Array:
+    """Return numbers as an array. Raises InputRefused."""
+    try:
+        array = np.asarray(values)
+    except ValueError:
+        raise InputRefused(f"{name} has rows of different lengths; make them equal") from None
+    if array.dtype.kind not in "biuf":
+        raise InputRefused(f"{name} contains text or other values; give numbers")
+    return array
+
+
+def _texts(name: str, values: Any) -> Array:
+    """Return texts as an array. Raises InputRefused."""
+    array = np.asarray(values, object)
+    texts = array.ravel().tolist()
+    if any(isinstance(each, list | tuple) for each in texts):
+        raise InputRefused(f"{name} has rows of different lengths; make them equal")
+    if not all(isinstance(each, str) for each in texts):
+        raise InputRefused(f"{name} contains numbers or other values; give text")
+    longest = max(map(len, texts), default=0)
+    if longest * len(texts) > TEXT_CHARACTERS_MAX:
+        raise InputRefused(
+            f"{name} has {len(texts)} texts of up to {longest} characters; give shorter or fewer ones"
+        )
+    array = array.astype(str)
+    if not is_text_valid(array):
+        raise InputRefused(f"{name} has characters that do not exist; give text in Unicode")
+    return array
+
+
+def _is_finite(array: Array) -> bool:
+    return is_finite(array) if array.dtype == np.float32 else bool(np.isfinite(array).all())
+
+
+def read_outputs(
+    shared: SharedArrays, forms_bytes: bytes, start: int, outputs: Sequence[TensorInfo]
+) -> list[Array]:
+    """Return a worker's reply: an array for each output.
+
+    Args:
+        shared: The shared memory.
+        forms_bytes: The size of their forms, as the worker wrote it.
+        start: Where they are.
+        outputs: The outputs.
+
+    Raises:
+        ValueError: The worker has not written such arrays.
+        OutputNotFinite: There is NaN or infinity in them.
+    """
+    views, _ = shared.read(int(forms_bytes), start)
+    if len(views) != len(outputs):
+        raise ValueError(f"{len(views)} outputs instead of {len(outputs)}")
+    arrays = [view.copy() for view in views]
+    for array, tensor in zip(arrays, outputs, strict=True):
+        if (array.dtype.kind == "U") != tensor.is_text:
+            raise ValueError(f"the output {tensor.name} as {array.dtype}")
+        if tensor.is_text and not is_text_valid(array):
+            raise ValueError(f"the output {tensor.name} with characters that do not exist")
+        if array.dtype.kind == "f" and not _is_finite(array):
+            raise OutputNotFinite(f"the output {tensor.name} contains NaN or infinity")
+    return arrays

@@ -1,0 +1,1 @@
+"""The fork server: a process with the runtimes already imported, which forks workers in milliseconds."""

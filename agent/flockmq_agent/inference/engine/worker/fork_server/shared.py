@@ -1,0 +1,61 @@
+"""Shares one template process among all inference clients of an event loop.
+
+The first request for a worker starts it, also after it was lost. It ends with the last client. If it does not start,
+the caller gets WorkerLost, and the next request tries again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from flockmq_agent.inference.engine.worker.fork_server.process import TemplateProcess
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.inference.engine.limits import InferenceLimits
+    from flockmq_agent.inference.engine.worker.fork_server.process import ForkedProcess
+    from flockmq_agent.inference.engine.worker.settings import WorkerSettings
+
+__all__ = ["SharedTemplate"]
+
+_BY_LOOP: dict[asyncio.AbstractEventLoop, SharedTemplate] = {}
+
+
+class SharedTemplate:
+    """The template of one event loop. Create it with `hold`.
+
+    Attributes:
+        holders: Number of clients that use it.
+    """
+
+    def __init__(self) -> None:
+        self.holders = 0
+        self._process: TemplateProcess | None = None
+        self._starting = asyncio.Lock()
+
+    @classmethod
+    def hold(cls) -> SharedTemplate:
+        """Return the template of the running loop. Call `release` for each `hold`."""
+        template = _BY_LOOP.setdefault(asyncio.get_running_loop(), cls())
+        template.holders += 1
+        return template
+
+    async def release(self) -> None:
+        """End the process after the last `release`, and wait until it has ended."""
+        self.holders -= 1
+        if self.holders == 0:
+            del _BY_LOOP[asyncio.get_running_loop()]
+            if self._process is not None:
+                await self._process.close()
+
+    async def fork(
+        self, settings: WorkerSettings, descriptors: Sequence[int], limits: InferenceLimits
+    ) -> ForkedProcess:
+        """Fork a worker; see `TemplateProcess.fork`. Raises WorkerLost, OSError."""
+        async with self._starting:  # start only one template
+            if self._process is None or self._process.lost:
+                self._process = await TemplateProcess.start(limits)
+            process = self._process
+        return await process.fork(settings, descriptors, limits)

@@ -1,0 +1,205 @@
+"""The worker process: runs one model on inputs in shared memory. Forked from the template (template.py).
+
+It is a separate process because a damaged model crashes some runtimes, libedgetpu aborts on USB errors, and an
+inference beside busy Python code waits for the interpreter lock (5 ms instead of 0.4 ms, measured).
+
+The runtime for a kind is found when the first model of that kind arrives. Requests are handled one at a time, in order.
+A new model is loaded and run once on zeros before it replaces the old one; if that fails, the old one stays. Few
+modules are imported, since a device and its worker share 150 MB.
+
+The worker exits when its socket closes, so it never outlives the device. During a call of the runtime it cannot notice
+that; there an alarm kills it, slightly later than the device's own time-out. SIGINT and SIGTERM, which reach the whole
+process group, are left to the device.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+import time
+from array import array
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+from flockmq_agent.core.interfaces.backend import (
+    Backend,
+    FloatArray,
+    InferenceError,
+    InputArray,
+    InputUnknown,
+    InvokeFailed,
+    ModelRejected,
+    Runtime,
+    RuntimeUnavailable,
+    TensorInfo,
+    split_row,
+    with_categories,
+)
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.tensors.image_input import PictureBackend
+from flockmq_agent.inference.engine.tensors.shared_arrays import SharedArrays
+from flockmq_agent.inference.engine.worker import protocol as wire
+from flockmq_agent.inference.engine.worker.protocol import Verb, WorkerMessage
+from flockmq_agent.inference.engine.worker.scheduling import use_long_slices, use_short_slices
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+    from flockmq_agent.inference.engine.worker.settings import WorkerSettings
+
+    Find = Callable[[Kind, EdgeTpu], Runtime]
+
+__all__ = ["ModelWorker", "run"]
+
+ONE_DESCRIPTOR: Final = socket.CMSG_SPACE(array("i").itemsize)
+
+
+class ModelWorker:
+    """Handles requests with the loaded model."""
+
+    def __init__(self, settings: WorkerSettings, memory: int, find: Find) -> None:
+        self._settings = settings
+        self._memory = memory
+        self._find = find
+        self._runtimes: dict[Kind, Runtime] = {}
+        self._backend: Backend | None = None
+        self._input: InputArray
+        self._output: FloatArray
+        self._arrays = SharedArrays(memory, settings.tensor_bytes_max)
+
+    def runtime(self, kind: Kind) -> Runtime:
+        """Return the runtime for a kind of model. Raises RuntimeUnavailable."""
+        if kind not in self._runtimes:
+            self._runtimes[kind] = self._find(kind, self._settings.edge_tpu)
+        return self._runtimes[kind]
+
+    def ready_message(self) -> WorkerMessage:
+        """Return the name of the first working runtime for this worker's kinds, or why none works."""
+        problems = []
+        for kind in self._settings.kinds:
+            try:
+                return WorkerMessage(Verb.READY, 0, 0, self.runtime(kind).name.encode())
+            except RuntimeUnavailable as problem:
+                problems.append(problem.reason)
+        return WorkerMessage(Verb.UNAVAILABLE, 0, 0, "; ".join(problems).encode())
+
+    def load(self, request: WorkerMessage, descriptors: list[int]) -> WorkerMessage:
+        """Load the model in the attached file. If that fails, the old one stays."""
+        try:
+            runtime = self.runtime(Kind(request.text))
+            backend = self._load_and_run(runtime, descriptors, request.value)
+            model = wire.LoadedModel(runtime.name, backend.plain, backend.inputs, backend.outputs)
+            described = wire.pack_loaded(model)
+            os.pwrite(self._memory, described, 0)
+            if backend.plain:
+                wire.reserve(self._memory, backend.input, backend.output)
+                self._input, self._output = wire.map_tensors(
+                    self._memory, backend.input, backend.output, self._settings.input_dtype
+                )
+        except OSError as problem:
+            return WorkerMessage(Verb.NO_ROOM, request.number, 0, str(problem).encode())
+        except (InferenceError, MemoryError) as problem:
+            reason = str(problem) or type(problem).__name__
+            return WorkerMessage(Verb.REJECTED, request.number, 0, reason.encode())
+        finally:
+            for descriptor in descriptors:
+                os.close(descriptor)
+        self._backend = backend
+        return WorkerMessage(Verb.LOADED, request.number, len(described))
+
+    def _load_and_run(self, runtime: Runtime, descriptors: list[int], model_bytes: int) -> Backend:
+        """Load a model and run it once on zeros. Raises ModelRejected, InvokeFailed."""
+        # Copy the bytes instead of mapping the file, since the sender could still change it.
+        model = b"".join(os.pread(descriptor, model_bytes, 0) for descriptor in descriptors)
+        if len(model) != model_bytes:
+            raise ModelRejected(f"{len(model)} of {model_bytes} bytes arrived")
+        backend = runtime.load(model, self._settings.num_threads)
+        self._check_size(backend.input)
+        self._check_size(backend.output)
+        if self._settings.pixels is not None:
+            backend = PictureBackend(backend, self._settings.pixels)
+        row = with_categories(np.zeros(backend.input.shape, np.float32), backend.inputs)
+        if backend.plain:
+            backend.invoke(row.astype(self._settings.input_dtype))
+            self._check_size(backend.output)  # the file may have described it wrongly
+            return backend
+        zeros = split_row(row, backend.inputs)
+        if self._settings.pixels is not None:
+            zeros[0] = zeros[0].astype(np.uint8)
+        try:
+            backend.run(zeros)
+        except InvokeFailed:
+            # A picture of one pixel may be too small. The first inference shows whether the model runs.
+            if all(tensor.open in {(), (0,)} for tensor in backend.inputs):
+                raise
+        return backend
+
+    def _check_size(self, tensor: TensorInfo) -> None:
+        """Raise ModelRejected if a tensor is too large."""
+        if tensor.float_bytes > self._settings.tensor_bytes_max:
+            raise ModelRejected(
+                f"a tensor has {tensor.float_bytes} bytes; the limit is {self._settings.tensor_bytes_max}"
+            )
+
+    def invoke(self, request: WorkerMessage) -> WorkerMessage:
+        """Run the model on the shared input, and write the shared output: a plain one, or arrays with their forms."""
+        if self._backend is None:
+            return WorkerMessage(Verb.FAILED, request.number, 0, b"no model is loaded")
+        started_ns = time.perf_counter_ns()
+        forms = b""
+        try:
+            if request.value:
+                forms = self._run(self._backend, request.value)
+            else:
+                self._output[...] = self._backend.invoke(self._input)
+        except InvokeFailed as problem:
+            verb = Verb.REFUSED if isinstance(problem, InputUnknown) else Verb.FAILED
+            return WorkerMessage(verb, request.number, 0, problem.reason.encode())
+        return WorkerMessage(Verb.DONE, request.number, time.perf_counter_ns() - started_ns, forms)
+
+    def _run(self, backend: Backend, forms_bytes: int) -> bytes:
+        """Run the model on shared arrays. Return the size of the results' forms. Raises InvokeFailed."""
+        arrays, end = self._arrays.read(forms_bytes)
+        results = backend.run(arrays)
+        try:
+            return str(self._arrays.write(results, end).forms_bytes).encode()
+        except (ValueError, OSError) as problem:
+            raise InvokeFailed(f"its outputs have {problem}") from problem
+
+
+def run(settings: WorkerSettings, channel: int, memory: int, find: Find) -> None:
+    """Serve requests on a socket until the device closes it. `memory` is the descriptor of the shared memory."""
+    os.nice(settings.nice)
+    use_short_slices()
+    with (
+        socket.socket(fileno=channel) as device,
+        # Ignore errors if the device closed the socket before reading the reply.
+        contextlib.suppress(BrokenPipeError, ConnectionResetError),
+    ):
+        worker = ModelWorker(settings, memory, find)
+        greeting = worker.ready_message()
+        device.send(greeting.pack())
+        while greeting.verb is Verb.READY:
+            packet, descriptors = _receive(device)
+            if not packet:
+                return
+            request = WorkerMessage.unpack(packet)
+            signal.alarm(settings.alarm_s)
+            loads = request.verb is Verb.LOAD
+            if loads and settings.num_threads == 1:  # others would keep the long slices
+                use_long_slices()
+            answer = worker.load(request, descriptors) if loads else worker.invoke(request)
+            if loads:
+                use_short_slices()
+            device.send(answer.pack())
+            signal.alarm(0)  # after sending, so that the reply is not delayed
+
+
+def _receive(device: socket.socket) -> tuple[bytes, list[int]]:
+    """Return a packet and its descriptors. `socket.recv_fds` costs each inference 1.5 us more (measured)."""
+    packet, along, _, _ = device.recvmsg(wire.MESSAGE_BYTES_MAX, ONE_DESCRIPTOR)
+    return packet, [descriptor for _, _, data in along for descriptor in array("i", data)]

@@ -1,0 +1,210 @@
+"""The messages between the device, its worker and its template, and the memory that device and worker share.
+
+Each message is one packet on a SOCK_SEQPACKET pair: a fixed header of 16 bytes, and a tail of at most 1 KiB if needed.
+A reply repeats the number of its request. A worker has one request at a time.
+
+    device -> worker                                worker -> device
+                                                    READY        tail: the runtime's name
+                                                    UNAVAILABLE  tail: the reason; the worker then exits
+    LOAD    value: size of the model, whose         LOADED       value: size of the model's description,
+            file is attached (SCM_RIGHTS);                       which is in the shared memory
+            tail: its kind                          REJECTED     tail: the reason; the old model stays
+                                                    NO_ROOM      the same, for lack of memory
+    INVOKE  input is in the shared memory;          DONE         value: ns; output is in the shared memory;
+            value: 0, or size of its forms                       tail: size of its forms, if the request had some
+                                                    FAILED       tail: the reason
+                                                    REFUSED      the same, for an input that the model cannot take
+
+The device has a separate socket for the template (template.py). There the number of a FORK request also identifies the
+worker afterwards, and several requests may be open.
+
+    device -> template                              template -> device
+                                                    READY        all imports are done
+    FORK    tail: settings; the worker's socket,    FORKED       value: process id; a pidfd is attached
+            the shared memory and standard error    FAILED       tail: the reason
+            are attached                            ENDED        value: the status from waitpid
+
+There is no message for stopping: worker and template exit when their socket closes, however the device ended.
+
+The shared memory is an unnamed file. For a plain model, the input is at its start, followed by the output, both
+float32; a picture's pixels are bytes, and leave most of the input unused. When the worker loads the model, it enlarges
+the file and reserves its pages. So too little memory leads to NO_ROOM, not to SIGBUS at a later write. Other models,
+and batches, have forms and arrays there instead (shared_arrays.py).
+
+Both sides import this module, so it imports little.
+"""
+
+from __future__ import annotations
+
+import enum
+import fcntl
+import json
+import mmap
+import os
+import struct
+from typing import Any, BinaryIO, Final, NamedTuple
+
+import numpy as np
+import numpy.typing as npt
+
+from flockmq_agent.core.interfaces.backend import FloatArray, TensorInfo
+
+__all__ = [
+    "MESSAGE_BYTES_MAX",
+    "LoadedModel",
+    "Verb",
+    "WorkerMessage",
+    "map_tensors",
+    "nameless_file",
+]
+
+HEAD: Final = struct.Struct("<B3xIQ")
+TAIL_BYTES_MAX: Final = 1024
+TENSOR_BYTES_MAX: Final = 1 << 48
+"""More than any machine has. The worker enforces a tighter limit, unless a model has taken control of it."""
+DESCRIPTION_BYTES_MAX: Final = 256 * 1024
+"""64 inputs and outputs with long names have 50 KB, and the names of a thousand classes 20 KB."""
+MESSAGE_BYTES_MAX: Final = HEAD.size + TAIL_BYTES_MAX
+ALIGNMENT_BYTES: Final = 64  # a cache line
+
+
+class Verb(enum.IntEnum):
+    """The type of a message; see the tables above."""
+
+    LOAD = 1
+    INVOKE = 2
+    FORK = 3
+    READY = 16
+    UNAVAILABLE = 17
+    LOADED = 18
+    REJECTED = 19
+    DONE = 20
+    FAILED = 21
+    FORKED = 22
+    ENDED = 23
+    NO_ROOM = 24
+    REFUSED = 25
+
+
+VERBS: Final = {verb.value: verb for verb in Verb}
+"""Calling `Verb(...)` instead costs an inference 10 us (measured)."""
+
+
+class WorkerMessage(NamedTuple):
+    """One message in either direction."""
+
+    verb: Verb
+    number: int = 0
+    value: int = 0
+    tail: bytes = b""
+
+    def pack(self) -> bytes:
+        """Return the packet. A tail that is too long is cut."""
+        return HEAD.pack(self.verb, self.number, self.value) + self.tail[:TAIL_BYTES_MAX]
+
+    @classmethod
+    def unpack(cls, packet: bytes) -> WorkerMessage:
+        """Decode a packet. Raises ValueError."""
+        if len(packet) < HEAD.size:
+            raise ValueError(f"a message of {len(packet)} bytes")
+        said, number, value = HEAD.unpack_from(packet)
+        verb = VERBS.get(said)
+        if verb is None:
+            raise ValueError(f"a message of unknown type {said}")
+        return cls(verb, number, value, packet[HEAD.size :])
+
+    @property
+    def text(self) -> str:
+        """The tail as text."""
+        return self.tail.decode("utf-8", "replace")
+
+
+class LoadedModel(NamedTuple):
+    """What a worker tells about a model that it has loaded."""
+
+    runtime: str
+    plain: bool
+    inputs: tuple[TensorInfo, ...]
+    outputs: tuple[TensorInfo, ...]
+
+
+def pack_loaded(model: LoadedModel) -> bytes:
+    """Encode a model's description. Labels are left out if they are too long."""
+    packed = json.dumps(model).encode()
+    if len(packed) > DESCRIPTION_BYTES_MAX:
+        outputs = tuple(tensor._replace(labels=()) for tensor in model.outputs)
+        packed = json.dumps(model._replace(outputs=outputs)).encode()
+    return packed
+
+
+def unpack_loaded(packed: bytes) -> LoadedModel:
+    """Decode a model's description. It may be anything if the model took control of the worker. Raises ValueError."""
+    try:
+        runtime, plain, *tensors = json.loads(packed)
+        inputs, outputs = (tuple(map(_read_tensor, each)) for each in tensors)
+    except (TypeError, RecursionError) as problem:
+        raise ValueError(str(problem)) from None
+    if not inputs or not outputs or (plain and len(inputs) + len(outputs) != 2):
+        raise ValueError(f"{len(inputs)} inputs and {len(outputs)} outputs")
+    return LoadedModel(str(runtime), bool(plain), inputs, outputs)
+
+
+def _read_tensor(said: Any) -> TensorInfo:
+    """Decode a tensor. Raises ValueError, TypeError."""
+    shape, dtype, scale, zero_point, name, free, labels, categories = said
+    tensor = TensorInfo(
+        tuple(shape), dtype, scale, zero_point, name, tuple(free), tuple(labels), tuple(categories)
+    )
+    whole = all(isinstance(size, int) and size > 0 for size in shape)
+    known = all(isinstance(text, str) for text in (dtype, name, *labels))
+    numbers = all(isinstance(number, int | float) for number in (scale, zero_point, *free))
+    known &= all(each is None or isinstance(each, str | int | float) for each in categories)
+    if not (whole and known and numbers) or tensor.float_bytes > TENSOR_BYTES_MAX:
+        raise ValueError(f"an invalid tensor: {said!r:.40}")
+    return tensor
+
+
+def nameless_file() -> BinaryIO:
+    """Create an empty, unnamed file in memory, which disappears with its last descriptor.
+
+    It can grow but not shrink. Otherwise a model that has taken control of its worker could shrink it, and kill the
+    device at its next access (SIGBUS).
+
+    It is not in /dev/shm, which has 64 MiB in most containers: two versions of 32 MiB each would not fit.
+    """
+    descriptor = os.memfd_create("flockmq", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
+    return os.fdopen(descriptor, "w+b", buffering=0)
+
+
+def reserve(descriptor: int, model_input: TensorInfo, model_output: TensorInfo) -> None:
+    """Enlarge the shared memory if necessary. Raises OSError if there is not enough.
+
+    Its content and its mappings stay valid.
+    """
+    os.posix_fallocate(descriptor, 0, sum(_layout(model_input, model_output)))
+
+
+def map_tensors(
+    descriptor: int,
+    model_input: TensorInfo,
+    model_output: TensorInfo,
+    input_dtype: npt.DTypeLike = np.float32,
+) -> tuple[npt.NDArray[Any], FloatArray]:
+    """Map the shared input and output as writable arrays of the tensors' shapes: of type `input_dtype`, and float32.
+
+    The memory must be reserved. It is unmapped with the last array. Raises OSError, and ValueError if the tensors are
+    outside it.
+    """
+    output_offset, output_bytes = _layout(model_input, model_output)
+    memory = mmap.mmap(descriptor, output_offset + output_bytes)
+    return (
+        np.ndarray(model_input.shape, input_dtype, memory),
+        np.ndarray(model_output.shape, np.float32, memory, output_offset),
+    )
+
+
+def _layout(model_input: TensorInfo, model_output: TensorInfo) -> tuple[int, int]:
+    """Return the start and the size of the output, in bytes."""
+    lines = -(-model_input.float_bytes // ALIGNMENT_BYTES)
+    return lines * ALIGNMENT_BYTES, model_output.float_bytes

@@ -1,0 +1,67 @@
+"""The settings that a device sends to a worker, as a list in JSON."""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.engine.tensors.image_input import Pixels
+
+if TYPE_CHECKING:
+    import numpy.typing as npt
+
+__all__ = ["WorkerSettings"]
+
+ALARM_MARGIN_S: Final = 1
+
+
+class WorkerSettings(NamedTuple):
+    """Settings of one worker."""
+
+    kinds: tuple[Kind, ...]
+    """The kinds of models that it runs."""
+    num_threads: int
+    tensor_bytes_max: int
+    load_timeout_s: float
+    """The device's time-out for a load, and the longest one for an inference."""
+    edge_tpu: EdgeTpu
+    pixels: Pixels | None = None
+    """How to normalise pixels for the model; None if the device writes the model's input itself."""
+    nice: int = 0
+    """How much other processes come first, from 0 to 19."""
+
+    def pack(self) -> bytes:
+        """Encode the settings."""
+        return json.dumps(self).encode()
+
+    @classmethod
+    def unpack(cls, packed: bytes) -> WorkerSettings:
+        """Decode settings. Raises ValueError."""
+        try:
+            kinds, threads, tensor_bytes, load_s, edge_tpu, pixels, nice = json.loads(packed)
+            return cls(
+                tuple(Kind(kind) for kind in kinds),
+                threads,
+                tensor_bytes,
+                load_s,
+                EdgeTpu(*edge_tpu),
+                None if pixels is None else Pixels(*pixels),
+                nice,
+            )
+        except TypeError as problem:
+            raise ValueError(str(problem)) from problem
+
+    @property
+    def input_dtype(self) -> npt.DTypeLike:
+        """The type that the device writes to the shared input."""
+        return np.float32 if self.pixels is None else np.uint8
+
+    @property
+    def alarm_s(self) -> int:
+        """Seconds after which a request kills the worker, slightly later than the device would."""
+        return math.ceil(self.load_timeout_s) + ALARM_MARGIN_S

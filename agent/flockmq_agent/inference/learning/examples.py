@@ -1,0 +1,156 @@
+"""Stores what people have taught this device: the inputs that its model had when somebody said what they show.
+
+Inputs are kept, not features, so that a new version of the model can look at them again. Each lesson is one file in
+numpy's format `.npz`: `about` has label, author and time as JSON, and the arrays of example 3 are called `3`, or
+`3/NAME` if the model has inputs by name. A lesson is written completely or not at all.
+
+All functions block, so call them in a thread. On failure: `OSError`, or `SecretUnusable` with the reason. A file that
+cannot be read costs only its own examples. A damaged one is renamed and reported, never deleted.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import zipfile
+import zlib
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
+
+import msgspec
+import numpy as np
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import LABEL_CHARACTERS_MAX
+from flockmq_broker.base.files.secret_file import write_file
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+__all__ = ["BYTES_MAX", "ExampleFolder", "StoredLesson"]
+
+logger = get_logger(__name__)
+
+BYTES_MAX: Final = 32 * 1024 * 1024
+"""Of all examples: 64 labels with 200 examples of 600 numbers each."""
+FORMAT: Final = 1
+_ABOUT: Final = "about"
+_DAMAGE: Final = (ValueError, KeyError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error)
+"""What numpy raises for damaged files."""
+
+
+class _About(msgspec.Struct, frozen=True):
+    label: Annotated[str, Meta(min_length=1, max_length=LABEL_CHARACTERS_MAX)]
+    by: str
+    at_ms: Annotated[int, Meta(ge=0)]
+    examples: Annotated[int, Meta(ge=1)]
+    format: int = FORMAT
+
+
+class StoredLesson(NamedTuple):
+    """One time when somebody taught this device a label."""
+
+    label: str
+    by: str
+    """Who, in their own words; may be empty."""
+    at_ms: int
+    """When, in milliseconds since 1970."""
+    examples: int
+    path: Path
+    size_bytes: int
+
+
+class ExampleFolder:
+    """The lessons of one device.
+
+    Args:
+        folder: Where they are; created with the first one.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._number = 0
+        """That of the newest file."""
+
+    def load(self) -> list[StoredLesson]:
+        """Return all lessons, the oldest first."""
+        found = []
+        for path in sorted(self._folder.glob("*.npz")):
+            self._number = max(self._number, int(path.stem) if path.stem.isdecimal() else 0)
+            try:
+                with path.open("rb") as file, np.load(file, allow_pickle=False) as arrays:
+                    about = msgspec.json.decode(str(arrays[_ABOUT]), type=_About)
+                    size_bytes = os.fstat(file.fileno()).st_size
+            except OSError as error:
+                logger.error("%s cannot be read: %s", path, error.strerror)
+                continue
+            except _DAMAGE as error:
+                logger.error("%s is damaged, and is renamed: %s", path, error)
+                with suppress(OSError):  # the disk may be read-only
+                    path.rename(path.with_suffix(".damaged"))
+                continue
+            if about.format == FORMAT:
+                found.append(StoredLesson(*_of(about), path, size_bytes))
+            else:
+                logger.warning("%s was written by a later release, and is not used", path)
+        return found
+
+    def add(self, label: str, by: str, at_ms: int, examples: Sequence[Any]) -> StoredLesson:
+        """Store a lesson.
+
+        Args:
+            label: The label.
+            by: Who taught it.
+            at_ms: When.
+            examples: An array for each, or a dictionary of arrays.
+        """
+        about = _About(label, by, at_ms, len(examples))
+        arrays: dict[str, Any] = {_ABOUT: np.array(msgspec.json.encode(about).decode())}
+        for number, given in enumerate(examples):
+            if isinstance(given, dict):
+                arrays |= {f"{number}/{name}": _storable(each) for name, each in given.items()}
+            else:
+                arrays[str(number)] = given
+        data = io.BytesIO()
+        np.savez_compressed(data, **arrays)
+        self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        self._number += 1
+        path = self._folder / f"{self._number:06}.npz"
+        write_file(path, data.getvalue(), secret=True)
+        return StoredLesson(*_of(about), path, len(data.getbuffer()))
+
+    def read(self, lesson: StoredLesson) -> list[Any]:
+        """Return the examples of a lesson; none if its file is damaged or gone."""
+        examples: list[Any] = []
+        try:
+            with lesson.path.open("rb") as file, np.load(file, allow_pickle=False) as arrays:
+                names = [name for name in arrays.files if name != _ABOUT]
+                by_name = any("/" in name for name in names)
+                examples = [{} if by_name else None for _ in range(lesson.examples)]
+                for name in names:
+                    number, _, of = name.partition("/")
+                    if by_name:
+                        examples[int(number)][of] = arrays[name]
+                    else:
+                        examples[int(number)] = arrays[name]
+        except (*_DAMAGE, IndexError, OSError) as error:
+            logger.error("%s cannot be read: %s", lesson.path, error)
+            return []
+        return examples
+
+    def remove(self, lessons: Iterable[StoredLesson]) -> None:
+        """Delete lessons."""
+        for lesson in lessons:
+            lesson.path.unlink(missing_ok=True)
+
+
+def _of(about: _About) -> tuple[str, str, int, int]:
+    return about.label, about.by, about.at_ms, about.examples
+
+
+def _storable(values: Any) -> Any:
+    """Return an array that needs no Python objects."""
+    array = np.asarray(values)
+    return array.astype(str) if array.dtype == object else array

@@ -1,0 +1,67 @@
+"""The part that lets people teach a device labels. Without `[learn]` it only answers that this is missing."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import orjson
+
+from flockmq_agent.contract.local_topics import LABELS_TOPIC, TAUGHT_TOPIC, TEACH_TOPIC
+from flockmq_agent.core.parts.base import Part
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from flockmq_agent.core.parts.base import Current, Listeners
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.inference.learning.learner import Learner
+    from flockmq_agent.inference.learning.requests import TeachingRequests
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["NO_LEARNING", "DeviceLearning"]
+
+NO_LEARNING: Final = "to teach this device labels, add [learn] to its device.toml"
+
+
+class DeviceLearning(Part):
+    """What connects the learner of one device to its clients and to other devices."""
+
+    def __init__(self, home: Home) -> None:
+        self._home = home
+        self.learner: Learner | None = None
+        self._requests: TeachingRequests | None = None
+        if home.config.learn is not None:
+            from flockmq_agent.inference.learning.requests import TeachingRequests  # noqa: PLC0415 - few devices need it
+
+            self.learner = learner = home.parts.get("inference").learn(home.config.learn)
+            self._requests = TeachingRequests(learner, home.here)
+
+    def listens(self) -> Listeners:
+        return {"local": self._on_local, "lesson": self._on_lesson}
+
+    async def stop(self) -> None:
+        if self._requests is not None:
+            await self._requests.close()
+
+    def names(self) -> Mapping[str, Collection[str]]:
+        learn, model = self._home.config.learn, self._home.config.model
+        return {"lesson": (model.name,)} if model and learn and learn.share else {}
+
+    def current(self, topic_filter: str) -> Current:
+        if topic_filter == LABELS_TOPIC:
+            known = self.learner.report() if self.learner else {"problem": NO_LEARNING}
+            yield LABELS_TOPIC, orjson.dumps(known), 1
+
+    def _on_local(self, message: Delivered, _: object) -> None:
+        if message.topic != TEACH_TOPIC:
+            return
+        if self._requests is None:
+            self._home.here.publish_local(TAUGHT_TOPIC, {"problem": NO_LEARNING})
+        else:
+            self._requests.take(message.payload)
+
+    def _on_lesson(self, *_: object) -> None:
+        if self.learner is not None:
+            self.learner.look()

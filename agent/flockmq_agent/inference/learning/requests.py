@@ -1,0 +1,124 @@
+"""Answers the clients of this device that teach it labels: `flockmq model teach`, buttons, Node-RED.
+
+They publish on TEACH_TOPIC: either the label alone, or JSON as `TeachingRequest` describes it. The answer, with the
+same `id`, is on TAUGHT_TOPIC.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from codecs import BOM_UTF8
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.errors import NotTaught
+from flockmq_agent.contract.local_topics import TAUGHT_TOPIC
+from flockmq_agent.inference.learning.learner import SECONDS, Taught
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.inference.learning.learner import Learner
+
+__all__ = ["TeachingAnswer", "TeachingRequest", "TeachingRequests"]
+
+WAITING_MAX: Final = 16
+"""Requests that wait for the disk. A person teaches one at a time. Guess."""
+
+
+class _Identified(msgspec.Struct, frozen=True, kw_only=True):
+    id: Annotated[str, Meta(max_length=64)] = ""
+    """The caller's choice, repeated in the answer."""
+
+
+class TeachingRequest(_Identified, frozen=True, kw_only=True):
+    """Something that a device is to learn, or to forget."""
+
+    label: str
+    seconds: float = SECONDS
+    """How far back the lesson reaches."""
+    by: str = ""
+    """Who teaches it."""
+    forget: bool = False
+
+
+class TeachingAnswer(msgspec.Struct, frozen=True, kw_only=True):
+    """What has come of it."""
+
+    id: str
+    label: str = ""
+    """Empty if it was not done."""
+    examples: int = 0
+    """How many were learnt, or forgotten."""
+    problem: str = ""
+    """Why not; empty if it was done."""
+
+
+class TeachingRequests:
+    """The requests to one device.
+
+    Args:
+        learner: Learns.
+        here: This device.
+    """
+
+    def __init__(self, learner: Learner, here: LocalDevice) -> None:
+        self._learner = learner
+        self._here = here
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def take(self, payload: bytes) -> None:
+        """Answer a request soon."""
+        try:
+            request = read_request(payload)
+        except ValueError as error:
+            self._refuse(_id_in(payload), f"the request is invalid: {error}")
+            return
+        if len(self._tasks) >= WAITING_MAX:
+            self._refuse(request.id, "too many people teach at once; try again")
+            return
+        task = asyncio.create_task(self._handle(request))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def close(self) -> None:
+        """Wait for the requests that are under way."""
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _handle(self, request: TeachingRequest) -> None:
+        try:
+            done = await self._do(request)
+        except NotTaught as error:
+            self._refuse(request.id, str(error))
+        else:
+            self._answer(TeachingAnswer(id=request.id, label=done.label, examples=done.examples))
+
+    async def _do(self, request: TeachingRequest) -> Taught:
+        if request.forget:
+            return await self._learner.forget(request.label)
+        return await self._learner.teach(request.label, request.seconds, request.by)
+
+    def _refuse(self, request_id: str, problem: str) -> None:
+        self._answer(TeachingAnswer(id=request_id, problem=problem))
+
+    def _answer(self, answer: TeachingAnswer) -> None:
+        self._here.publish_local(TAUGHT_TOPIC, msgspec.to_builtins(answer))
+
+
+def read_request(payload: bytes) -> TeachingRequest:
+    """Read a request. Raises ValueError."""
+    text = payload.decode("utf-8-sig").strip()
+    if text.startswith("{"):
+        return msgspec.json.decode(text, type=TeachingRequest)
+    if text.startswith('"'):  # Node-RED may send a text as JSON
+        text = msgspec.json.decode(text, type=str)
+    return TeachingRequest(label=text)
+
+
+def _id_in(payload: bytes) -> str:
+    """Return the id of an invalid request; empty if it has none."""
+    try:
+        return msgspec.json.decode(payload.removeprefix(BOM_UTF8), type=_Identified).id
+    except ValueError:
+        return ""

@@ -1,0 +1,151 @@
+"""Joins what the maker, this device and others teach about labels into one mean for each.
+
+The mean of a label is the median of all lessons about it, value by value, where each teacher counts with its votes. A
+device has one vote in all, divided by the labels that it teaches, so a device that teaches everything wrong moves each
+label little. If it teaches fewer labels than most devices, its share for each is still theirs. Otherwise two liars that
+choose one label could outvote those who also teach others. There are no rounds, and the order of arrival does not
+matter.
+"""
+
+from __future__ import annotations
+
+from statistics import median
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.inference.learning.label_names import key_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    import numpy.typing as npt
+
+    from flockmq_agent.inference.learning.label_space import Vector
+
+__all__ = ["MAKER", "OWN", "OWN_VOTES", "Nearest", "Votes", "weighted_median"]
+
+MAKER: Final = "/maker"
+OWN: Final = "/own"
+"""Teachers that are no other device. No device has a slash in its name."""
+MAKER_VOTES: Final = 1.0
+OWN_VOTES: Final = 4.0
+"""For each label that this device teaches itself: people, rooms and machines differ, and where they differ most, own
+lessons are better than those of all others."""
+
+
+class Nearest(NamedTuple):
+    """The label whose mean is nearest."""
+
+    label: str
+    distance: float
+
+
+class Votes:
+    """What is taught about the labels of one model."""
+
+    def __init__(self) -> None:
+        self._taught: dict[str, dict[str, Vector]] = {}
+        """By teacher, then by key of the label."""
+        self._spellings: dict[str, dict[str, str]] = {}
+        """By key, then by teacher."""
+        self._means: dict[str, Vector] = {}
+        self._changed: set[str] = set()
+        self._share_max = 1.0
+        """A device's largest share of its vote for one label."""
+        self._is_current = True
+        """Whether the three below have all changes."""
+        self._names: list[str] = []
+        self._rows: npt.NDArray[np.float32] = np.zeros((0, 1), np.float32)
+        """The mean of each name."""
+        self._squares: npt.NDArray[np.float32] = np.zeros(0, np.float32)
+        """The square of the length of each mean."""
+
+    def teach(self, teacher: str, means: Mapping[str, Vector]) -> None:
+        """Replace what a teacher teaches."""
+        before = self._taught.pop(teacher, {})
+        now = {key_of(name): mean for name, mean in means.items()}
+        if now:
+            self._taught[teacher] = now
+        for key in before:
+            self._spellings[key].pop(teacher, None)
+        for name in means:
+            self._spellings.setdefault(key_of(name), {})[teacher] = name
+        # With another number of labels, each one has another share of the teacher's vote.
+        self._changed |= before.keys() | now.keys()
+        others = self._taught.keys() - {MAKER, OWN}
+        share_max = 1 / median(len(self._taught[each]) for each in others) if others else 1.0
+        if share_max != self._share_max:
+            self._share_max = share_max
+            self._changed |= self._means.keys()
+
+    @property
+    def count(self) -> int:
+        """How many labels there are."""
+        return sum(map(bool, self._spellings.values()))
+
+    def labels(self) -> dict[str, dict[str, str]]:
+        """Return all labels, each with its teachers and how they spell it."""
+        return {self._spelling(key): dict(found) for key, found in self._spellings.items() if found}
+
+    def refresh(self) -> bool:
+        """Join the lessons about one label that has changed. Return whether there is more to do."""
+        if self._changed:
+            self._join(self._changed.pop())
+            return True
+        if not self._is_current:
+            keys = sorted(self._means)
+            self._names = [self._spelling(key) for key in keys]
+            self._rows = np.array([self._means[key] for key in keys], np.float32)
+            self._squares = np.einsum("ij,ij->i", self._rows, self._rows) if keys else self._rows
+            self._is_current = True
+        return False
+
+    def nearest(self, vector: Vector, *, now: bool = False) -> Nearest | None:
+        """Return the label of a vector; None if there are no labels.
+
+        Args:
+            vector: The vector.
+            now: Whether to answer at once, without changes for which `refresh` still has something to do.
+        """
+        while not now and self.refresh():
+            pass
+        if not self._names:
+            return None
+        best = int(np.argmin(self._squares - 2 * (self._rows @ vector)))
+        return Nearest(self._names[best], float(np.linalg.norm(self._rows[best] - vector)))
+
+    def _join(self, key: str) -> None:
+        found = [(who, taught[key]) for who, taught in self._taught.items() if key in taught]
+        self._is_current = False
+        if not found:
+            self._means.pop(key, None)
+            self._spellings.pop(key, None)
+            return
+        votes = [self._votes(who) for who, _ in found]
+        self._means[key] = weighted_median([mean for _, mean in found], votes)
+
+    def _votes(self, teacher: str) -> float:
+        """Return a teacher's votes for each of its labels."""
+        fixed = {MAKER: MAKER_VOTES, OWN: OWN_VOTES}
+        return fixed.get(teacher, min(self._share_max, 1 / len(self._taught[teacher])))
+
+    def _spelling(self, key: str) -> str:
+        """Return how this device's people write a label; otherwise as the maker does, or the first device by name."""
+        spellings = self._spellings[key]
+        return spellings.get(OWN) or spellings.get(MAKER) or spellings[min(spellings)]
+
+
+def weighted_median(vectors: Sequence[Vector], votes: Sequence[float]) -> Vector:
+    """Return the median of vectors, value by value. Between two middle ones it is their mean."""
+    values = np.stack(vectors)
+    order = np.argsort(values, axis=0)
+    ordered = np.take_along_axis(values, order, axis=0)
+    passed = np.cumsum(np.asarray(votes)[order], axis=0)
+    half = passed[-1] / 2
+    margin = half * 1e-9
+    low = np.argmax(passed >= half - margin, axis=0)
+    high = np.argmax(passed > half + margin, axis=0)
+    columns = np.arange(values.shape[1])
+    middle: Vector = (ordered[low, columns] + ordered[high, columns]) / 2
+    return middle.astype(np.float32)

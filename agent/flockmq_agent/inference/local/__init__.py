@@ -1,0 +1,1 @@
+"""The device's own model (`[model]`): its inputs from the world, and the results that it publishes."""

@@ -1,0 +1,167 @@
+"""Measures how wrong the forecasts of each version of a model are.
+
+While a new version is watched, the previous one also runs, in its own worker and on the same inputs. Its forecasts are
+only compared, never used. `rollout/error_comparison.py` decides whether the new version is worse.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.core.interfaces.features import Judge
+from flockmq_agent.inference.engine.tensors.recorded_inputs import copy_of, fill_again
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_agent.inference.models.manifest import Variant
+    from flockmq_agent.inference.models.rollout.follower import ModelFollower
+
+__all__ = ["VersionErrors"]
+
+ERROR_MAX: Final = 1e30
+"""Higher errors do not count: a sensor may report the largest number there is if it has no value."""
+VERSIONS_MAX: Final = 4
+"""The running version, the one before it, and two that were rolled back."""
+
+
+class _Version:
+    """The forecasts of one version, and their errors so far."""
+
+    def __init__(self, horizon_s: float) -> None:
+        self.files: Sequence[Variant] = ()
+        self.judge = Judge(horizon_s)
+        self.error = 0.0
+        self.values = 0
+
+
+class _Made(NamedTuple):
+    """What the new version made a forecast from."""
+
+    at_s: float
+    now: Sequence[float]
+    """The measured values at that time."""
+    given: Any
+    """The model's input, or its inputs by name."""
+    others: tuple[str, ...]
+    """The versions that must run on it too."""
+
+
+class VersionErrors:
+    """The errors of one model's versions on this device.
+
+    Args:
+        horizon_s: How far ahead the model forecasts.
+        by_name: Whether the model gets its inputs by name.
+        follower: Switches between the versions.
+    """
+
+    def __init__(self, horizon_s: float, *, by_name: bool, follower: ModelFollower) -> None:
+        self._horizon_s = horizon_s
+        self._by_name = by_name
+        self._follower = follower
+        self._versions: dict[str, _Version] = {}
+        """By name; the one that made a forecast last is the last."""
+        self._given: Any = None
+        self._next: _Made | None = None
+        self._arrived = asyncio.Event()
+
+    def keep_input(self, given: Any) -> None:
+        """Keep a copy of what the model is about to run on, if the previous version must run on it too."""
+        if self._follower.compared is None:
+            self._given = None
+        else:
+            self._given = copy_of(given)
+
+    def add_forecast(
+        self,
+        version: str,
+        at_s: float,
+        now: Sequence[float],
+        forecast: Sequence[float],
+        *,
+        on_edge_tpu: bool,
+    ) -> None:
+        """Add a forecast that was made at second `at_s`, when the measured values were `now`.
+
+        An Edge TPU rounds more than the processor, where the previous version runs. So there, both are compared.
+        """
+        self._forget_namesake(version)
+        compared = self._follower.compared
+        others: tuple[str, ...] = ()
+        if self._given is not None and compared is not None and compared.version == version:
+            others = (compared.previous, version) if on_edge_tpu else (compared.previous,)
+            self._next = _Made(at_s, now, self._given, others)
+            self._arrived.set()
+        if version not in others:
+            self._add(version, at_s, now, forecast)
+
+    def came(self, at_s: float, truth: Sequence[float]) -> None:
+        """Compare the forecasts for second `at_s` with what was measured."""
+        errors: dict[str, tuple[float, float]] = {}
+        for name, version in self._versions.items():
+            judged = version.judge.came(at_s, truth)
+            if judged is None or not judged.values or not judged.error < ERROR_MAX:
+                continue
+            version.error += judged.error
+            version.values += judged.values
+            errors[name] = version.judge.due_s, judged.error / judged.values
+        compared = self._follower.compared
+        if compared is None or not {compared.version, compared.previous} <= errors.keys():
+            return
+        new_due_s, new = errors[compared.version]
+        previous_due_s, previous = errors[compared.previous]
+        if new_due_s == previous_due_s:
+            compared.errors.add(at_s, self._horizon_s, new, previous)
+
+    def means(self) -> dict[str, float]:
+        """Return the mean absolute error of each version since the device started."""
+        return {
+            name: float(f"{version.error / version.values:.3g}")
+            for name, version in self._versions.items()
+            if version.values
+        }
+
+    async def run(self) -> None:
+        """Run the previous version on the same inputs as the new one, until cancelled.
+
+        If it is slower than the readings, it skips some.
+        """
+        while True:
+            await self._arrived.wait()
+            self._arrived.clear()
+            made, compared = self._next, self._follower.compared
+            if made is None or compared is None:
+                continue
+            for version in made.others:
+                client = compared.clients.get(version)
+                if client is None:
+                    continue  # another version was published
+                infer: Any = client.infer_named if self._by_name else client.infer_filled
+                try:
+                    _, result = await infer(partial(fill_again, made.given))
+                except InferenceError:
+                    continue  # these results are only compared
+                self._add(version, made.at_s, made.now, result.output.ravel().tolist())
+
+    def _forget_namesake(self, version: str) -> None:
+        """Forget the errors of an earlier version with the same name and other files."""
+        active, found = self._follower.active, self._versions.get(version)
+        if active is None or found is None or active.manifest.version != version:
+            return
+        if found.files and found.files != active.manifest.variants:
+            del self._versions[version]
+        else:
+            found.files = active.manifest.variants
+
+    def _add(
+        self, version: str, at_s: float, now: Sequence[float], forecast: Sequence[float]
+    ) -> None:
+        found = self._versions.pop(version, None) or _Version(self._horizon_s)
+        self._versions[version] = found
+        for oldest in [*self._versions][:-VERSIONS_MAX]:
+            del self._versions[oldest]
+        found.judge.forecast(at_s, now, forecast)

@@ -1,0 +1,272 @@
+"""The inference loop: decides on the newest reading with the newest state of the world.
+
+One reading waits at a time, and a newer one replaces it. The input is filled when the model is ready to run, not when
+the reading arrives. So a model that is slower than the sensor makes fewer decisions, but never uses older and older
+input. Readings and state beyond the limits in `LoopLimits` are not used.
+
+All times are from one monotonic clock, and `fill` and `on_decision` must return at once. An inference that is refused,
+fails or is lost with its worker costs one decision: it is counted and logged, and the loop waits for the next reading.
+If `on_decision` raises, or `fill` raises anything but InputRefused, `run` ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from dataclasses import dataclass
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
+
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.limits import LoopLimits
+from flockmq_agent.inference.engine.results import InputIncomplete, InputRefused
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from flockmq_agent.core.interfaces.backend import Array, FloatArray, InputArray
+    from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, Provenance
+
+__all__ = [
+    "ByName",
+    "Decision",
+    "Filled",
+    "InferenceLoop",
+    "LoopStatistics",
+    "StateTooOld",
+    "TooLate",
+]
+
+logger = get_logger(__name__)
+
+_INCOMPLETE: Final = InputIncomplete.__name__
+R = TypeVar("R")
+M = TypeVar("M")
+
+
+class TooLate(InputRefused):
+    """The reading was older than its deadline when the model could run."""
+
+
+class StateTooOld(InputRefused):
+    """The state of other devices was older than allowed."""
+
+
+class Filled(NamedTuple):
+    """The age of what the input was filled with.
+
+    `captured_ns`: when the reading was captured, on the loop's clock. `state_age_ns`: the age of the state of other
+    devices; `oldest` names the oldest of it.
+    """
+
+    captured_ns: int
+    state_age_ns: int
+    oldest: str = ""
+
+
+class Decision(NamedTuple, Generic[R]):
+    """A result with the reading that it is based on.
+
+    `output`: float32 of the model's output shape. `outputs`: all outputs by name. `latency_ns`: time from capture to
+    decision. `state_age_ns`: age of the state of other devices when it was used. `invoke_ns`: time in the runtime.
+    `provenance`: who answered, if it was not this device's model.
+    """
+
+    reading: R
+    output: FloatArray
+    model: ModelInfo
+    captured_ns: int
+    latency_ns: int
+    state_age_ns: int
+    invoke_ns: int
+    provenance: Provenance | None = None
+    outputs: Mapping[str, Array] = MappingProxyType({})
+
+
+@dataclass(frozen=True, slots=True)
+class LoopStatistics:
+    """Counts of a loop.
+
+    Attributes:
+        submitted: Readings submitted.
+        superseded: Readings that a newer one replaced before they were used.
+        decided: Decisions made.
+        late: Readings older than their deadline.
+        stale: Readings for which the state of other devices was too old.
+        failed: Attempts that failed for another reason.
+        last_failure: The reason of the last failed attempt; empty if there was none.
+    """
+
+    submitted: int
+    superseded: int
+    decided: int
+    late: int
+    stale: int
+    failed: int
+    last_failure: str
+
+
+class Infers(Protocol):
+    """The part of InferenceClient that the loop uses."""
+
+    async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """See InferenceClient.infer_filled."""
+
+
+class InfersNamed(Protocol):
+    """The part of InferenceClient that `ByName` uses."""
+
+    async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
+        """See InferenceClient.infer_named."""
+
+
+class ByName(Infers):
+    """Lets a loop fill inputs by name: `fill` gets an empty dictionary for them."""
+
+    def __init__(self, client: InfersNamed) -> None:
+        self._client = client
+
+    async def infer_filled(self, fill: Callable[[Any], M]) -> tuple[M, InferenceResult]:
+        """See InferenceClient.infer_named."""
+        return await self._client.infer_named(fill)
+
+
+class InferenceLoop(Generic[R]):
+    """Makes decisions from readings of type R.
+
+    `fill(reading, into)` overwrites all of `into` and returns the age of its data; it raises InputRefused if it
+    cannot. `on_decision` is called with every decision, in order. `clock` returns monotonic nanoseconds.
+    """
+
+    def __init__(
+        self,
+        client: Infers,
+        fill: Callable[[R, Any], Filled],
+        on_decision: Callable[[Decision[R]], None],
+        *,
+        limits: LoopLimits | None = None,
+        clock: Callable[[], int] = time.monotonic_ns,
+    ) -> None:
+        self._client = client
+        self._fill = fill
+        self._on_decision = on_decision
+        self._clock = clock
+        limits = limits or LoopLimits()
+        self._deadline_ns = limits.deadline_ms * 1_000_000
+        self._state_age_max_ns = limits.state_age_max_ms * 1_000_000
+        self._newest: list[R] = []  # empty or one reading, which may be None
+        self._used: list[R] = []  # the reading of the current attempt, likewise
+        self._arrived = asyncio.Event()
+        self._stopping = False
+        self._submitted = 0
+        self._superseded = 0
+        self._decided = 0
+        self._late = self._stale = self._failed = 0
+        self._failures = 0  # in a row; a repeated one is logged once
+        self._last_failure = ""
+
+    def submit_nowait(self, reading: R) -> None:
+        """Submit a reading; it replaces one that is still waiting."""
+        self._submitted += 1
+        self._superseded += len(self._newest)
+        self._newest[:] = [reading]
+        self._arrived.set()
+
+    def refuse_nowait(self, failure: str) -> None:
+        """Count a reading that cannot be submitted, and why."""
+        self._failed += 1
+        self._failures += 1
+        self._last_failure = failure
+
+    def stop_nowait(self) -> None:
+        """Make `run` return after the current inference; a waiting reading is dropped."""
+        self._stopping = True
+        self._arrived.set()
+
+    async def run(self) -> None:
+        """Make decisions until stopped."""
+        while True:
+            await self._arrived.wait()
+            self._arrived.clear()
+            if self._stopping:
+                return
+            if self._newest:
+                await self._decide()
+
+    @property
+    def problem(self) -> str:
+        """Why the last readings have no decision. One failure is no problem, nor is a window that still fills."""
+        return self._last_failure if self._failures > 1 else ""
+
+    def statistics(self) -> LoopStatistics:
+        """Return the counts so far."""
+        return LoopStatistics(
+            submitted=self._submitted,
+            superseded=self._superseded,
+            decided=self._decided,
+            late=self._late,
+            stale=self._stale,
+            failed=self._failed,
+            last_failure=self._last_failure,
+        )
+
+    async def _decide(self) -> None:
+        """Run one inference on the newest reading."""
+        self._used.clear()
+        try:
+            (reading, filled), inference = await self._client.infer_filled(self._fill_newest)
+        except InferenceError as problem:
+            # An unused reading keeps waiting until the next one replaces it.
+            self._note(problem)
+            return
+        self._decided += 1
+        self._failures = 0
+        if self._last_failure.startswith(_INCOMPLETE):
+            self._last_failure = ""  # nothing was wrong
+        self._on_decision(
+            Decision(
+                reading=reading,
+                output=inference.output,
+                model=inference.model,
+                captured_ns=filled.captured_ns,
+                latency_ns=self._clock() - filled.captured_ns,
+                state_age_ns=filled.state_age_ns,
+                invoke_ns=inference.invoke_ns,
+                provenance=inference.provenance,
+                outputs=inference.outputs,
+            )
+        )
+
+    def _note(self, problem: InferenceError) -> None:
+        """Count a failed attempt, and log it if the reason is new."""
+        self._late += isinstance(problem, TooLate)
+        self._stale += isinstance(problem, StateTooOld)
+        self._failed += not isinstance(problem, TooLate | StateTooOld | InputIncomplete)
+        failure = f"{type(problem).__name__}: {problem.reason}"
+        if isinstance(problem, InputIncomplete):
+            logger.debug("no result yet: %s", failure)
+        elif not self._failures or failure != self._last_failure:
+            logger.warning("no result: %s", failure)
+        self._failures = 0 if isinstance(problem, InputIncomplete) else self._failures + 1
+        self._last_failure = failure
+
+    def _fill_newest(self, into: Any) -> tuple[R, Filled]:
+        """Fill the input from the newest reading and the current world.
+
+        If a worker fails and another takes over, this is called again, with the same reading unless a newer one has
+        arrived.
+        """
+        if self._newest:
+            self._superseded += len(self._used)
+            self._used[:] = [self._newest.pop()]
+        reading = self._used[0]
+        filled = self._fill(reading, into)
+        if self._clock() - filled.captured_ns > self._deadline_ns:
+            raise TooLate(f"the reading is older than {self._deadline_ns // 1_000_000} ms")
+        if filled.state_age_ns > self._state_age_max_ns:
+            raise StateTooOld(
+                f"{filled.oldest or 'the state of other devices'} is older than "
+                f"{self._state_age_max_ns // 1_000_000} ms; a higher state_age_max_ms accepts it"
+            )
+        return reading, filled

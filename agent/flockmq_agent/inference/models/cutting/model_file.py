@@ -1,0 +1,157 @@
+"""A model file that can be cut, whatever its format: names its cuts, and explains why a tensor is none."""
+
+from __future__ import annotations
+
+import difflib
+import math
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.contract.errors import ModelUnusable
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_agent.inference.models.cutting.graph import Graph, Key
+
+__all__ = ["Activation", "Cut", "CuttableFile", "describe_constraint", "suggested"]
+
+VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
+"""The types that devices pass on."""
+WORK_SHARE_MIN: Final = 0.1
+"""The suggested cut leaves at least this share of the work on each side. Guess."""
+NAMED_MAX: Final = 4
+"""Tensors that a message names."""
+
+
+class Activation(NamedTuple):
+    """A tensor that depends on the model's input."""
+
+    name: str
+    shape: tuple[int, ...]
+    dtype: str
+    scale: float = 0.0
+    """With `zero_point`, converts integers to floats, as in a manifest."""
+    zero_point: int = 0
+    problem: str = ""
+    """Why devices cannot pass it on; empty if they can."""
+
+
+class Cut(NamedTuple):
+    """A place where a model can be cut."""
+
+    tensor: str
+    shape: tuple[int, ...]
+    dtype: str
+    size_bytes: int
+    """Bytes that cross it for each inference."""
+    work_before: float
+    """Share of the computation before it, from 0 to 1."""
+
+
+def describe_constraint(dtype: str, shape: tuple[int, ...]) -> str:
+    """Return why devices cannot pass on tensors of this type and shape; empty if they can."""
+    if dtype not in VALUE_BYTES:
+        return f"it is {dtype}, and devices pass on only {', '.join(VALUE_BYTES)}"
+    if not all(length > 0 for length in shape):
+        return f"its shape {shape} is not fixed; export the model with a fixed input shape"
+    return ""
+
+
+class CuttableFile(ABC):
+    """A model file that can be cut.
+
+    Args:
+        what: The file's name, for messages.
+    """
+
+    graph: Graph
+    source: Key
+    results: tuple[Key, ...]
+    activations: dict[Key, Activation]
+
+    def __init__(self, what: str) -> None:
+        self.what = what
+
+    @abstractmethod
+    def extract(self, taken: Key, given: tuple[Key, ...]) -> bytes:
+        """Return a file with the part of the model that computes some tensors from another one."""
+
+    @abstractmethod
+    def locate(self, name: str) -> str:
+        """Describe what else has this name, such as a weight; empty if nothing has."""
+
+    def possible(self) -> list[Key]:
+        """Return the tensors at which the file can be cut, in the order in which they run."""
+        return [key for key in self.graph.cuts if not self.activations[key].problem]
+
+    def cuts(self) -> list[Cut]:
+        """Describe the places where the file can be cut, in the order in which they run."""
+        found = []
+        whole = self.graph.work(self.graph.between(self.source, self.results)) or 1.0
+        for key in self.possible():
+            name, shape, dtype, *_ = self.activations[key]
+            before = self.graph.work(self.graph.between(self.source, (key,)))
+            size_bytes = math.prod(shape) * VALUE_BYTES[dtype]
+            found.append(Cut(name, shape, dtype, size_bytes, before / whole))
+        return found
+
+    def explain_no_cuts(self) -> str:
+        """Return why a file cannot be cut anywhere."""
+        first = next(iter(self.graph.cuts), None)
+        if first is None:
+            return "nowhere between its operators does a single tensor cross"
+        activation = self.activations[first]
+        return f"at {activation.name}, {activation.problem}"
+
+    def find(self, names: Iterable[str]) -> list[Key]:
+        """Return the tensors of some cuts, in the order in which they run.
+
+        Raises:
+            ModelUnusable: The file cannot be cut there.
+        """
+        order = self.possible()
+        found = [self._find(name, order) for name in names]
+        for key in found:
+            if found.count(key) > 1:
+                raise ModelUnusable(f"--cut names {self.activations[key].name} twice")
+        return sorted(found, key=order.index)
+
+    def _find(self, name: str, order: list[Key]) -> Key:
+        keys = {activation.name: key for key, activation in self.activations.items()}
+        key = keys.get(
+            name, keys.get(name.partition(";")[0])
+        )  # TFLite joins the names of fused operators
+        listed = f"`flockmq model cuts {self.what}` lists the places"
+        if key is None:
+            if other := self.locate(name):
+                raise ModelUnusable(f"{self.what} cannot be cut at {name}: {other}; {listed}")
+            possible = [self.activations[each].name for each in order]
+            near = difflib.get_close_matches(name, possible, NAMED_MAX, cutoff=0.5)
+            hint = f"; did you mean {' or '.join(near)}?" if near else ""
+            raise ModelUnusable(f"{self.what} has no tensor {name}{hint}; {listed}")
+        if key in order:
+            return key
+        raise ModelUnusable(f"{self.what} cannot be cut at {name}: {self._explain(key)}; {listed}")
+
+    def _explain(self, key: Key) -> str:
+        """Return why the file cannot be cut at an activation."""
+        if key == self.source or key in self.results:
+            return "it is the model's input or output"
+        crossing = self.graph.crossing(key)
+        if crossing is None or not crossing:
+            return "it does not lead from the model's input to its output"
+        if crossing != {key}:
+            names = sorted(self.activations[each].name for each in crossing)
+            more = ", ..." if len(names) > NAMED_MAX else ""
+            return (
+                f"{len(names)} tensors would cross, but devices pass on one: "
+                f"{', '.join(names[:NAMED_MAX])}{more}"
+            )
+        return self.activations[key].problem
+
+
+def suggested(cuts: list[Cut]) -> Cut | None:
+    """Return the cut that the fewest bytes cross, of those with enough work on both sides; None if there is none."""
+    useful = (cut for cut in cuts if WORK_SHARE_MIN <= cut.work_before <= 1 - WORK_SHARE_MIN)
+    return min(useful, key=lambda cut: cut.size_bytes, default=None)

@@ -1,0 +1,311 @@
+"""Cuts a version into stages, each with a sample of its own.
+
+The TFLite file, or else the ONNX file, decides where. If there are both, the ONNX file is cut at the tensors with the
+same values. Files compiled for an Edge TPU cannot be cut, but a stage's TFLite file can be compiled, and the result
+added to its stage.
+
+The stages run one after the other before they are accepted, so a file that was cut wrongly is never published. The
+sample of a stage is drawn from the range of values that the stage before it gave. Where such noise gives the same
+output everywhere, the sample has values that the stage before it really gave.
+"""
+
+from __future__ import annotations
+
+import math
+from itertools import pairwise
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.interfaces.backend import InferenceError, TensorInfo
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.cutting.onnx_file import OnnxFile
+from flockmq_agent.inference.models.cutting.tensor_matching import cut_at_same_values
+from flockmq_agent.inference.models.cutting.tflite_file import TfliteFile
+from flockmq_agent.inference.models.manifest import (
+    STAGES_MAX,
+    TENSOR_NAME_MAX,
+    Draft,
+    Needs,
+    Sample,
+    Stage,
+    Tensor,
+    Variant,
+    manifest_of_stage,
+)
+from flockmq_agent.inference.models.packing.builder import (
+    REFERENCES,
+    difference,
+    kind_of,
+    load,
+    make_sample,
+    tensor_of,
+)
+from flockmq_agent.inference.models.rollout.trial import sample_features
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.backend import Backend, FloatArray
+    from flockmq_agent.inference.models.cutting.model_file import CuttableFile
+    from flockmq_agent.inference.models.packing.builder import VersionDescription
+
+__all__ = ["StagePlan", "Stages", "cut", "open_file", "split_compiled"]
+
+EXPECTED_MAX: Final = 128
+"""Output values of a stage's sample: at most 2 KB in the manifest."""
+DATA_BYTES_MAX: Final = 4 * 1024
+"""Size of a stage's sample that is not drawn from a seed. Eight of these take a sixth of a manifest."""
+INPUTS: Final = 8
+"""Inputs for which the stages must give the whole model's result. Their values also set the ranges of the samples."""
+SLACK: Final = 1.2
+"""If a stage's files differ by more than the usual tolerance, it allows this many times their difference. Guess."""
+
+
+class StagePlan(NamedTuple):
+    """An operator's description of a stage."""
+
+    name: str
+    needs: Needs = Needs()
+
+
+class Stages(NamedTuple):
+    """A version in stages."""
+
+    draft: Draft
+    contents: dict[str, bytes]
+    """The bytes of the stages' files, by digest."""
+    difference: float
+    """Largest difference between the output of the stages and that of the whole model."""
+
+
+class _Row(NamedTuple):
+    """What the stages gave for some inputs."""
+
+    ranges: list[tuple[float, float]]
+    """Lowest and highest value of each stage's input."""
+    inputs: list[FloatArray]
+    """Input of each stage, for the first input of the model."""
+    difference: float
+
+
+def open_file(data: bytes, what: str) -> CuttableFile:
+    """Open a model file to cut it.
+
+    Raises:
+        ModelUnusable: It does not load, or cannot be cut.
+    """
+    kind = kind_of(data)
+    if kind is Kind.EDGETPU:
+        raise ModelUnusable(
+            f"{what} was compiled for an Edge TPU, so it cannot be cut; use the TFLite file that it was made from"
+        )
+    if not load(data, what, kind).plain:  # a damaged file gets the runtime's message
+        raise ModelUnusable(
+            f"{what} cannot be cut, because a model in stages has one input and one output, of float32 or 8 bits"
+        )
+    return OnnxFile(data, what) if kind is Kind.ONNX else TfliteFile(data, what)
+
+
+def cut(
+    draft: Draft,
+    described: VersionDescription,
+    files: Mapping[Kind, tuple[str, bytes]],
+    tensors: Sequence[str],
+    plans: Sequence[StagePlan] = (),
+    compiled: Sequence[tuple[str, bytes]] = (),
+) -> Stages:
+    """Add stages to a version.
+
+    Args:
+        draft: The version.
+        described: The operator's description of it.
+        files: Name and bytes of each of its files.
+        tensors: Where to cut, by name.
+        plans: The stages, in the order in which they run; empty: `stage-1` and so on.
+        compiled: Name and bytes of each stage's file for an Edge TPU.
+
+    Raises:
+        ModelUnusable: It cannot be cut so.
+    """
+    plans = plans or [StagePlan(f"stage-{number}") for number in range(1, len(tensors) + 2)]
+    _check_plans(plans, len(tensors))
+    kind, *others = (each for each in REFERENCES if each in files)
+    what, data = files[kind]
+    file = open_file(data, what)
+    keys = file.find(tensors)
+    ends = [(file.source,), *((key,) for key in keys), file.results]
+    pieces = [file.extract(taken[0], given) for taken, given in pairwise(ends)]
+    whole, loaded = load(data, what, kind), [load(each, "a stage", kind) for each in pieces]
+    inputs = [_features(described, whole, number) for number in range(INPUTS)]
+    row = _run(whole, loaded, inputs, (described.low, described.high))
+    if not row.difference <= draft.sample.tolerance:
+        raise ModelUnusable(
+            f"the stages of {what} differ from the whole model by {row.difference:.3g}; cut it elsewhere"
+        )
+    names = ["input", *(file.activations[key].name[:TENSOR_NAME_MAX] for key in keys), "output"]
+    stages = [
+        Stage(
+            name=plan.name,
+            input=tensor_of(taken, backend.input),
+            output=tensor_of(given, backend.output),
+            variants=(Variant(kind=kind, content=content_of(piece)),),
+            sample=_sample(described, backend, span, values),
+            needs=plan.needs,
+        )
+        for plan, (taken, given), backend, piece, span, values in zip(
+            plans, pairwise(names), loaded, pieces, row.ranges, row.inputs, strict=True
+        )
+    ]
+    for other in others:
+        name, data = files[other]
+        more = cut_at_same_values(data, name, inputs[0], row.inputs[1:])
+        pieces += more
+        stages = [
+            _add_file(draft, stage, other, piece) for stage, piece in zip(stages, more, strict=True)
+        ]
+    for name, data in compiled:
+        _add_compiled(stages, name, data)
+        pieces.append(data)
+    contents = {content_of(piece).sha256: piece for piece in pieces}
+    try:
+        cut_draft = msgspec.structs.replace(draft, stages=tuple(stages))
+    except ValueError as error:
+        raise ModelUnusable(str(error)) from None
+    return Stages(cut_draft, contents, row.difference)
+
+
+def split_compiled(
+    files: Sequence[tuple[str, bytes]],
+) -> tuple[list[tuple[str, bytes]], list[tuple[str, bytes]]]:
+    """Separate the files of a model from those of its stages that were compiled for an Edge TPU.
+
+    The latter take or give other tensors than the model's TFLite file.
+    """
+    kinds = [kind_of(data) for _, data in files]
+    if Kind.TFLITE not in kinds:
+        return list(files), []
+    whole = _ends(*files[kinds.index(Kind.TFLITE)])
+    model: list[tuple[str, bytes]] = []
+    stages: list[tuple[str, bytes]] = []
+    for kind, file in zip(kinds, files, strict=True):
+        is_whole = kind is not Kind.EDGETPU or all(map(Tensor.fits, _ends(*file), whole))
+        (model if is_whole else stages).append(file)
+    return model, stages
+
+
+def _ends(name: str, data: bytes) -> tuple[Tensor, Tensor]:
+    """Return the input and the output of a TFLite file."""
+    file = TfliteFile(data, name)
+    taken, given = (
+        tensor_of(each.name, TensorInfo(each.shape, each.dtype, each.scale, each.zero_point))
+        for each in (file.activations[file.source], file.activations[file.results[0]])
+    )
+    return taken, given
+
+
+def _add_compiled(stages: list[Stage], name: str, data: bytes) -> None:
+    """Add a file for an Edge TPU to the stage with the same input and output."""
+    taken, given = _ends(name, data)
+    for number, stage in enumerate(stages):
+        if stage.input.fits(taken) and stage.output.fits(given) and not stage.variant(Kind.EDGETPU):
+            variant = Variant(kind=Kind.EDGETPU, content=content_of(data))
+            stages[number] = msgspec.structs.replace(stage, variants=(*stage.variants, variant))
+            return
+    raise ModelUnusable(
+        f"{name} was compiled for an Edge TPU, but neither from the model nor from one of its stages: it takes "
+        f"{taken.shape} and gives {given.shape}; compile it again from the stage's TFLite file"
+    )
+
+
+def _check_plans(plans: Sequence[StagePlan], cuts: int) -> None:
+    if len(plans) != cuts + 1:
+        raise ModelUnusable(
+            f"--cut makes {cuts + 1} stages, but --stage names {len(plans)}; name all, in the order in which they run"
+        )
+    if len(plans) > STAGES_MAX:
+        raise ModelUnusable(f"--cut makes {len(plans)} stages; a version has at most {STAGES_MAX}")
+    names = [plan.name for plan in plans]
+    for name in names:
+        if not is_id(name):
+            raise ModelUnusable(f"--stage {name} is not a valid id; use 1 to 32 of a-z, 0-9 and -")
+        if names.count(name) > 1:
+            raise ModelUnusable(f"--stage names {name} twice; give each stage its own name")
+
+
+def _features(described: VersionDescription, whole: Backend, number: int) -> FloatArray:
+    """Return an input of the model; the first one is that of its sample."""
+    sample = Sample(
+        low=described.low,
+        high=described.high,
+        seed=described.seed + number,
+        expected=(0.0,),
+        tolerance=0.0,
+    )
+    return sample_features(sample, whole.input.shape)
+
+
+def _run(
+    whole: Backend,
+    stages: Sequence[Backend],
+    inputs: Sequence[FloatArray],
+    span: tuple[float, float],
+) -> _Row:
+    """Run the whole model and its stages on some inputs within a range."""
+    ranges = [span, *([(math.inf, -math.inf)] * (len(stages) - 1))]
+    taken: list[FloatArray] = []
+    away = 0.0
+    try:
+        for features in inputs:
+            values = features
+            for place, stage in enumerate(stages):
+                if place:
+                    low, high = ranges[place]
+                    ranges[place] = min(low, float(values.min())), max(high, float(values.max()))
+                if features is inputs[0]:
+                    taken.append(values)
+                values = stage.invoke(values)
+            away = max(away, float(np.max(np.abs(values - whole.invoke(features)))))
+    except InferenceError as error:
+        raise ModelUnusable(f"a stage does not run: {error.reason}") from None
+    return _Row(ranges, taken, away)
+
+
+def _sample(
+    described: VersionDescription,
+    backend: Backend,
+    span: tuple[float, float],
+    values: FloatArray,
+) -> Sample:
+    """Return the sample of a stage.
+
+    Args:
+        described: The version.
+        backend: The stage.
+        span: Range of its input.
+        values: An input that it got.
+    """
+    low, high = span
+    own = described._replace(low=low, high=high, tolerance=None)
+    sample = make_sample(own, backend, EXPECTED_MAX)
+    says_little = max(sample.expected) - min(sample.expected) <= 2 * sample.tolerance
+    if not says_little or values.size > DATA_BYTES_MAX or low >= high:
+        return sample
+    levels = np.rint((values - low) * (255 / (high - low))).astype(np.uint8)
+    return make_sample(own, backend, EXPECTED_MAX, levels.tobytes())
+
+
+def _add_file(draft: Draft, stage: Stage, kind: Kind, piece: bytes) -> Stage:
+    """Add a file of another kind to a stage, and allow for its difference."""
+    backend = load(piece, f"the {kind} file of stage {stage.name}", kind)
+    away = difference(manifest_of_stage(draft, stage), backend)
+    tolerance = max(stage.sample.tolerance, SLACK * away)
+    return msgspec.structs.replace(
+        stage,
+        variants=(*stage.variants, Variant(kind=kind, content=content_of(piece))),
+        sample=msgspec.structs.replace(stage.sample, tolerance=tolerance),
+    )

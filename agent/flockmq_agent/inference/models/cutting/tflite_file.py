@@ -1,0 +1,228 @@
+"""Cuts TFLite files, with the schema classes that come with LiteRT.
+
+A stage has only the tensors, weights and operators that it uses. Graphs inside IF and WHILE stay whole. Metadata that
+describes the whole model's inputs and outputs is left out.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
+from flockmq_agent.inference.engine.runtimes.tflite import FILE_IDENTIFIER
+from flockmq_agent.inference.engine.runtimes.tflite_schema import load_schema, new_builder
+from flockmq_agent.inference.models.cutting.graph import Graph, Key, Operator
+from flockmq_agent.inference.models.cutting.model_file import (
+    Activation,
+    CuttableFile,
+    describe_constraint,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+__all__ = ["TfliteFile"]
+
+METADATA: Final = {b"min_runtime_version", b"reduced_precision_support"}
+"""Metadata that is also true of each part."""
+HEAD_BYTES: Final = 1 << 16
+"""First guess of what a file has besides its weights."""
+
+
+class TfliteFile(CuttableFile):
+    """A TFLite file that can be cut.
+
+    Args:
+        data: Its bytes, which a runtime has loaded before.
+        what: Its name, for messages.
+
+    Raises:
+        ModelUnusable: It cannot be cut anywhere.
+    """
+
+    def __init__(self, data: bytes, what: str) -> None:
+        super().__init__(what)
+        try:
+            self._schema = load_schema()
+        except RuntimeUnavailable as error:
+            raise ModelUnusable(
+                f"{what} can only be cut where LiteRT is installed: {error.reason}; use a 64-bit machine"
+            ) from None
+        self._model = self._schema.ModelT.InitFromPackedBuf(data)
+        self._main, *self._inner = self._model.subgraphs
+        self._codes = {v: k for k, v in vars(self._schema.BuiltinOperator).items() if k.isupper()}
+        inputs, results = (
+            tuple(map(int, each)) for each in (self._main.inputs, self._main.outputs)
+        )
+        if len(inputs) != 1:
+            raise ModelUnusable(f"{what} has {len(inputs)} inputs; only models with one can be cut")
+        (self.source,), self.results = inputs, results
+        operators = [self._operator(operator) for operator in self._main.operators]
+        self.graph = Graph(operators, self.source, self.results)
+        self.activations = self._activations(operators)
+
+    def locate(self, name: str) -> str:
+        """Describe what else has this name; empty if nothing has."""
+        if any(_text(tensor.name) == name for tensor in self._main.tensors):
+            return "it is a weight"
+        for graph in self._inner:
+            if any(_text(tensor.name) == name for tensor in graph.tensors):
+                return "it is inside an IF or WHILE, which runs on one device"
+        return ""
+
+    def extract(self, taken: Key, given: tuple[Key, ...]) -> bytes:
+        """Return a file with the part of the model that computes some tensors from another one."""
+        operators = [self._main.operators[number] for number in self.graph.between(taken, given)]
+        used = {taken, *given}
+        for operator in operators:
+            used.update(*map(_indices, (operator.inputs, operator.outputs, operator.intermediates)))
+        kept = sorted(used)
+        places: dict[Key, int] = {old: new for new, old in enumerate(kept)} | {-1: -1}
+
+        part = copy.copy(self._main)
+        part.tensors = [copy.copy(self._main.tensors[index]) for index in kept]
+        part.inputs, part.outputs = [places[taken]], [places[index] for index in given]
+        part.operators = [_moved(operator, places) for operator in operators]
+        part.debugMetadataIndex = -1
+        inner = self._inner if any(map(_refers_to_graph, operators)) else []
+        model = copy.copy(self._model)
+        model.subgraphs = [part, *map(_copied, inner)]
+        model.signatureDefs = self._signatures(taken, given, places)
+        model.metadataBuffer = None
+        model.metadata = [
+            copy.copy(each) for each in self._model.metadata or [] if each.name in METADATA
+        ]
+        _keep_used(model)
+        return self._packed(model)
+
+    def _operator(self, operator: Any) -> Operator:
+        code = self._model.operatorCodes[operator.opcodeIndex]
+        name = self._codes[max(code.builtinCode, code.deprecatedBuiltinCode)]
+        if name in {"CALL_ONCE", "VAR_HANDLE"}:
+            raise ModelUnusable(f"{self.what} keeps state in variables, so it cannot be cut")
+        inputs, outputs = _indices(operator.inputs), _indices(operator.outputs)
+        tensors = self._main.tensors
+        # The next call needs the state of this one, so one device must have all operators that use it.
+        state = [index for index in inputs if tensors[index].isVariable]
+        shape = tensors[outputs[0]].shape
+        places = math.prod(map(int, shape[:-1])) if shape is not None else 1
+        weights = sum(self._weights(index) for index in inputs)
+        return Operator(tuple(inputs), (*outputs, *state), float(places * weights))
+
+    def _weights(self, index: int) -> int:
+        """Return the number of a tensor's values if it is constant, or else 0."""
+        tensor = self._main.tensors[index]
+        data = self._model.buffers[tensor.buffer].data
+        return 0 if data is None or not len(data) else math.prod(map(int, tensor.shape))
+
+    def _activations(self, operators: Iterable[Operator]) -> dict[Key, Activation]:
+        moving: set[Key] = {self.source}
+        for operator in operators:
+            if moving.intersection(operator.inputs):
+                moving.update(operator.outputs)
+        keys = sorted(map(int, moving))
+        # Fused operators have long names: those of all that went into them.
+        names = [_text(self._main.tensors[key].name).partition(";")[0] for key in keys]
+        often = Counter(names)
+        return {
+            key: self._activation(key, name if name and often[name] == 1 else f"{name}#{key}")
+            for key, name in zip(keys, names, strict=True)
+        }
+
+    def _activation(self, key: int, name: str) -> Activation:
+        tensor = self._main.tensors[key]
+        types = vars(self._schema.TensorType).items()
+        dtype = next(word for word, value in types if value == tensor.type).lower()
+        shape = tuple(map(int, tensor.shape if tensor.shape is not None else ()))
+        problem = describe_constraint(dtype, shape)
+        if problem or dtype == "float32":
+            return Activation(name, shape, dtype, problem=problem)
+        scales, zero_points = _quantisation(tensor)
+        if len(scales) == 1:
+            return Activation(name, shape, dtype, scales[0], zero_points[0])
+        has = f"{len(scales)} scales, one for each channel" if scales else "no scale"
+        problem = f"it is {dtype} with {has}; quantise activations per tensor"
+        return Activation(name, shape, dtype, problem=problem)
+
+    def _signatures(self, taken: Key, given: tuple[Key, ...], places: dict[Key, int]) -> list[Any]:
+        """Return the signature of a part, if the model has one. Tensors at a cut have their own names there."""
+        whole = next(
+            (each for each in self._model.signatureDefs or [] if each.subgraphIndex == 0), None
+        )
+        if whole is None:
+            return []
+        names = {each.tensorIndex: each.name for each in (*whole.inputs, *whole.outputs)}
+        part = copy.copy(whole)
+        part.inputs, part.outputs = [], []
+        for held, keys in ((part.inputs, (taken,)), (part.outputs, given)):
+            for key in keys:
+                entry = self._schema.TensorMapT()
+                entry.name = names.get(int(key), self.activations[key].name)
+                entry.tensorIndex = places[int(key)]
+                held.append(entry)
+        return [part]
+
+    def _packed(self, model: Any) -> bytes:
+        weights = sum(len(buffer.data) for buffer in model.buffers if buffer.data is not None)
+        builder = new_builder(weights + HEAD_BYTES)
+        builder.Finish(model.Pack(builder), file_identifier=FILE_IDENTIFIER)
+        return bytes(builder.Output())
+
+
+def _text(name: bytes | None) -> str:
+    return (name or b"").decode(errors="replace")
+
+
+def _indices(indices: Any) -> list[int]:
+    """Return the tensors in a list of an operator, without those that were left out."""
+    return [int(index) for index in (indices if indices is not None else ()) if index >= 0]
+
+
+def _quantisation(tensor: Any) -> tuple[list[float], list[int]]:
+    """Return the scales and the zero points of a tensor."""
+    found = tensor.quantization
+    if found is None or found.scale is None or found.zeroPoint is None:
+        return [], []
+    return list(map(float, found.scale)), list(map(int, found.zeroPoint))
+
+
+def _moved(operator: Any, places: dict[Key, int]) -> Any:
+    """Return an operator with other numbers for its tensors."""
+    moved = copy.copy(operator)
+    for field in ("inputs", "outputs", "intermediates"):
+        indices = getattr(operator, field)
+        if indices is not None:
+            setattr(moved, field, [places[int(index)] for index in indices])
+    moved.debugMetadataIndex = -1
+    return moved
+
+
+def _refers_to_graph(operator: Any) -> bool:
+    options = (operator.builtinOptions, operator.builtinOptions2)
+    return any("subgraph" in name.lower() for each in options if each for name in vars(each))
+
+
+def _copied(graph: Any) -> Any:
+    """Return a graph whose tensors and operators can be changed."""
+    copied = copy.copy(graph)
+    copied.tensors = [copy.copy(tensor) for tensor in graph.tensors]
+    copied.operators = [copy.copy(operator) for operator in graph.operators]
+    return copied
+
+
+def _keep_used(model: Any) -> None:
+    """Remove the buffers and operator codes that no graph uses."""
+    holders = [tensor for graph in model.subgraphs for tensor in graph.tensors] + model.metadata
+    operators = [operator for graph in model.subgraphs for operator in graph.operators]
+    buffers = sorted({0, *(holder.buffer for holder in holders)})  # the first one is empty
+    codes = sorted({operator.opcodeIndex for operator in operators})
+    for holder in holders:
+        holder.buffer = buffers.index(holder.buffer)
+    for operator in operators:
+        operator.opcodeIndex = codes.index(operator.opcodeIndex)
+    model.buffers = [model.buffers[index] for index in buffers]
+    model.operatorCodes = [model.operatorCodes[index] for index in codes]

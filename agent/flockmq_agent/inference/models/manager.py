@@ -1,0 +1,255 @@
+"""Follows the models that one device runs. They share a store, the transfers between devices, and the manifest history.
+
+A device follows the model of `[model]` and those of `[share]`. It follows a stage of a model like a model of its own,
+which is called `{model}-{stage}` on `model-status/`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.contract.payloads.problem import NOTE
+from flockmq_agent.core.parts.base import ModelRuns
+from flockmq_agent.core.problems.finding import Found
+from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest, status_name
+from flockmq_agent.inference.models.packages.library import ModelLibrary
+from flockmq_agent.inference.models.rollout.acceptance import ManifestRefused
+from flockmq_agent.inference.models.rollout.canaries.selection import BAD, RUNNING
+from flockmq_agent.inference.models.rollout.follower import ModelFollower
+from flockmq_agent.inference.models.rollout.follower_context import FleetStatus, FollowerContext
+from flockmq_agent.inference.models.rollout.upload_receiver import UploadReceiver
+from flockmq_agent.inference.models.transfer.transfers import Transfers
+from flockmq_broker.security.authority.expiry import Life
+from flockmq_broker.security.signing.model_envelope import (
+    SignatureInvalid,
+    manifest_in,
+    read_envelope,
+)
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Sequence
+
+    from flockmq_agent.contract.messages import ModelStatus
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
+    from flockmq_agent.inference.engine.failover_client import FailoverClient
+    from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+    from flockmq_agent.inference.models.rollout.acceptance import Acceptance, AcceptedManifest
+    from flockmq_agent.inference.models.transfer.content_store import ContentStore
+    from flockmq_agent.world.reducer import World
+    from flockmq_broker.services.rpc.calls import Calls
+
+    Accepts = Callable[[str, str], Acceptance]
+
+__all__ = ["DeviceModels", "find_holders"]
+
+HOLDING: Final = RUNNING | {"waiting", "held"}
+"""States of a version whose files the device has."""
+
+
+def find_holders(
+    sha256: str, statuses: Sequence[tuple[str, ModelStatus]], published: Iterable[bytes]
+) -> list[str]:
+    """Return the devices that may have a file.
+
+    These are the devices that run it. If there are none, they are those that run a version with this file, since an
+    operator uploads stages and variants that nobody runs yet to one of them. If there are none either, they are those
+    where this version failed, since it may run elsewhere.
+
+    Args:
+        sha256: The file's digest.
+        statuses: What each device reports about its models.
+        published: The published manifests.
+    """
+    running = [
+        device for device, status in statuses if status.state in HOLDING and status.sha256 == sha256
+    ]
+    if running:
+        return running
+    versions = set()
+    for payload in published:
+        with contextlib.suppress(SignatureInvalid, ManifestInvalid):
+            data = manifest_in(read_envelope(payload))
+            if any(content.sha256 == sha256 for content in read_manifest(data).contents):
+                versions.add(sha256_of(data))
+    same = [(device, status.state) for device, status in statuses if status.manifest in versions]
+    found = [device for device, state in same if state in HOLDING]
+    return list(dict.fromkeys(found or [device for device, state in same if state in BAD]))
+
+
+def _fits(info: ModelInfo) -> str:
+    """Accept any model."""
+    del info
+    return ""
+
+
+class DeviceModels:
+    """The models of one device.
+
+    Args:
+        here: This device.
+        calls: Its calls.
+        world: Its world.
+        store: Its store for the files of models.
+        packages: Its folder of packages.
+        documents: The manifests that it has accepted.
+        accepts: Returns the rules for the manifests of a model, or of one of its stages.
+        tell: Passes events on to other parts.
+    """
+
+    def __init__(
+        self,
+        here: LocalDevice,
+        calls: Calls,
+        world: World,
+        store: ContentStore,
+        packages: PackageFolder,
+        documents: DeviceDocuments,
+        accepts: Accepts,
+        tell: Callable[[object], None],
+    ) -> None:
+        self._here = here
+        self._world = world
+        self._documents = documents
+        self._accepts = accepts
+        self._tell = tell
+        transfers = Transfers(here.node, calls, store, here.site, self._holders)
+        self.library = ModelLibrary(packages, store, transfers)
+        self._uploads = UploadReceiver(calls, here.device, self.library, self._check)
+        self._followers: dict[str, list[ModelFollower]] = {}
+        """By topic of the manifest."""
+        self.status_names: set[str] = set()
+        """The names on `model-status/` of what this device follows."""
+        self._checks: dict[str, Acceptance] = {}
+        """By model: the rules for uploads."""
+        self._protected: dict[str, tuple[str, ...]] = {}
+        """By name on `model-status/`: the files of models and stages that are not the one in `[model]`."""
+
+    def follow(
+        self,
+        client: FailoverClient,
+        model: str,
+        stage: str = "",
+        *,
+        describe_misfit: Callable[[ModelInfo], str] = _fits,
+        main: bool = False,
+    ) -> ModelFollower:
+        """Return a follower of a model or of one of its stages. The caller runs it.
+
+        Args:
+            client: Runs the model.
+            model: The model's name.
+            stage: The stage's name; empty for the whole model.
+            describe_misfit: Returns why the device's features do not fit a model.
+            main: Whether it is the model of `[model]`.
+        """
+        topic = topic_names.model_topic(site=self._here.site, name=model)
+        name = status_name(model, stage)
+        self.status_names.add(name)
+
+        async def protect(*files: str) -> None:
+            if main:
+                await self.library.protect(*files)
+                return
+            self._protected[name] = files
+            every = (file for files in self._protected.values() for file in files)
+            await self.library.protect_stages(*dict.fromkeys(every))
+
+        context = FollowerContext(
+            self._here.device,
+            lambda status: self._publish_status(msgspec.structs.replace(status, name=name)),
+            self._here.now_ms,
+            lambda: self._fleet(name),
+            describe_misfit,
+            partial(self._documents.restore, topic),
+            protect,
+        )
+        follower = ModelFollower(client, self.library, self._accepts(model, stage), context)
+        self._followers.setdefault(topic, []).append(follower)
+        if model not in self._checks:
+            self._checks[model] = self._accepts(model, "")
+        return follower
+
+    def on_manifest(self, topic: str) -> None:
+        """Follow the manifest that is now retained on a topic."""
+        followers = self._followers.get(topic)
+        payload = self._here.node.retained_value(topic) if followers else None
+        if followers and payload:
+            for follower in followers:
+                follower.on_manifest(payload)
+
+    def expiring(self) -> Iterator[Found]:
+        """Yield the running versions that a new device, or one that has lost its disk, will soon refuse."""
+        now_ms = self._here.now_ms()
+        for topic, followers in self._followers.items():
+            active = followers[0].active
+            if active is None or active.payload != self._here.node.retained_value(topic):
+                continue
+            manifest = active.manifest
+            life = Life(manifest.made_ms, manifest.expires_ms)
+            if life.expires_soon(now_ms):
+                yield Found(
+                    "signed", f"version {manifest.version} of {manifest.name} {life.left(now_ms)}",
+                    "devices that run it go on, but others then refuse it",
+                    "run `flockmq model publish` with its package again", NOTE, about=topic,
+                )  # fmt: skip
+
+    async def close(self) -> None:
+        """Stop fetching and serving files."""
+        await self._uploads.close()
+        await self.library.close()
+
+    def _check(self, payload: bytes) -> AcceptedManifest:
+        """Check the manifest of an upload.
+
+        Raises:
+            ManifestRefused: This device follows no such model, or would not accept the manifest.
+        """
+        refused = ManifestRefused("another model's", "this device follows no model")
+        for check in self._checks.values():
+            try:
+                return check.check_manifest(payload)
+            except ManifestRefused as error:
+                if refused.reason == "another model's":
+                    refused = error
+        raise refused
+
+    def _holders(self, sha256: str) -> list[str]:
+        """Return the devices that may have this content. One that is off would be avoided for long after its return."""
+        snapshot, node = self._world.snapshot(), self._here.node
+        alive = frozenset(snapshot.alive(time.monotonic_ns()))
+        statuses = [
+            (device, status)
+            for (device, _), status in snapshot.model_status.items()
+            if device in alive
+        ]
+        published = [node.retained_value(topic) for topic in self._followers]
+        return find_holders(sha256, statuses, filter(None, published))
+
+    def _fleet(self, name: str) -> FleetStatus:
+        """Return what the other devices report about a model or stage."""
+        snapshot = self._world.snapshot()
+        statuses = {
+            device: status
+            for (device, about), status in snapshot.model_status.items()
+            if about == name and device != self._here.device
+        }
+        return FleetStatus(frozenset(snapshot.alive(time.monotonic_ns())), statuses)
+
+    def _publish_status(self, status: ModelStatus) -> bool:
+        """See `FollowerContext.publish_status`."""
+        topic = topic_names.model_status_topic(
+            site=self._here.site, device=self._here.device, name=status.name
+        )
+        is_published = self._here.publish(topic, status)
+        if status.state in RUNNING:
+            self._tell(ModelRuns(status.name, status.version, status.sha256))
+        return not is_published

@@ -1,0 +1,491 @@
+"""The manifest: an operator's description of one model version. It is signed and retained on `model/{name}`.
+
+A version may also list its **stages**: the same model cut into a row of files, which devices can share. Devices of
+release 0.1.0 ignore them and run the whole model.
+
+A model whose outputs are features may have a file of **labels**, by which devices recognise what the features show.
+Releases 0.1.0 and 0.2.0 ignore it. The field is left out if there is none, so other manifests stay as they were.
+
+A model that is not **plain** has several inputs or outputs, other numbers than float32 and 8 bits, or text. Its
+`inputs` and `outputs` are empty, and `tensors` has them. So releases 0.1.0 and 0.2.0, which cannot run it, refuse the
+manifest as unreadable, and keep what they run. If they failed to load it, they would stop a rollout.
+
+Contradictions are refused: two variants of a kind, a sample whose input does not fit the model, a delta for a file that
+no variant has, or a stage that does not take what the one before it gives. Every field has a limit, so a reader knows
+the cost before it fetches a file. `flockmq_broker/security/signing/model_signature.py` decides who may sign a manifest,
+`rollout/acceptance.py` whether a device accepts it.
+
+Source: TUF for counter and expiry; SUIT for a manifest that is signed separately from its files.
+"""
+
+import math
+from collections.abc import Sequence
+from hashlib import shake_256
+from typing import Annotated, Final, Literal, TypeAlias, TypeVar
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.limits import AT_MS_MAX
+from flockmq_agent.contract.payloads.base import Id, Sha256, Version
+from flockmq_agent.contract.text.printable import one_line
+from flockmq_agent.inference.engine.limits import TENSORS_MAX
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.content import Content
+from flockmq_agent.inference.models.limits import DELTAS_MAX
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.topics.contract import COUNTER_MAX
+
+__all__ = [
+    "EXPECTED_MAX",
+    "EXPIRY_DAYS_MAX",
+    "INPUT_BYTES_MAX",
+    "MANIFEST_BYTES_MAX",
+    "NOT_SHARED",
+    "STAGES_MAX",
+    "TENSOR_NAMES_MAX",
+    "TENSOR_NAME_MAX",
+    "Delta",
+    "Detection",
+    "Draft",
+    "Manifest",
+    "ManifestInvalid",
+    "Needs",
+    "Rollout",
+    "Sample",
+    "Stage",
+    "Tensor",
+    "TensorForm",
+    "Tensors",
+    "Variant",
+    "encode_manifest",
+    "manifest_from_draft",
+    "manifest_of_stage",
+    "needs_of",
+    "read_manifest",
+    "status_name",
+]
+
+MANIFEST_BYTES_MAX: Final = 224 * 1024
+"""With signature, keys and certificate it stays below the mesh's limit of 256 KiB a message. Three variants of 64 MiB,
+the largest size that is loaded, need 50 KB for the digests of their chunks; the largest sample needs 45 KB."""
+VALUES_MAX: Final = 4 * 1024 * 1024
+"""Values in all inputs together, or in all outputs: 16 MiB as float32, as in `agent.infer.limits`."""
+INPUT_BYTES_MAX: Final = 16 * 1024
+"""Maximum size of a sample's input in the manifest. A larger one is generated from a seed."""
+EXPECTED_MAX: Final = 1_024
+"""Output values that are compared: enough to tell two models apart, at about 20 bytes each."""
+ID_MAX: Final = 32
+"""Characters in an id, also in that of a stage on `model-status/`."""
+TENSOR_NAME_MAX: Final = 128
+"""Characters. Names of exported models have up to 60. Guess."""
+TENSOR_NAMES_MAX: Final = 4
+"""TFLite files name a tensor twice: by itself, and in a signature, of which there is usually one."""
+LABELS_MAX: Final = 1_500
+"""LVIS has 1,203 classes. Their names take 20 KB."""
+STAGES_MAX: Final = 8
+"""Each boundary costs a message between devices: 1 ms where an inference takes 0.2 ms to some ten. Guess."""
+EXPIRY_DAYS_MAX: Final = 400
+"""A year and a month, enough for an operator who publishes once a year. This limits how long a stolen key with an
+expired certificate can still be used."""
+
+Share: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
+Value: TypeAlias = Annotated[float, Meta(ge=-1e30, le=1e30)]
+AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=AT_MS_MAX)]
+TensorName: TypeAlias = Annotated[str, Meta(max_length=TENSOR_NAME_MAX)]
+Dimension: TypeAlias = Annotated[int, Meta(ge=1, le=VALUES_MAX)]
+
+
+NOT_SHARED: Final = "devices share only models with one input and one output of float32 or 8 bits"
+"""Why a model that is not plain only runs on the device that follows it."""
+
+
+class ManifestInvalid(ValueError):
+    """The bytes are not a valid manifest. The message is one line with the reason."""
+
+
+class Tensor(msgspec.Struct, frozen=True, kw_only=True):
+    """An input or output, as declared in the first variant's file."""
+
+    name: TensorName
+    shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)]
+    dtype: Literal["float32", "int8", "uint8"]
+    scale: Annotated[float, Meta(ge=0, le=1e30)] = 0.0
+    """With `zero_point`, converts integers to floats: `(q - zero_point) * scale`. 0 for float32."""
+    zero_point: Annotated[int, Meta(ge=-128, le=255)] = 0
+
+    @property
+    def values(self) -> int:
+        """The number of values."""
+        return math.prod(self.shape)
+
+    def fits(self, other: "Tensor") -> bool:
+        """Return whether both have the same values. Their names may differ."""
+        return msgspec.structs.replace(self, name=other.name) == other
+
+
+class TensorForm(msgspec.Struct, frozen=True, kw_only=True):
+    """An input or output of a model that is not plain."""
+
+    name: Annotated[str, Meta(min_length=1, max_length=TENSOR_NAME_MAX)]
+    shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)]
+    """Open dimensions as in the sample."""
+    dtype: Annotated[str, Meta(pattern=r"^(bool|u?int(8|16|32|64)|float(16|32|64)|str)\Z")]
+    """The type that callers see, as numpy calls it."""
+    open: Annotated[tuple[Annotated[int, Meta(ge=0, le=7)], ...], Meta(max_length=8)] = ()
+    """The dimensions that may have any length."""
+
+    @property
+    def values(self) -> int:
+        """The number of values in the sample. Text has none."""
+        return 0 if self.dtype == "str" else math.prod(self.shape)
+
+
+class Tensors(msgspec.Struct, frozen=True, kw_only=True):
+    """The inputs and outputs of a model that is not plain, in the order of its file."""
+
+    inputs: Annotated[tuple[TensorForm, ...], Meta(min_length=1, max_length=TENSORS_MAX)]
+    outputs: Annotated[tuple[TensorForm, ...], Meta(min_length=1, max_length=TENSORS_MAX)]
+
+
+class Variant(msgspec.Struct, frozen=True, kw_only=True):
+    """A version's file for one kind of runtime."""
+
+    kind: Kind
+    """`edgetpu` is a TFLite file compiled for an Edge TPU."""
+    content: Content
+
+
+class Sample(msgspec.Struct, frozen=True, kw_only=True):
+    """An input and its expected output, which are tried before a version is used.
+
+    The input has one byte for each value of all inputs, concatenated: 0 stands for `low`, 255 for `high`. It is in
+    `data`; if that is empty, it is generated from `seed` with SHAKE-256. Outputs are compared as floats, within
+    `tolerance`, since runtimes differ by up to three steps of an 8-bit output.
+    """
+
+    low: Value
+    high: Value
+    expected: Annotated[tuple[Value, ...], Meta(max_length=EXPECTED_MAX)]
+    """Every `stride`-th value of all outputs, concatenated, starting with the first. Text is not compared."""
+    tolerance: Annotated[float, Meta(ge=0, le=1e30)]
+    """Largest difference allowed from each expected value."""
+    stride: Annotated[int, Meta(ge=1, le=VALUES_MAX)] = 1
+    seed: Annotated[int, Meta(ge=0, le=COUNTER_MAX)] = 0
+    data: Annotated[bytes, Meta(max_length=INPUT_BYTES_MAX)] = b""
+
+    def levels(self, values: int) -> bytes:
+        """Return the input's bytes, one for each value."""
+        return self.data or shake_256(b"flockmq sample\0%d" % self.seed).digest(values)
+
+    def agrees(self, seen: Sequence[float]) -> bool:
+        """Return whether every `stride`-th output value matches the expected one."""
+        return len(seen) == len(self.expected) and all(
+            abs(value - wanted) <= self.tolerance
+            for value, wanted in zip(seen, self.expected, strict=True)
+        )
+
+
+class Rollout(msgspec.Struct, frozen=True, kw_only=True):
+    """How a version is rolled out."""
+
+    canary_share: Share = 0.0
+    """Share of the devices alive that go first; 0 means all at once."""
+    health_window_s: Annotated[float, Meta(ge=0, le=86_400)] = 0.0
+    """How long a device watches a new version before it counts as healthy."""
+    error_share_max: Share = 0.0
+    """Share of inferences within that window that may fail before the version is rolled back."""
+    latency_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 3.0
+    """How many times the previous time an inference may take, plus 10 ms; 0 allows any time. A version of twice the
+    size passes. One that lost its accelerated operators, and is ten times as slow or more, does not. Guess."""
+    error_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 1.1
+    """How many times the previous version's error its forecasts may have within that window; 0 allows any."""
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether a version counts as healthy only after inferences."""
+        return self.health_window_s > 0 or self.canary_share > 0
+
+
+class Delta(msgspec.Struct, frozen=True, kw_only=True):
+    """A file that turns an earlier version's bytes into a variant's."""
+
+    base: Sha256
+    """Digest of the earlier bytes."""
+    target: Sha256
+    """Digest of the variant's bytes."""
+    content: Content
+
+
+class Needs(msgspec.Struct, frozen=True, kw_only=True):
+    """What a device must have to run a stage."""
+
+    accelerator: Literal["", "edgetpu", "gpu"] = ""
+    memory_mb: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
+    """Free memory."""
+    sensor: bool = False
+    """Only the device with the sensor runs it, so raw data does not leave that device."""
+
+
+class Stage(msgspec.Struct, frozen=True, kw_only=True):
+    """A part of the model that runs by itself. It takes the output of the stage before it."""
+
+    name: Id
+    input: Tensor
+    output: Tensor
+    variants: Annotated[tuple[Variant, ...], Meta(min_length=1, max_length=3)]
+    """One of each kind."""
+    sample: Sample
+    needs: Needs = Needs()
+
+    def __post_init__(self) -> None:
+        """Refuse contradictions."""
+        _check_kinds(self.variants)
+        _check_sample(self.sample, (self.input,), (self.output,))
+
+    @property
+    def id(self) -> str:
+        """The name under which devices ask each other for it: the digest of its first file."""
+        return self.variants[0].content.sha256
+
+    def variant(self, kind: Kind) -> Variant | None:
+        """Return the variant of this kind, or None."""
+        return next((variant for variant in self.variants if variant.kind == kind), None)
+
+
+class Detection(msgspec.Struct, frozen=True, kw_only=True):
+    """What cameras need to know of a detection model."""
+
+    format: Annotated[str, Meta(max_length=16)] = ""
+    """What its pictures and outputs are like, as `format` of a camera; empty: its user says it."""
+    labels: Annotated[
+        tuple[Annotated[str, Meta(max_length=32)], ...], Meta(max_length=LABELS_MAX)
+    ] = ()
+    """The names of its classes, in order; empty ones are unknown."""
+
+
+class Draft(msgspec.Struct, frozen=True, kw_only=True):
+    """A version's description before it is published."""
+
+    name: Id
+    """Name of the model, as in its topic."""
+    version: Version
+    """Version name, for people."""
+    task: Annotated[str, Meta(min_length=1, max_length=64)]
+    """Purpose, in the operator's words."""
+    inputs: Annotated[tuple[Tensor, ...], Meta(max_length=8)]
+    """The input of a plain model; empty for others."""
+    outputs: Annotated[tuple[Tensor, ...], Meta(max_length=8)]
+    """The output of a plain model; empty for others."""
+    variants: Annotated[tuple[Variant, ...], Meta(min_length=1, max_length=3)]
+    """One of each kind."""
+    sample: Sample
+    rollout: Rollout = Rollout()
+    deltas: Annotated[tuple[Delta, ...], Meta(max_length=DELTAS_MAX)] = ()
+    stages: Annotated[tuple[Stage, ...], Meta(max_length=STAGES_MAX)] = ()
+    """The model in parts, in the order in which they run; empty if it was not cut."""
+    tensor_names: Annotated[
+        tuple[tuple[TensorName, TensorName], ...], Meta(max_length=TENSOR_NAMES_MAX)
+    ] = ()
+    """What the file itself calls input and output; several pairs if it has several names. Programs may use them."""
+    detection: Detection = Detection()
+    """For detection models."""
+    tensors: Tensors | None = None
+    """The inputs and outputs of a model that is not plain."""
+    labels_file: Content | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="labels")
+    """See `labels`."""
+
+    def __post_init__(self) -> None:
+        """Refuse contradictions."""
+        _check_kinds(self.variants)
+        if (len(self.inputs), len(self.outputs)) != ((1, 1) if self.plain else (0, 0)):
+            raise ValueError("it has neither one input and one output, nor tensors")
+        if self.tensors is None:
+            _check_sample(self.sample, self.inputs, self.outputs)
+        else:
+            _check_sample(self.sample, self.tensors.inputs, self.tensors.outputs)
+        targets = {variant.content.sha256 for variant in self.variants}
+        if any(delta.target not in targets for delta in self.deltas):
+            raise ValueError("a delta is for a file that no variant has")
+        if self.stages:
+            _check_stages(self)
+
+    @property
+    def plain(self) -> bool:
+        """Whether the model has one input and one output of float32 or 8 bits. Devices share only such models."""
+        return self.tensors is None
+
+    @property
+    def labels(self) -> Content | None:
+        """The file of labels (`flockmq_agent/inference/learning/label_space.py`), if the model's outputs are features."""
+        return None if isinstance(self.labels_file, msgspec.UnsetType) else self.labels_file
+
+    @property
+    def contents(self) -> tuple[Content, ...]:
+        """The files of the deltas, then those of the variants, those of the stages, and the labels."""
+        return (
+            *(delta.content for delta in self.deltas),
+            *(variant.content for variant in self.variants),
+            *(variant.content for stage in self.stages for variant in stage.variants),
+            *((self.labels,) if self.labels is not None else ()),
+        )
+
+    def variant(self, kind: Kind) -> Variant | None:
+        """Return the variant of this kind, or None."""
+        return next((variant for variant in self.variants if variant.kind == kind), None)
+
+    def stage(self, name: str) -> Stage | None:
+        """Return the stage of this name, or None."""
+        return next((stage for stage in self.stages if stage.name == name), None)
+
+
+class Manifest(Draft, frozen=True, kw_only=True):
+    """The published description of one model version."""
+
+    site: Id
+    """The site where it is valid, as in its topic."""
+    counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
+    """Increases with every publish. A device never accepts a lower counter than it has seen."""
+    made_ms: AtMs
+    """Time of signing, since 1970. The operator's certificate must be valid at that time."""
+    expires_ms: AtMs
+    """Expiry time, since 1970. No device accepts it afterwards; a device that already runs it continues."""
+    replaces: Annotated[str, Meta(pattern=r"^([0-9a-f]{64})?\Z")] = ""
+    """SHA-256 of the manifest that was current when this one was signed; empty: none, or an earlier release signed."""
+
+    def __post_init__(self) -> None:
+        """Refuse contradictions."""
+        super().__post_init__()
+        if not self.made_ms < self.expires_ms <= self.made_ms + EXPIRY_DAYS_MAX * DAY_MS:
+            raise ValueError(
+                f"it expires {self.expires_ms - self.made_ms} ms after it was signed, which is not between 0 and "
+                f"{EXPIRY_DAYS_MAX} days"
+            )
+
+
+def status_name(model: str, stage: str = "") -> str:
+    """Return the name of a model, or of one of its stages, on `model-status/`."""
+    return f"{model}-{stage}" if stage else model
+
+
+AnyDraft = TypeVar("AnyDraft", bound=Draft)
+
+
+def manifest_of_stage(manifest: AnyDraft, stage: Stage) -> AnyDraft:
+    """Return the manifest, or the draft, of a stage as a model of its own, with this one stage."""
+    return msgspec.structs.replace(
+        manifest,
+        inputs=(stage.input,),
+        outputs=(stage.output,),
+        variants=stage.variants,
+        sample=stage.sample,
+        deltas=(),
+        stages=(stage,),
+        tensor_names=(),
+        labels_file=msgspec.UNSET,
+    )
+
+
+def needs_of(manifest: Manifest) -> Needs:
+    """Return what a device must have to run a manifest: nothing, unless it is that of a stage."""
+    for stage in manifest.stages:
+        if stage.variants == manifest.variants:
+            return stage.needs
+    return Needs()
+
+
+def manifest_from_draft(
+    draft: Draft, *, site: str, counter: int, made_ms: int, expires_ms: int, replaces: str = ""
+) -> Manifest:
+    """Return the manifest for a draft.
+
+    Raises:
+        ValueError: It expires too late, or before it was signed.
+    """
+    fields = {name: getattr(draft, name) for name in Draft.__struct_fields__}
+    return Manifest(
+        **fields,
+        site=site,
+        counter=counter,
+        made_ms=made_ms,
+        expires_ms=expires_ms,
+        replaces=replaces,
+    )
+
+
+def _check_kinds(variants: tuple[Variant, ...]) -> None:
+    kinds = [variant.kind for variant in variants]
+    if len(set(kinds)) != len(kinds):
+        raise ValueError("two variants of one kind")
+
+
+def _check_sample(
+    sample: Sample, inputs: Sequence[Tensor | TensorForm], outputs: Sequence[Tensor | TensorForm]
+) -> None:
+    taken, given = _values(inputs), _values(outputs)
+    if sample.data and len(sample.data) != taken:
+        raise ValueError(f"the sample has {len(sample.data)} values, but the input has {taken}")
+    wanted = -(-given // sample.stride)
+    if len(sample.expected) != wanted:
+        raise ValueError(
+            f"the sample expects {len(sample.expected)} values, but there are {wanted}"
+        )
+
+
+def _check_stages(draft: Draft) -> None:
+    """Refuse stages that are not a row from the model's input to its output."""
+    names = [stage.name for stage in draft.stages]
+    if len(set(names)) != len(names):
+        raise ValueError("two stages of one name")
+    for name in names:
+        if len(status_name(draft.name, name)) > ID_MAX:
+            raise ValueError(
+                f"the names of model {draft.name} and stage {name} together have more than {ID_MAX - 1} characters"
+            )
+    if not draft.plain:
+        raise ValueError("a model in stages has one input and one output")
+    given = (*draft.inputs, *(stage.output for stage in draft.stages))
+    taken = (*(stage.input for stage in draft.stages), *draft.outputs)
+    for number, (before, after) in enumerate(zip(given, taken, strict=True)):
+        if not before.fits(after):
+            raise ValueError(
+                f"stage {names[number]} does not take what comes before it"
+                if number < len(names)
+                else f"stage {names[-1]} does not give the model's output"
+            )
+
+
+def _values(tensors: Sequence[Tensor | TensorForm]) -> int:
+    values = sum(tensor.values for tensor in tensors)
+    if values > VALUES_MAX:
+        raise ValueError(f"{values} values in total; the limit is {VALUES_MAX}")
+    return values
+
+
+_read: Final = msgspec.json.Decoder(Manifest).decode
+
+
+def read_manifest(data: bytes) -> Manifest:
+    """Decode and check a manifest from JSON.
+
+    Raises:
+        ManifestInvalid: The bytes are not a valid manifest.
+    """
+    if len(data) > MANIFEST_BYTES_MAX:
+        raise ManifestInvalid(f"{len(data)} bytes; the limit is {MANIFEST_BYTES_MAX}")
+    try:
+        data.decode()  # msgspec does not check the text of fields that it skips
+        return _read(data)
+    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
+        raise ManifestInvalid(one_line(error)[:200]) from None
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    """Return the bytes to sign. They are published unchanged.
+
+    Raises:
+        ManifestInvalid: They are too many, or a field is outside its limits.
+    """
+    data = msgspec.json.encode(manifest)
+    read_manifest(data)
+    return data

@@ -1,0 +1,189 @@
+"""Provides the bytes of models from a device's store, its folder of packages, or its neighbours.
+
+Files from the folder are copied into the store, deltas included, so that neighbours can fetch them. The store never
+evicts the files of the running version and the previous one, nor those of stages in use. A damaged file is fetched
+again, wherever it was. Errors are `TransferError`; chunks already fetched are kept for the next attempt. `read` waits
+while no device has the file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.core.reports.fields import ContentState, Download
+from flockmq_agent.inference.models.errors import ContentDamaged, TransferError
+from flockmq_agent.inference.models.transfer.delta_fetcher import DeltaFetcher
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.completion import run_to_completion
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.manifest import Delta
+    from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+    from flockmq_agent.inference.models.transfer.content_store import ContentStore
+    from flockmq_agent.inference.models.transfer.transfers import Transfers
+
+__all__ = ["FETCH_RETRY_S", "ModelLibrary"]
+
+logger = get_logger(__name__)
+
+FETCH_RETRY_S: Final = 60.0
+"""Pause after a file could not be fetched or stored; someone may free disk space. Guess."""
+
+
+class ModelLibrary:
+    """The model files available to one device.
+
+    Args:
+        files: Its folder of packages.
+        store: Its store.
+        transfers: Fetches from neighbours.
+    """
+
+    def __init__(self, files: PackageFolder, store: ContentStore, transfers: Transfers) -> None:
+        self._files = files
+        self._store = store
+        self._transfers = transfers
+        self._fetcher = DeltaFetcher(transfers, store)
+        self._protecting = asyncio.Lock()
+
+    def is_here(self, content: Content) -> bool:
+        """Return whether the file is on this device."""
+        return self._store.holds(content.sha256) or self._files.holds(content.sha256)
+
+    async def read(
+        self,
+        content: Content,
+        deltas: Sequence[Delta] = (),
+        decayed: Callable[[], None] = lambda: None,
+    ) -> bytes:
+        """Return the bytes of a file, checked against their digest.
+
+        Args:
+            content: The file.
+            deltas: The deltas in its manifest. Those on this device are offered to neighbours. A missing file is made
+                from a delta if its base is here.
+            decayed: Called if the file on disk is damaged, before the damaged chunks are fetched again.
+
+        Raises:
+            TransferError: The file cannot be fetched or stored.
+        """
+        bases = [delta.base for delta in deltas if delta.target == content.sha256]
+        await self._import(content.sha256, *(delta.content.sha256 for delta in deltas))
+        if not self._store.holds(content.sha256):
+            if await asyncio.to_thread(self._files.holds, content.sha256):
+                try:
+                    return await asyncio.to_thread(self._files.read, content.sha256)
+                except ModelMissing:  # `_import_files` has logged the reason
+                    decayed()
+            await self._import(*bases)
+        await self._fetcher.fetch(content, deltas)
+        try:
+            return await asyncio.to_thread(self._store.read, content.sha256)
+        except ContentDamaged:
+            decayed()
+            await self._fetcher.fetch(content, deltas)
+            return await asyncio.to_thread(self._store.read, content.sha256)
+
+    async def fetch_until_available(self, content: Content, deltas: Sequence[Delta]) -> None:
+        """Fetch a file, however long it takes. Retry after disk errors, too."""
+        while True:
+            try:
+                await self.read(content, deltas)
+            except TransferError:
+                await asyncio.sleep(FETCH_RETRY_S)
+            else:
+                return
+
+    async def make_available(self, content: Content) -> bool:
+        """Return whether neighbours can fetch a file from here. Copy it from the folder to the store if necessary.
+
+        Raises:
+            TransferError: There is no room for it, or the disk failed.
+        """
+        await run_to_completion(asyncio.to_thread(self._import_files, (content.sha256,)))
+        return self._store.holds(content.sha256)
+
+    async def fetch(self, content: Content, deltas: Sequence[Delta] = ()) -> None:
+        """Fetch a file into the store, where neighbours can fetch it too.
+
+        Raises:
+            TransferError: As `Transfers.fetch`.
+        """
+        await self._fetcher.fetch(content, deltas)
+
+    def allow_upload_from(self, device: str) -> None:
+        """Accept chunks that an operator uploads under this device's name."""
+        self._transfers.uploader = device
+
+    def chunks_there(self, content: Content, deltas: Sequence[Delta] = ()) -> int:
+        """Return how many chunks are here of a file in progress and of its deltas."""
+        return self._fetcher.chunks_there(content, *(delta.content for delta in deltas))
+
+    async def protect(self, *names: str) -> None:
+        """Protect the files of the version that now runs, and those of the previous one."""
+        async with self._protecting:
+            running, before, stages = self._protected()
+            same = set(names) <= set(running) or set(running) <= set(names)
+            # One of a version's files may come and go with the Edge TPU.
+            together = tuple(dict.fromkeys((*running, *names)))
+            versions = (together, before) if same else (names, running)
+            await self._protect(*versions, stages)
+
+    async def protect_stages(self, *names: str) -> None:
+        """Protect the files of the stages that this device runs now, of whatever version, and no others."""
+        async with self._protecting:
+            running, before, _ = self._protected()
+            await self._protect(running, before, names)
+
+    def _protected(self) -> tuple[tuple[str, ...], ...]:
+        """Return the protected files of the running version, of the previous one, and of stages."""
+        return (*self._store.protected, (), (), ())[:3]
+
+    async def _protect(self, *groups: tuple[str, ...]) -> None:
+        while groups and not groups[-1]:
+            groups = groups[:-1]
+        try:
+            await asyncio.to_thread(self._store.protect, groups)
+        except TransferError as error:
+            logger.warning("which model runs is not stored: %s", error)
+
+    def report(self) -> ContentState:
+        """Describe the files being fetched, and the results of deltas."""
+        return ContentState(
+            fetching={
+                name: Download(
+                    chunks_there=progress.chunks_there,
+                    chunks=progress.chunks,
+                    peers=list(progress.peers),
+                )
+                for name, progress in self._transfers.progress().items()
+            },
+            deltas=self._fetcher.report(),
+        )
+
+    async def close(self) -> None:
+        """Stop fetching and serving."""
+        await self._transfers.close()
+
+    async def _import(self, *names: str) -> None:
+        """Copy files from the folder to the store for neighbours. The model also runs if this fails."""
+        try:
+            await run_to_completion(asyncio.to_thread(self._import_files, names))
+        except TransferError as error:
+            logger.warning("neighbours cannot fetch a model from this device: %s", error)
+
+    def _import_files(self, names: Sequence[str]) -> None:
+        """Copy files from the folder to the store, except damaged ones. Blocks; call it in a thread."""
+        for name in names:
+            if not self._store.holds(name) and self._files.holds(name):
+                try:
+                    data = self._files.read(name)
+                except ModelMissing as error:
+                    logger.warning("a file is not used: %s", error)
+                else:
+                    self._store.add(data)

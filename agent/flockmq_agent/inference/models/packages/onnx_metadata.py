@@ -1,0 +1,187 @@
+"""Reads and changes the inputs and outputs of an ONNX file, and reads its metadata, without the package `onnx`.
+
+A damaged file has no inputs here; the runtime reports what is wrong with it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.inference.engine.runtimes.protobuf import (
+    bytes_field,
+    fields_of,
+    parts_of,
+    text_of,
+    varint,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    import numpy.typing as npt
+
+__all__ = ["OnnxFacts", "facts_of", "with_inputs", "with_joined_outputs", "with_only_output"]
+
+# Numbers of fields, from onnx.proto.
+GRAPH, METADATA = 7, 14
+NODE, INITIALIZER, INPUT, OUTPUT = 1, 5, 11, 12
+TENSOR_NAME: Final = 8
+FLOAT, INT64 = 1, 7
+"""Types of tensors."""
+TO_SHAPE: Final = (2, 1, 2)
+"""From an input by its type and its tensor type to its shape."""
+
+
+class OnnxFacts(NamedTuple):
+    """What an ONNX file says about itself."""
+
+    inputs: dict[str, tuple[int, ...]]
+    """Name to shape, with 0 for open dimensions."""
+    outputs: dict[str, tuple[int, ...]]
+    """The same."""
+    metadata: dict[str, str]
+
+
+def facts_of(data: bytes) -> OnnxFacts:
+    """Return the inputs and metadata of a file."""
+    inputs: dict[str, tuple[int, ...]] = {}
+    outputs: dict[str, tuple[int, ...]] = {}
+    metadata: dict[str, str] = {}
+    try:
+        for entry in parts_of(memoryview(data), METADATA):
+            metadata[text_of(entry, 1)] = text_of(entry, 2)
+        for graph in parts_of(memoryview(data), GRAPH):
+            weights = {text_of(each, TENSOR_NAME) for each in parts_of(graph, INITIALIZER)}
+            outputs |= {text_of(each, 1): _shape(each) for each in parts_of(graph, OUTPUT)}
+            inputs |= {
+                name: _shape(each)
+                for each in parts_of(graph, INPUT)
+                if (name := text_of(each, 1)) not in weights
+            }
+    except (ValueError, IndexError):
+        return OnnxFacts({}, {}, {})
+    return OnnxFacts(inputs, outputs, metadata)
+
+
+def with_inputs(
+    data: bytes,
+    shapes: Mapping[str, tuple[int, ...]],
+    constants: Mapping[str, npt.NDArray[np.int64]],
+) -> bytes:
+    """Return a valid file with other inputs.
+
+    Args:
+        data: The file.
+        shapes: New shapes of inputs.
+        constants: Values of inputs that always have the same, and that are no inputs afterwards.
+    """
+
+    def reshaped(value: memoryview, path: tuple[int, ...], shape: tuple[int, ...]) -> bytes:
+        if path:
+            return _replaced(value, path[0], lambda inner: reshaped(inner, path[1:], shape))
+        return b"".join(bytes_field(1, _number(1, length)) for length in shape)
+
+    def change(graph: memoryview) -> bytes:
+        parts: list[bytes | memoryview] = []
+        for field in fields_of(graph):
+            value = field.value
+            if field.number != INPUT or isinstance(value, int):
+                parts.append(field.whole)
+                continue
+            name = text_of(value, 1)
+            if name in shapes:
+                parts.append(bytes_field(INPUT, reshaped(value, TO_SHAPE, shapes[name])))
+            elif name not in constants:
+                parts.append(field.whole)
+        parts += [bytes_field(INITIALIZER, _constant(*each)) for each in constants.items()]
+        return b"".join(parts)
+
+    return _replaced(memoryview(data), GRAPH, change)
+
+
+def with_only_output(data: bytes, name: str) -> bytes:
+    """Return a valid file without the other outputs."""
+
+    def change(graph: memoryview) -> bytes:
+        return b"".join(
+            field.whole
+            for field in fields_of(graph)
+            if field.number != OUTPUT
+            or isinstance(field.value, int)
+            or text_of(field.value, 1) == name
+        )
+
+    return _replaced(memoryview(data), GRAPH, change)
+
+
+def with_joined_outputs(data: bytes, names: Sequence[str], joined: str) -> bytes:
+    """Return a valid file with one float32 output instead of several.
+
+    Args:
+        data: The file.
+        names: Outputs of shape (1, rows) or (1, rows, columns), with the same rows. All others are dropped.
+        joined: Name of the new output, which has their columns side by side.
+    """
+    columns = f"{joined}/columns"  # 0 keeps a dimension, and -1 has the rest
+    nodes = [
+        node
+        for name in names
+        for node in (
+            _node("Cast", [name], f"{joined}/{name}/float", _attribute("to", FLOAT)),
+            _node("Reshape", [f"{joined}/{name}/float", columns], f"{joined}/{name}"),
+        )
+    ]
+    every = [f"{joined}/{name}" for name in names]
+    nodes.append(_node("Concat", every, joined, _attribute("axis", 2)))
+    # The runtime finds out the shape.
+    output = bytes_field(1, joined.encode()) + bytes_field(2, bytes_field(1, _number(1, FLOAT)))
+
+    def change(graph: memoryview) -> bytes:
+        kept = [field.whole for field in fields_of(graph) if field.number != OUTPUT]
+        added = [bytes_field(NODE, node) for node in nodes]
+        constant = bytes_field(INITIALIZER, _constant(columns, np.array([0, 0, -1])))
+        return b"".join([*kept, *added, constant, bytes_field(OUTPUT, output)])
+
+    return _replaced(memoryview(data), GRAPH, change)
+
+
+def _node(kind: str, inputs: Sequence[str], output: str, attribute: bytes = b"") -> bytes:
+    taken = b"".join(bytes_field(1, name.encode()) for name in inputs)
+    return taken + bytes_field(2, output.encode()) + bytes_field(4, kind.encode()) + attribute
+
+
+def _attribute(name: str, value: int) -> bytes:
+    """Return the field of an attribute that is an integer, and whose type is 2."""
+    return bytes_field(5, bytes_field(1, name.encode()) + _number(3, value) + _number(20, 2))
+
+
+def _constant(name: str, values: npt.NDArray[np.int64]) -> bytes:
+    """Return an initializer."""
+    dims = b"".join(_number(1, length) for length in values.shape)
+    raw = values.astype("<i8").tobytes()
+    return dims + _number(2, INT64) + bytes_field(8, name.encode()) + bytes_field(9, raw)
+
+
+def _number(field: int, value: int) -> bytes:
+    return varint(field << 3) + varint(value)
+
+
+def _replaced(data: memoryview, number: int, change: Callable[[memoryview], bytes]) -> bytes:
+    """Return a message with each field of a number changed."""
+    return b"".join(
+        bytes_field(number, change(field.value))
+        if field.number == number and isinstance(field.value, memoryview)
+        else field.whole
+        for field in fields_of(data)
+    )
+
+
+def _shape(value: memoryview) -> tuple[int, ...]:
+    for number in TO_SHAPE:
+        value = next(parts_of(value, number), memoryview(b""))
+    return tuple(
+        next((f.value for f in fields_of(dim) if f.number == 1 and isinstance(f.value, int)), 0)
+        for dim in parts_of(value, 1)
+    )

@@ -1,0 +1,1 @@
+"""Builds a model version from its files, for `flockmq model pack`."""

@@ -1,0 +1,348 @@
+"""Builds a model version from its files: reads their inputs and outputs, and runs the sample.
+
+The kind of each file is detected from its bytes; shapes and quantisation are read with the installed runtime. The
+TFLite variant, or else the ONNX one, gives the sample's expected output for all variants. An ONNX variant is tried if
+ONNX Runtime is installed. An Edge TPU variant is described but not tried.
+
+The files must be the operator's own, because they are loaded into this process: with an old runtime, a damaged one can
+crash it.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.interfaces.backend import (
+    InferenceError,
+    RuntimeUnavailable,
+    with_categories,
+)
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.onnx import find_runtime as find_onnx
+from flockmq_agent.inference.engine.runtimes.tflite import (
+    FILE_IDENTIFIER,
+    FILE_IDENTIFIER_AT,
+    find_runtime,
+)
+from flockmq_agent.inference.models.content import content_of, read_model
+from flockmq_agent.inference.models.manifest import (
+    EXPECTED_MAX,
+    TENSOR_NAME_MAX,
+    TENSOR_NAMES_MAX,
+    Draft,
+    Rollout,
+    Sample,
+    Tensor,
+    TensorForm,
+    Tensors,
+    Variant,
+)
+from flockmq_agent.inference.models.packing.onnx_weights import embed_weights
+from flockmq_agent.inference.models.rollout.trial import sample_features, shape_mismatch
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.core.interfaces.backend import Backend, FloatArray, TensorInfo
+
+__all__ = [
+    "REFERENCES",
+    "VersionDescription",
+    "check_sample",
+    "difference",
+    "kind_of",
+    "load",
+    "make_sample",
+    "pack",
+    "read_models",
+    "tensor_of",
+]
+
+EDGETPU_OPERATOR: Final = b"edgetpu-custom-op"
+STEPS_TOLERATED: Final = 3
+"""Steps by which runtimes differ in an 8-bit output: measured, tflite-runtime 2.14 against LiteRT 2.3."""
+SPAN_TOLERATED: Final = 0.02
+"""Tolerance of a float output, as a share of the range of the expected values. Guess."""
+REFERENCES: Final = (Kind.TFLITE, Kind.ONNX)
+"""Variants that may give the expected output, in order of preference."""
+EDGETPU_UNTRIED: Final = (
+    "not tried here, because it was compiled for an Edge TPU. A device with an Edge TPU tries the sample before it "
+    "uses the file, and `flockmq model status` shows the result, so publish with --canary-share first"
+)
+PICTURE_DIMENSIONS: Final = 4
+"""Pictures, colours, height and width."""
+_DTYPES: Final[dict[str, Literal["float32", "int8", "uint8"]]] = {
+    "float32": "float32",
+    "int8": "int8",
+    "uint8": "uint8",
+}
+
+
+class VersionDescription(NamedTuple):
+    """An operator's description of a version."""
+
+    name: str
+    version: str
+    task: str
+    rollout: Rollout
+    low: float
+    high: float
+    seed: int
+    tolerance: float | None
+    """None: the usual difference between runtimes."""
+
+
+def kind_of(data: bytes) -> Kind:
+    """Detect the kind of a model file from its bytes."""
+    if data[FILE_IDENTIFIER_AT] != FILE_IDENTIFIER:
+        return Kind.ONNX
+    return Kind.EDGETPU if EDGETPU_OPERATOR in data else Kind.TFLITE
+
+
+def read_models(files: Sequence[Path]) -> list[tuple[str, bytes]]:
+    """Return the name and the bytes of each model, with external ONNX weights included.
+
+    Raises:
+        ModelUnusable: A file of weights that a model refers to cannot be used.
+        ModelMissing: A file cannot be read.
+    """
+    models: list[tuple[Path, bytes]] = []
+    weights: set[Path] = set()
+    for path in files:
+        data = read_model(path)
+        if kind_of(data) is Kind.ONNX:
+            data, weight_files = embed_weights(path, data)
+            weights |= weight_files
+        models.append((path, data))
+    return [(path.name, data) for path, data in models if path not in weights]
+
+
+def load(data: bytes, what: str, kind: Kind = Kind.TFLITE) -> Backend:
+    """Load a model for the processor.
+
+    Raises:
+        ModelUnusable: There is no runtime, or it cannot load the file.
+    """
+    is_onnx = kind is Kind.ONNX
+    try:
+        backend = (find_onnx if is_onnx else find_runtime)().load(data, 1)
+        _show_sizes(backend, what)
+    except InferenceError as error:
+        as_onnx = " is not a TFLite file; as an ONNX file" if is_onnx else ""
+        remedy = "`flockmq doctor` shows which runtime is installed"
+        if "protobuf parsing failed" in error.reason:  # such as a pickle
+            remedy = "export the model to ONNX or TFLite, as docs/models.md shows"
+        elif "tensor(double)" in error.reason:  # from pandas; skl2onnx does not convert it
+            remedy = 'convert the numbers to float32 before the export, as in table.astype({"celsius": "float32"})'
+        raise ModelUnusable(f"{what}{as_onnx}: {error.reason}; {remedy}") from None
+    return backend
+
+
+def _show_sizes(backend: Backend, what: str) -> None:
+    """Run a model once, so that the sizes of its outputs are known.
+
+    Raises:
+        InferenceError: It does not run.
+        ModelUnusable: It does not run with the sizes that its file leaves open.
+    """
+    try:
+        backend.invoke(with_categories(np.zeros(backend.input.shape, np.float32), backend.inputs))
+    except InferenceError as error:
+        if backend.plain:
+            return  # the sample may run, or shows the reason
+        unclear = next((each for each in backend.inputs if each.open not in {(), (0,)}), None)
+        if unclear is None:
+            raise
+        if len(unclear.shape) == PICTURE_DIMENSIONS:
+            raise ModelUnusable(
+                f"{what} leaves open how large the pictures of {unclear.name} are; add --size 224 224, the width and "
+                "height of its training"
+            ) from None
+        raise ModelUnusable(
+            f"{what} leaves open how many values a row of {unclear.name} has; export it with that number, such as "
+            f"FloatTensorType([None, 4]) for skl2onnx ({error.reason})"
+        ) from None
+
+
+def pack(
+    described: VersionDescription, contents: Iterable[tuple[str, bytes]]
+) -> tuple[Draft, dict[Kind, bytes]]:
+    """Return the draft of a version, and the bytes of its variants.
+
+    Args:
+        described: The operator's description.
+        contents: Name and bytes of each file.
+
+    Raises:
+        ModelUnusable: A file cannot be used, two are of the same kind, or none runs on the processor.
+    """
+    files: dict[Kind, tuple[str, bytes]] = {}
+    for name, data in contents:
+        kind = kind_of(data)
+        if kind in files:
+            raise ModelUnusable(
+                f"{name} and {files[kind][0]} are both {kind}; a version has one file of each kind"
+            )
+        files[kind] = (name, data)
+    reference = next((kind for kind in REFERENCES if kind in files), None)
+    if reference is None:
+        raise ModelUnusable(
+            "none of these files runs on the processor; add a TFLite or ONNX file, which devices use as a fallback and "
+            "to try the sample"
+        )
+    name, data = files[reference]
+    backend = load(data, name, reference)
+    try:
+        draft = Draft(
+            name=described.name,
+            version=described.version,
+            task=described.task,
+            inputs=(tensor_of("input", backend.input),) if backend.plain else (),
+            outputs=(tensor_of("output", backend.output),) if backend.plain else (),
+            variants=tuple(
+                Variant(kind=kind, content=content_of(data)) for kind, (_, data) in files.items()
+            ),
+            sample=make_sample(described, backend),
+            rollout=described.rollout,
+            tensor_names=_tensor_names(backend) if backend.plain else (),
+            tensors=None if backend.plain else tensors_of(backend),
+        )
+    except ValueError as error:
+        raise ModelUnusable(f"{name}: {error}") from None
+    return draft, {kind: data for kind, (_, data) in files.items()}
+
+
+def _tensor_names(backend: Backend) -> tuple[tuple[str, str], ...]:
+    """Return the names of input and output, without those that a manifest cannot hold.
+
+    Those that settings use come first, then others in the file.
+    """
+    names = dict.fromkeys([(backend.input.name, backend.output.name), *backend.tensor_names()])
+    return tuple(pair for pair in names if all(0 < len(each) <= TENSOR_NAME_MAX for each in pair))[
+        :TENSOR_NAMES_MAX
+    ]
+
+
+def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
+    """Run the sample on a variant if this machine can, and describe the result for people.
+
+    Raises:
+        ModelUnusable: The variant does not load or run, or its output differs from the expected one.
+    """
+    if kind is Kind.EDGETPU:
+        return EDGETPU_UNTRIED
+    if kind is Kind.ONNX:
+        try:
+            find_onnx()
+        except RuntimeUnavailable as error:
+            return f"not tried here: {error.reason}"
+    away, tolerance = difference(draft, load(data, what, kind)), draft.sample.tolerance
+    if not away <= tolerance:
+        raise ModelUnusable(
+            f"{what}: the sample's output is off by {away:.3g}, and {tolerance:.3g} is allowed; pack the version again "
+            f"for this runtime or, if the weights are the same, with --tolerance {1.2 * away:.2g}"
+        )
+    return f"the sample's output is off by {away:.3g}; {tolerance:.3g} is allowed"
+
+
+def difference(draft: Draft, backend: Backend) -> float:
+    """Return the largest difference between the sample's output and the expected one.
+
+    Raises:
+        ModelUnusable: The model does not run, or its shapes differ from the draft.
+    """
+    wrong = shape_mismatch(draft, backend)
+    if wrong:
+        raise ModelUnusable(wrong)
+    outputs = _run(backend, draft.sample)[:: draft.sample.stride]
+    away = np.abs(outputs - np.array(draft.sample.expected, np.float32))
+    return float(np.max(away, initial=0.0))
+
+
+def tensors_of(backend: Backend) -> Tensors:
+    """Describe the inputs and outputs of a model that is not plain."""
+    inputs, outputs = (
+        tuple(
+            TensorForm(
+                name=each.name,
+                shape=each.shape,
+                dtype="float32" if each.is_float else each.dtype,
+                open=each.open,
+            )
+            for each in tensors
+        )
+        for tensors in (backend.inputs, backend.outputs)
+    )
+    return Tensors(inputs=inputs, outputs=outputs)
+
+
+def tensor_of(name: str, info: TensorInfo) -> Tensor:
+    """Describe an input or output for a manifest.
+
+    Raises:
+        ModelUnusable: Devices do not support its type.
+    """
+    dtype = _DTYPES.get(info.dtype)
+    if dtype is None:
+        raise ModelUnusable(f"its {name} is {info.dtype}; use one of {', '.join(_DTYPES)}")
+    return Tensor(
+        name=name, shape=info.shape, dtype=dtype, scale=info.scale, zero_point=info.zero_point
+    )
+
+
+def make_sample(
+    described: VersionDescription,
+    backend: Backend,
+    expected_max: int = EXPECTED_MAX,
+    data: bytes = b"",
+) -> Sample:
+    """Return a sample of a loaded model.
+
+    Args:
+        described: The range of its input, its seed and its tolerance.
+        backend: The model.
+        expected_max: Maximum number of output values.
+        data: The input's bytes; empty: drawn from the seed.
+
+    Raises:
+        ModelUnusable: The model does not run, or its output is not finite.
+    """
+    values = math.prod(backend.output.shape)
+    sample = Sample(
+        low=described.low,
+        high=described.high,
+        seed=described.seed,
+        data=data,
+        expected=(0.0,),
+        tolerance=0.0,
+        # Odd, since every eighth value would compare only some channels.
+        stride=-(-values // expected_max) | 1,
+    )
+    expected = _run(backend, sample)[:: sample.stride]
+    if not np.all(np.isfinite(expected)):
+        raise ModelUnusable(
+            "the sample's output is not finite; set --low and --high to the model's input range"
+        )
+    tolerance = described.tolerance
+    if tolerance is None:
+        step = backend.output.scale
+        span = float(np.max(expected) - np.min(expected)) if len(expected) else 0.0
+        tolerance = STEPS_TOLERATED * step if step else max(1e-4, SPAN_TOLERATED * span)
+    # The shortest text that gives the same float32.
+    short = tuple(float(str(value)) for value in expected)
+    return msgspec.structs.replace(sample, expected=short, tolerance=tolerance)
+
+
+def _run(backend: Backend, sample: Sample) -> FloatArray:
+    """Return the concatenated output for a sample."""
+    features = with_categories(sample_features(sample, backend.input.shape), backend.inputs)
+    try:
+        return np.asarray(backend.invoke(features), np.float32).ravel()
+    except InferenceError as error:
+        raise ModelUnusable(f"the sample does not run: {error.reason}") from None

@@ -1,0 +1,110 @@
+"""Makes deltas of a version against earlier ones, for `flockmq model pack --base`.
+
+Each file is compared with the file of the same kind in each base. A delta that saves too little is left out, and so are
+the largest ones if there are more than a manifest allows. The result gives the reason for each.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.inference.models.content import content_of
+from flockmq_agent.inference.models.limits import DELTA_SHARE_MAX, DELTAS_MAX
+from flockmq_agent.inference.models.manifest import Delta, Draft
+from flockmq_agent.inference.models.transfer.delta import make_delta
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+
+    from flockmq_agent.inference.engine.model_kinds import Kind
+    from flockmq_agent.inference.models.packages.package import Package
+
+__all__ = ["DeltaAttempt", "add_deltas", "make_deltas"]
+
+
+class DeltaAttempt(NamedTuple):
+    """The result of comparing a file with an earlier version of it."""
+
+    kind: Kind
+    version: str
+    """The earlier version."""
+    size_bytes: int
+    """Size of the full file."""
+    delta: Delta | None
+    data: bytes
+    """The delta's bytes; empty if there is no delta."""
+    reason: str
+    """Why there is no delta."""
+
+    def __str__(self) -> str:
+        """Describe the result for people."""
+        what = f"from version {self.version}, {self.kind}"
+        if self.delta is None:
+            return f"no delta {what}: {self.reason}"
+        return f"delta {what}: {len(self.data):,} bytes, {len(self.data) / self.size_bytes:.1%} of the file"
+
+
+def make_deltas(
+    draft: Draft, contents: Mapping[Kind, bytes], bases: Iterable[Package]
+) -> list[DeltaAttempt]:
+    """Make deltas against earlier versions. Takes 20 ms per megabyte and base.
+
+    Raises:
+        ModelMissing: A file of a base is missing.
+        ModelUnusable: A base belongs to another model.
+    """
+    tried: dict[tuple[str, str], DeltaAttempt] = {}
+    for base in bases:
+        if base.draft.name != draft.name:
+            raise ModelUnusable(
+                f"--base names a version of {base.draft.name}, but this is {draft.name}; use an earlier version of "
+                "the same model"
+            )
+        for kind, data in contents.items():
+            variant = base.draft.variant(kind)
+            if variant is not None and (kind, variant.content.sha256) not in tried:
+                tried[kind, variant.content.sha256] = _try(kind, base, data)
+    return _fitting(list(tried.values()))
+
+
+def add_deltas(draft: Draft, tried: Iterable[DeltaAttempt]) -> tuple[Draft, dict[str, bytes]]:
+    """Return the draft with its deltas added, and the bytes of each delta by digest."""
+    found = [(each.delta, each.data) for each in tried if each.delta is not None]
+    deltas = tuple(delta for delta, _ in found)
+    return (
+        msgspec.structs.replace(draft, deltas=deltas),
+        {delta.content.sha256: data for delta, data in found},
+    )
+
+
+def _try(kind: Kind, base: Package, data: bytes) -> DeltaAttempt:
+    old = base.read(kind)
+    version, none = base.draft.version, None
+    if old == data:
+        return DeltaAttempt(kind, version, len(data), none, b"", "the file has not changed")
+    if len(old) != len(data):
+        reason = f"its size differs: {len(old):,} bytes, now {len(data):,}"
+        return DeltaAttempt(kind, version, len(data), none, b"", reason)
+    made = make_delta(old, data)
+    if made is None:
+        reason = f"it would be larger than {DELTA_SHARE_MAX:.0%} of the file"
+        return DeltaAttempt(kind, version, len(data), none, b"", reason)
+    old_sha256, sha256 = content_of(old).sha256, content_of(data).sha256
+    delta = Delta(base=old_sha256, target=sha256, content=content_of(made))
+    return DeltaAttempt(kind, version, len(data), delta, made, "")
+
+
+def _fitting(tried: list[DeltaAttempt]) -> list[DeltaAttempt]:
+    """Remove the largest deltas if there are more than a manifest allows."""
+    made = sorted(
+        (each for each in tried if each.delta is not None), key=lambda each: len(each.data)
+    )
+    over = {id(each) for each in made[DELTAS_MAX:]}
+    reason = f"a manifest has at most {DELTAS_MAX} deltas, and the others are smaller"
+    return [
+        each._replace(delta=None, data=b"", reason=reason) if id(each) in over else each
+        for each in tried
+    ]

@@ -1,0 +1,145 @@
+"""Remembers the versions that an operator has published, for rollbacks.
+
+The operator's identity folder keeps each manifest as it was signed, in a file named by site, model and counter; of each
+model the latest PUBLISHED_MAX. A second file has the path of the package folder, which may have been deleted since. A
+third one has the state of a version that no device was running when it was replaced.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest
+from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.files.secret_file import write_file
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from flockmq_agent.contract.messages import ModelState
+    from flockmq_agent.inference.models.manifest import Manifest
+
+__all__ = ["PublishedVersion", "find_superseded", "note_states", "read_published", "remember"]
+
+FOLDER: Final = "published"
+FROM: Final = ".from"
+UNUSED: Final = ".unused"
+REJECTED: Final = ("failed", "rolled-back", "refused", "held")
+"""States of a version that devices do not want."""
+PUBLISHED_MAX: Final = 32
+"""At most 7 MB for each model. Guess."""
+
+
+class PublishedVersion(NamedTuple):
+    """A version that was published earlier."""
+
+    manifest: Manifest
+    folder: Path | None
+    """Folder of its package; None: unknown."""
+    unused: str
+    """Its state when it was replaced, if no device was running it then; empty if one was, or if that is unknown."""
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether devices have tried or checked it, and none wanted it."""
+        return self.unused in REJECTED
+
+
+def remember(identity: Path, manifest: Manifest, data: bytes, package: Path | None) -> None:
+    """Store a published manifest, and the folder of its package.
+
+    Raises:
+        SecretUnusable: A file cannot be written.
+    """
+    folder = identity / FOLDER
+    try:
+        folder.mkdir(mode=0o700, exist_ok=True)
+    except OSError as error:
+        raise SecretUnusable(f"{folder} cannot be created: {error.strerror}") from None
+    file = _file_of(identity, manifest)
+    if package is not None:
+        write_file(file.with_suffix(FROM), str(package.absolute()).encode())
+    write_file(file, data)
+    for old in _files(identity, manifest.site, manifest.name)[:-PUBLISHED_MAX]:
+        for path in (old, old.with_suffix(FROM), old.with_suffix(UNUSED)):
+            _delete(path)
+
+
+def note_states(identity: Path, replaced: Manifest, states: Collection[ModelState]) -> None:
+    """Store whether devices run a version that is about to be replaced, unless another operator has published it.
+
+    Args:
+        identity: The operator's identity folder.
+        replaced: The version.
+        states: What each device reports about it.
+
+    Raises:
+        SecretUnusable: The file cannot be written.
+    """
+    file = _file_of(identity, replaced)
+    if not file.exists() or find_superseded(identity, replaced) is not None:
+        return
+    if not states or RUNNING.intersection(states):
+        _delete(file.with_suffix(UNUSED))
+    else:
+        state = next((state for state in REJECTED if state in states), "missing")
+        write_file(file.with_suffix(UNUSED), state.encode())
+
+
+def _delete(path: Path) -> None:
+    """Delete a file if it exists. Raises SecretUnusable."""
+    try:
+        if path.exists():  # a read-only disk refuses to delete what is not there
+            path.unlink()
+    except OSError as error:
+        raise SecretUnusable(f"{path} cannot be deleted: {error.strerror}") from None
+
+
+def read_published(identity: Path, site: str, name: str) -> list[PublishedVersion]:
+    """Return the published versions of a model, the latest last.
+
+    Raises:
+        ModelMissing: This operator has published none.
+    """
+    found = []
+    for path in _files(identity, site, name):
+        with contextlib.suppress(OSError, ManifestInvalid):
+            manifest = read_manifest(path.read_bytes())
+            package = _read_beside(path, FROM)
+            unused = _read_beside(path, UNUSED) or ""
+            found.append(PublishedVersion(manifest, Path(package) if package else None, unused))
+    if not found:
+        raise ModelMissing(
+            f"{identity / FOLDER} has no published version of {name} at site {site}; publish an older package with "
+            "`flockmq model publish`"
+        )
+    return found
+
+
+def _read_beside(path: Path, suffix: str) -> str | None:
+    """Return the text of the file beside a manifest; None if there is none."""
+    try:
+        return path.with_suffix(suffix).read_text()
+    except (OSError, ValueError):
+        return None
+
+
+def find_superseded(identity: Path, current: Manifest) -> Manifest | None:
+    """Return this operator's version with the same counter as the current one, if it is another version."""
+    try:
+        own = read_manifest(_file_of(identity, current).read_bytes())
+    except (OSError, ManifestInvalid):
+        return None
+    return own if own != current else None
+
+
+def _file_of(identity: Path, manifest: Manifest) -> Path:
+    return identity / FOLDER / f"{manifest.site}.{manifest.name}.{manifest.counter:016d}.json"
+
+
+def _files(identity: Path, site: str, name: str) -> list[Path]:
+    return sorted((identity / FOLDER).glob(f"{site}.{name}.*.json"))

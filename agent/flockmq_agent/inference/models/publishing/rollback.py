@@ -1,0 +1,247 @@
+"""Publishes an earlier version of a model again. It gets a new counter, so those that devices accept never decrease.
+
+The operator's identity folder has the published versions (`history.py`). The files are uploaded first, as far as they
+still exist. The version is published even if that fails, since a rollback must stop a bad version.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from flockmq_agent.contract.errors import ModelMissing, ModelUnusable, NoDevice
+from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
+from flockmq_agent.core.signed_documents.history import TriedVersion
+from flockmq_agent.core.signed_documents.retained import fetch_retained
+from flockmq_agent.core.signed_documents.signer import Signer
+from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.inference.models.publishing.history import REJECTED, read_published
+from flockmq_agent.inference.models.publishing.signing import (
+    Published,
+    SignedVersion,
+    current_manifest,
+    publish_signed,
+    sign_version,
+    topics_of,
+)
+from flockmq_agent.inference.models.publishing.upload import UploadResult, upload
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from flockmq_agent.core.signed_documents.access import FleetAccess
+    from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.models.packages.package import Package
+    from flockmq_agent.inference.models.publishing.history import PublishedVersion
+
+__all__ = ["ROLLBACK_DAYS", "PreparedRollback", "RolledBack", "prepare_rollback"]
+
+ROLLBACK_DAYS: Final = 365.0
+"""For how long devices may adopt the version, unless the operator decides."""
+MISSING_FILES: Final = (
+    "devices without them keep running their present version until a device has them"
+)
+
+
+class RolledBack(NamedTuple):
+    """The result of a rollback."""
+
+    published: Published
+    lines: list[str]
+    """The same for people."""
+
+
+class _Earlier(NamedTuple):
+    """An earlier version, signed again."""
+
+    signed: SignedVersion
+    folder: Path | None
+    """The folder that it was published from; None: unknown."""
+    package: Package | None
+    """None: a file is missing there, or has changed."""
+
+
+class PreparedRollback(NamedTuple):
+    """An earlier version that is signed and uploaded, but not published."""
+
+    access: FleetAccess
+    earlier: _Earlier
+    days: float
+    uploaded: UploadResult | None
+    failure: str
+    """Why the files were not uploaded."""
+
+    async def publish(self) -> RolledBack:
+        """Publish the version.
+
+        Raises:
+            ModelUnusable: Another operator published at the same time, and devices run that version.
+            NoDevice: The device refuses the version, or does not answer. Then it may be published all the same.
+        """
+        signed, folder, _ = self.earlier
+        try:
+            published = await publish_signed(signed, self.access, folder)
+        except NoDevice as error:
+            name, version = signed.manifest.name, signed.manifest.version
+            raise NoDevice(
+                f"{error}; version {version} may be published all the same, so repeat this with `flockmq model "
+                f"rollback {name} --to {version}`: without --to, it could return to the version that you replace"
+            ) from None
+        lines, uploaded = [published.describe(self.days)], self.uploaded
+        if uploaded is None:
+            lines.append(f"its files were not uploaded, and {MISSING_FILES}: {self.failure}")
+            return RolledBack(published, lines)
+        published.uploaded_bytes = uploaded.sent_bytes
+        if uploaded.sent_bytes:
+            lines.append(f"uploaded {uploaded.sent_bytes:,} bytes to {uploaded.device}")
+        elif uploaded.missing:
+            where = f" and {folder} lack" if folder is not None else " lacks"
+            lines.append(
+                f"{uploaded.device}{where} some of its files, and {MISSING_FILES}; upload them by publishing the old "
+                "package with `flockmq model publish`"
+            )
+        return RolledBack(published, lines)
+
+
+async def prepare_rollback(
+    name: str,
+    access: FleetAccess,
+    identity: Path,
+    *,
+    version: str | None = None,
+    replaces: str | None = None,
+    days: float = ROLLBACK_DAYS,
+) -> PreparedRollback:
+    """Sign an earlier version again, and upload its files.
+
+    Args:
+        name: The model.
+        access: Connects to the fleet.
+        identity: The operator's identity folder.
+        version: The version to go back to; None: the last one that ran, with other files than the current one.
+        replaces: The version that must be the current one, with its previous one in the identity folder; None: any.
+        days: For how long devices may adopt it.
+
+    Raises:
+        ModelMissing: The operator's identity folder has no such version.
+        ModelUnusable: Another version than `replaces` is current, or its previous one is unknown.
+        IdentityUnusable: The identity is not an operator's, or its certificate has expired.
+        SecretUnusable: Other users may read a key.
+        NoDevice: No device answers.
+    """
+    fleet = await fetch_retained(access, topics_of(name))
+    earlier = await asyncio.to_thread(_sign_earlier, name, fleet, identity, version, replaces, days)
+    signed, _, package = earlier
+    try:
+        uploaded = await upload(access, fleet, signed.payload, signed.manifest, package)
+    except NoDevice as error:
+        return PreparedRollback(access, earlier, days, None, str(error))
+    return PreparedRollback(access, earlier, days, uploaded, "")
+
+
+def _sign_earlier(
+    name: str,
+    fleet: FleetSnapshot,
+    identity: Path,
+    version: str | None,
+    replaces: str | None,
+    days: float,
+) -> _Earlier:
+    """Find the version to go back to, and sign it with a new counter."""
+    known = _with_states(read_published(identity, fleet.site, name), fleet, name)
+    signer = Signer(identity, fleet.retained)
+    current = current_manifest(signer, fleet.site, name) or known[-1].manifest
+    if replaces is not None and current.version != replaces:
+        raise ModelUnusable(
+            f"version {current.version} of {name} is current, no longer {replaces}; check whether to roll that back"
+        )
+    old, folder, _ = _find_earlier(known, current, version)
+    counters = {each.manifest.counter for each in known}
+    if replaces is not None and any(
+        counter not in counters for counter in range(old.counter + 1, current.counter)
+    ):
+        raise ModelUnusable(
+            f"{identity} lacks versions of {name} that were published after {old.version}, so the previous one is "
+            f"unknown here; use `flockmq model rollback {name}` where they were published"
+        )
+    package = _package_of(old, folder)
+    draft = old if package is not None else msgspec.structs.replace(old, deltas=())
+    return _Earlier(sign_version(draft, fleet, signer, days), folder, package)
+
+
+def _with_states(
+    known: list[PublishedVersion], fleet: FleetSnapshot, name: str
+) -> list[PublishedVersion]:
+    """Add what the asked device remembers of versions that another operator has replaced: nobody noted that here."""
+    try:
+        tried = msgspec.json.decode(
+            fleet.retained.get(VERSIONS_TOPIC, b"{}"), type=dict[str, list[TriedVersion]]
+        )
+    except ValueError:
+        return known
+    states = {(each.counter, each.version): each.state for each in tried.get(name, [])}
+    counters = {each.manifest.counter for each in known}
+    return [
+        each
+        if each.manifest.counter + 1 in counters
+        else each._replace(
+            unused=each.unused or states.get((each.manifest.counter, each.manifest.version), "")
+        )
+        for each in known
+    ]
+
+
+def _find_earlier(
+    known: list[PublishedVersion], current: Manifest, version: str | None
+) -> PublishedVersion:
+    """Return the version to go back to.
+
+    Raises:
+        ModelMissing: There is none.
+    """
+    if version is not None:
+        earlier = [each for each in known if each.manifest.version == version]
+    else:
+        others = [each for each in known if _used_files(each.manifest) != _used_files(current)]
+        wanted = [each for each in others if not _is_rejected(each, known)]
+        earlier = [each for each in wanted if not each.unused] or wanted
+    if earlier:
+        return earlier[-1]
+    states = {each.manifest.version: each.unused for each in known}
+    versions = ", ".join(
+        f"{each} ({state} on devices)" if state in REJECTED else each
+        for each, state in states.items()
+    )
+    sought = "version with other files" if version is None else f"version {version}"
+    raise ModelMissing(
+        f"there is no earlier {sought} of {current.name}; known versions: {versions}"
+    )
+
+
+def _is_rejected(version: PublishedVersion, known: list[PublishedVersion]) -> bool:
+    """Return whether devices did not want a version when it was last published."""
+    files = _used_files(version.manifest)
+    return [each for each in known if _used_files(each.manifest) == files][-1].is_rejected
+
+
+def _used_files(manifest: Manifest) -> tuple[object, ...]:
+    """Return what a device uses of a version."""
+    return manifest.variants, manifest.labels
+
+
+def _package_of(old: Manifest, folder: Path | None) -> Package | None:
+    """Return the package that a version was published from; None if a file is missing or has changed."""
+    if folder is None:
+        return None
+    try:
+        package = read_package(folder)
+        for content in old.contents:
+            if content.sha256 not in package.files:
+                return None
+            package.read_content(content.sha256)
+    except ModelMissing:
+        return None
+    return package

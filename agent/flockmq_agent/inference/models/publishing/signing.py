@@ -1,0 +1,219 @@
+"""Signs a version with an operator's key, and publishes it as the fleet's current one; reads one back.
+
+A version is published through any running device, as a retained manifest signed by the operator. Its counter is higher
+than the current one. If two operators publish at the same time, the one whose version is not used gets an error.
+
+This machine's clock must be right.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
+from flockmq_agent.contract.messages import ModelStatus, PayloadInvalid, decode
+from flockmq_agent.core.signed_documents.retained import publish_retained
+from flockmq_agent.core.signed_documents.selection import read_document
+from flockmq_agent.core.signed_documents.signer import SIGNED_TOPICS, trust_of
+from flockmq_agent.inference.models.manifest import (
+    Manifest,
+    ManifestInvalid,
+    encode_manifest,
+    manifest_from_draft,
+    read_manifest,
+)
+from flockmq_agent.inference.models.publishing.history import note_states, remember
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.topics.contract import classify, parse
+from flockmq_broker.topics.topic_names import model_topic
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from flockmq_agent.contract.messages import ModelState
+    from flockmq_agent.core.signed_documents.access import FleetAccess
+    from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+    from flockmq_agent.core.signed_documents.signer import Signer
+    from flockmq_agent.inference.models.manifest import Draft, Manifest
+
+__all__ = [
+    "Published",
+    "SignedManifest",
+    "SignedVersion",
+    "current_manifest",
+    "publish_signed",
+    "read_signed_manifest",
+    "sign_version",
+    "topics_of",
+]
+
+
+class Published(msgspec.Struct):
+    """The result, for programs."""
+
+    name: str
+    site: str
+    version: str | None = None
+    """Null: nothing was published, since the fleet has a version."""
+    counter: int | None = None
+    uploaded_bytes: int = 0
+    running: int | None = None
+    """How many devices run it; null: nobody waited for them."""
+
+    def describe(self, days: float) -> str:
+        """Return the result in a line, with the time for which devices may adopt the version."""
+        return (
+            f"{self.name} version {self.version} is current at site {self.site}, counter {self.counter}, "
+            f"for {days:g} days"
+        )
+
+
+class SignedVersion(NamedTuple):
+    """A version that is ready to be published."""
+
+    manifest: Manifest
+    data: bytes
+    """The encoded manifest that was signed."""
+    payload: bytes
+    """The manifest with its signature, as published."""
+    signer: Signer
+
+
+def topics_of(name: str) -> list[str]:
+    """Return the topics to read before a version is published."""
+    return [
+        *SIGNED_TOPICS,
+        VERSIONS_TOPIC,
+        f"flock/v1/+/model-status/+/{name}",
+        "flock/v1/+/status/+",
+    ]
+
+
+def current_manifest(signer: Signer, site: str, name: str) -> Manifest | None:
+    """Return the manifest that is published now; None without one, or if its signature is invalid."""
+    current = signer.current(model_topic(site=site, name=name))
+    with contextlib.suppress(ManifestInvalid):
+        return None if current is None else read_manifest(current.data)
+    return None
+
+
+def sign_version(
+    draft: Draft,
+    fleet: FleetSnapshot,
+    signer: Signer,
+    days: float,
+    counter: int | None = None,
+) -> SignedVersion:
+    """Create the manifest of a version, and sign it if there is an identity.
+
+    For rollbacks, the identity folder also remembers whether devices run the present version.
+
+    Args:
+        draft: The version.
+        fleet: What a device has retained on `topics_of` the model.
+        signer: The operator.
+        days: For how long devices may adopt the version.
+        counter: The value of --counter; None: one above the current counter.
+
+    Raises:
+        ModelUnusable: The counter is too low, or the manifest would be invalid.
+        IdentityUnusable: The identity is not an operator's, or its certificate has expired.
+        SecretUnusable: Other users may read a key, or it cannot be written.
+    """
+    now_ms = wall_ms()
+    topic = model_topic(site=fleet.site, name=draft.name)
+    current_counter = signer.highest_counter(topic)
+    if counter is None:
+        counter = current_counter + 1
+    elif counter <= current_counter:
+        raise ModelUnusable(
+            f"--counter {counter} is not above the current {current_counter}; devices accept only higher ones"
+        )
+    try:
+        manifest = manifest_from_draft(
+            draft,
+            site=fleet.site,
+            counter=counter,
+            made_ms=now_ms,
+            expires_ms=now_ms + int(days * DAY_MS),
+            replaces=signer.replaces(topic),
+        )
+        data = encode_manifest(manifest)
+    except ValueError as error:
+        raise ModelUnusable(f"{draft.name} version {draft.version}: {error}") from None
+    payload = signer.sign(topic, data, now_ms)
+    current = current_manifest(signer, fleet.site, draft.name)
+    if signer.identity is not None and current is not None:
+        note_states(signer.identity, current, _states(fleet, current.name, manifest.replaces))
+    return SignedVersion(manifest, data, payload, signer)
+
+
+def _states(fleet: FleetSnapshot, name: str, digest: str) -> list[ModelState]:
+    """Return what each device that follows the model reports about a version; `missing` if it is about another one."""
+    states: list[ModelState] = []
+    for topic, payload in fleet.retained.items():
+        if classify(topic).name == "model-status" and parse(topic)["name"] == name:
+            with contextlib.suppress(PayloadInvalid):
+                status = decode("model-status", payload)
+                assert isinstance(status, ModelStatus)
+                states.append(status.state if status.manifest == digest else "missing")
+    return states
+
+
+async def publish_signed(
+    signed: SignedVersion, access: FleetAccess, folder: Path | None
+) -> Published:
+    """Publish a signed version, and remember it for rollbacks.
+
+    Args:
+        signed: The version.
+        access: Connects to the fleet.
+        folder: The folder of its package; None: unknown.
+
+    Raises:
+        ModelUnusable: Another operator published at the same time, and devices run that version.
+        NoDevice: The device refuses the version.
+    """
+    manifest = signed.manifest
+    topic = model_topic(site=manifest.site, name=manifest.name)
+    others = await publish_retained(access, topic, signed.payload)
+    if access.identity is not None:
+        try:
+            await asyncio.to_thread(remember, access.identity, manifest, signed.data, folder)
+        except SecretUnusable as error:
+            raise ModelUnusable(
+                f"the version was published, but not stored for a rollback: {error}"
+            ) from None
+    await asyncio.to_thread(signed.signer.check_rivals, topic, signed.payload, others)
+    return Published(manifest.name, manifest.site, manifest.version, manifest.counter)
+
+
+class SignedManifest(NamedTuple):
+    """A manifest and its signer."""
+
+    manifest: Manifest
+    signer: str
+    """In words, for messages."""
+
+
+def read_signed_manifest(payload: bytes, topic: str, identity: Path | None) -> SignedManifest:
+    """Decode a published manifest, and check its signature.
+
+    Args:
+        payload: The value of the topic.
+        topic: The topic.
+        identity: Identity folder of a member of the fleet; None: the signature is not checked.
+
+    Raises:
+        SignatureInvalid: The signature is invalid or not from this fleet, or the payload cannot be decoded.
+        ManifestInvalid: The manifest is invalid.
+    """
+    document = read_document(trust_of(identity, {}), topic, payload)
+    return SignedManifest(read_manifest(document.data), document.signer)

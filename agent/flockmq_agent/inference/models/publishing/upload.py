@@ -1,0 +1,244 @@
+"""Uploads the files of a version to a device before the version is published, so that the fleet can always get them.
+
+`device_calls.py` chooses the device. If one refuses the files or fails, the next one is tried. The sender offers the
+signed manifest, the device returns the digests of missing files, and the sender sends those in chunks, deltas first.
+Chunks that the device already has, from an interrupted upload or from its neighbours, are not sent again.
+`flockmq_agent/inference/models/rollout/upload_receiver.py` is the receiving side.
+
+The device acknowledges each chunk; at most WINDOW chunks are unacknowledged. On failure, `NoDevice` has the reason of
+each device, and the devices keep what they received.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+import msgspec
+
+from flockmq_agent.contract.errors import NoDevice
+from flockmq_agent.contract.text.printable import printable
+from flockmq_agent.inference.models.publishing.device_calls import DeviceCalls
+from flockmq_agent.inference.models.rollout.upload_receiver import SERVICE as OFFER
+from flockmq_agent.inference.models.rollout.upload_receiver import OfferReply
+from flockmq_agent.inference.models.transfer.chunks import SERVICE as CHUNKS
+from flockmq_agent.inference.models.transfer.chunks import (
+    ChunkQuery,
+    ChunkReply,
+    decode_bitmap,
+    encode_bitmap,
+    encode_chunk,
+    transfer_id,
+)
+from flockmq_broker.topics.topic_names import chunk_topic
+
+if TYPE_CHECKING:
+    from flockmq_agent.core.signed_documents.access import Connection, FleetAccess
+    from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.manifest import Manifest
+
+__all__ = ["UploadResult", "upload"]
+
+WINDOW: Final = 8
+"""Unacknowledged chunks: 480 KiB for most models, as between devices."""
+POLL_S: Final = 0.2
+"""How often the device is asked for its progress."""
+IDLE_S: Final = 15.0
+"""A device without progress for this long has failed. Devices wait twice as long for an upload."""
+
+
+class Files(Protocol):
+    """Where the files of a version are, such as a `Package`."""
+
+    def read_content(self, sha256: str) -> bytes:
+        """Return the bytes of a file. Called in a thread; raises `ModelMissing`."""
+
+
+class UploadResult(NamedTuple):
+    """Which device has the files."""
+
+    device: str
+    sent_bytes: int
+    missing: int = 0
+    """Files that the device lacks, and that could not be sent as there is no package."""
+
+
+async def upload(
+    access: FleetAccess,
+    fleet: FleetSnapshot,
+    payload: bytes,
+    manifest: Manifest,
+    package: Files | None,
+) -> UploadResult:
+    """Upload all files of a version to a device.
+
+    Args:
+        access: Connects to a device.
+        fleet: What that device has retained.
+        payload: The signed manifest, as it will be published.
+        manifest: The same manifest, decoded.
+        package: The files; None: only ask a device which files it lacks.
+
+    Raises:
+        ModelMissing: A file of the package has changed.
+        NoDevice: No device accepts the files.
+    """
+    async with access.connect() as client:
+        calls = DeviceCalls(client, access, fleet)
+        await calls.subscribe()
+        failures = []
+        async for device in calls.find_receivers(manifest.name, manifest.contents[0]):
+            sender = _Sender(access, client, calls, device, payload)
+            try:
+                wanted = await sender.offer()
+                await sender.check_labels(manifest, wanted)
+                if package is None:
+                    return UploadResult(device, 0, len(wanted))
+                return UploadResult(device, await sender.send(wanted, manifest, package))
+            except NoDevice as error:
+                failures.append(str(error))
+    raise NoDevice("; ".join(failures))
+
+
+class _Sender:
+    """Uploads a version to one device."""
+
+    def __init__(
+        self,
+        access: FleetAccess,
+        client: Connection,
+        calls: DeviceCalls,
+        device: str,
+        payload: bytes,
+    ) -> None:
+        self._access = access
+        self._client = client
+        self._calls = calls
+        self._device = device
+        self._payload = payload
+        self._sent_bytes = 0
+        self._present_bytes = 0
+        """What the device has of the wanted files, as far as known."""
+
+    async def check_labels(self, manifest: Manifest, wanted: tuple[str, ...]) -> None:
+        """Check that the device stores a version's labels. Releases 0.1.0 and 0.2.0 do not ask for them.
+
+        Raises:
+            NoDevice: It does not, so other devices could not fetch them.
+        """
+        labels = manifest.labels
+        if labels is None or labels.sha256 in wanted:
+            return
+        if await self._fetch_chunk_bits(labels) is None:
+            raise NoDevice(
+                f"{self._device} runs an earlier release, which stores no labels; update it, or pack the version "
+                "without --examples"
+            )
+
+    async def send(self, wanted: tuple[str, ...], manifest: Manifest, package: Files) -> int:
+        """Send the wanted files, and return how many bytes were sent."""
+        contents = {content.sha256: content for content in manifest.contents}
+        if not contents.keys() >= set(wanted):
+            raise NoDevice(
+                f"{self._device} asks for files that are not part of this version; connect to another device"
+            )
+        total_bytes = sum(contents[sha256].size_bytes for sha256 in wanted)
+
+        def describe() -> tuple[str, float]:
+            present = min(self._present_bytes, total_bytes)
+            what = f"uploading to {self._device}: {present / 1e6:.1f} of {total_bytes / 1e6:.1f} MB"
+            return what, present / total_bytes if total_bytes else 1.0
+
+        with self._access.progress(describe):
+            for sha256 in wanted:
+                data = await asyncio.to_thread(package.read_content, sha256)
+                await self._send_file(contents[sha256], data)
+            await self._wait_until_stored()
+        return self._sent_bytes
+
+    async def _send_file(self, content: Content, data: bytes) -> None:
+        """Send missing chunks until the device has all of them."""
+        before_bytes = self._present_bytes
+        clock = asyncio.get_running_loop().time
+        before, since_s = -1, clock()
+        while True:
+            have = await self._fetch_chunk_bits(content)
+            received = -1 if have is None else have.bit_count()
+            self._present_bytes = before_bytes + min(
+                max(received, 0) * content.chunk_bytes, content.size_bytes
+            )
+            if received == content.count:
+                return
+            if received > before:
+                before, since_s = received, clock()
+            elif clock() - since_s > IDLE_S:
+                raise NoDevice(
+                    f"{self._device} has accepted no more data for {IDLE_S:.0f} s; try again, and the "
+                    "upload continues where it stopped"
+                )
+            else:
+                await asyncio.sleep(POLL_S)
+            if have is None:
+                await self.offer()  # raises an error if the device has stopped the upload
+            else:
+                await self._send_missing_chunks(content, data, have)
+
+    async def _send_missing_chunks(self, content: Content, data: bytes, have: int) -> None:
+        fleet, transfer = self._calls.fleet, transfer_id(content.sha256)
+        topic = chunk_topic(
+            site=fleet.site, to=self._device, sender=fleet.device, transfer=transfer
+        )
+        missing = [index for index in range(content.count) if not have >> index & 1]
+        for at in range(0, len(missing), WINDOW):
+            sent_bytes = 0
+            publishes = []
+            for index in missing[at : at + WINDOW]:
+                begin, length = content.span(index)
+                sent_bytes += length
+                chunk = encode_chunk(index, 0, content.count, data[begin : begin + length])
+                publishes.append(self._client.publish(topic, chunk, timeout_s=WINDOW * IDLE_S))
+            await asyncio.gather(*publishes)
+            self._sent_bytes += sent_bytes
+            self._present_bytes += sent_bytes
+
+    async def _wait_until_stored(self) -> None:
+        """Wait until the device has written all files to disk."""
+        clock = asyncio.get_running_loop().time
+        since_s = clock()
+        while await self.offer():
+            if clock() - since_s > IDLE_S:
+                raise NoDevice(
+                    f"{self._device} has not stored all files after {IDLE_S:.0f} s; try again"
+                )
+            await asyncio.sleep(POLL_S)
+
+    async def offer(self) -> tuple[str, ...]:
+        """Offer the version, and return the digests of the files that the device lacks.
+
+        Raises:
+            NoDevice: The device refuses the version.
+        """
+        offered = await self._calls.call(self._device, OFFER, self._payload, OfferReply)
+        if offered.refused:
+            reason = f"{printable(offered.refused)}{_advice(offered.refused)}"
+            raise NoDevice(f"{self._device} refuses the version: {reason}")
+        return offered.wanted
+
+    async def _fetch_chunk_bits(self, content: Content) -> int | None:
+        """Return the chunks that the device has, as a bit set; None before it has started."""
+        nothing = encode_bitmap(0, content.count)
+        question = ChunkQuery(content.sha256, content.chunk_bytes, nothing)
+        answer = await self._calls.call(
+            self._device, CHUNKS, msgspec.json.encode(question), ChunkReply
+        )
+        return None if answer.have is None else decode_bitmap(answer.have, content.count)
+
+
+def _advice(refusal: str) -> str:
+    """Return what helps if a device refuses a version; empty if it says that itself."""
+    if refusal == "unsigned":  # a device without an identity gives a reason, too
+        return "; sign it as an operator, with --identity"
+    if refusal.startswith("another model's"):
+        return "; name the model in [model] or [share] there"
+    return ""

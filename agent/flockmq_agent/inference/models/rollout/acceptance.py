@@ -1,0 +1,359 @@
+"""Checks whether a device accepts a manifest. This is the last check before content is fetched.
+
+`flockmq_agent/core/signed_documents/selection.py` has the rules for all that operators sign. Beyond them, a manifest
+must not have expired, unless this device accepted it before, and must have a variant that runs here. The new counter is
+stored before anything else happens, so it survives a crash. Failed manifests are remembered too: the same manifest is
+not tried again, and its version only under a higher counter. One that has expired or failed here lets another with its
+counter win.
+
+A fleet without identities has no operators and no signatures. There a device accepts manifests only if its
+configuration sets `unsigned`, and then from any client that reaches its broker.
+
+The clock must give the latest time known. Source: TUF and Uptane for the attacks (rollback, freeze, fast-forward).
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final, Literal
+
+from flockmq_agent.core.signed_documents.history import FailedManifest
+from flockmq_agent.core.signed_documents.selection import (
+    DocumentRefused,
+    Outdone,
+    SignedDocuments,
+    read_document,
+)
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.manifest import (
+    Manifest,
+    ManifestInvalid,
+    Variant,
+    manifest_of_stage,
+    read_manifest,
+)
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.security.signing.model_envelope import (
+    SignatureInvalid,
+    manifest_in,
+    read_envelope,
+)
+from flockmq_broker.topics.contract import parse
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from flockmq_agent.core.signed_documents.history import ManifestHistory
+    from flockmq_agent.core.signed_documents.selection import Document
+    from flockmq_broker.security.identity.member import Moment
+    from flockmq_broker.security.signing.model_trust import ModelTrust
+
+__all__ = [
+    "KINDS",
+    "Acceptance",
+    "AcceptedManifest",
+    "CounterConflict",
+    "ManifestRefused",
+    "NotStored",
+    "manifest_digest",
+]
+
+KINDS: Final[tuple[Kind, ...]] = (Kind.TFLITE, Kind.ONNX)
+"""Variants that the worker can run, in order of preference."""
+UNSIGNED_ADVICE: Final = (
+    "this fleet has no identities, so manifests cannot be signed; create identities (docs/security.md), or set "
+    "unsigned = true in [model] to accept manifests from anyone"
+)
+
+
+class ManifestRefused(Exception):
+    """A manifest is not accepted.
+
+    Args:
+        reason: The word under which it is counted.
+        detail: More about the reason, for people.
+        published: The manifest, if an operator signed it.
+    """
+
+    def __init__(
+        self, reason: str, detail: str = "", published: PublishedManifest | None = None
+    ) -> None:
+        super().__init__(f"{reason}: {detail}" if detail else reason)
+        self.reason = reason
+        self.published = published
+
+
+class NotStored(ManifestRefused):
+    """The new counter cannot be written to disk now; a retry may succeed."""
+
+    def __init__(self, detail: str, published: PublishedManifest) -> None:
+        super().__init__("not stored", detail, published)
+
+
+class CounterConflict(ManifestRefused):
+    """Another manifest has the same counter and a greater digest, so it wins.
+
+    Args:
+        published: The refused manifest.
+        other: The winning manifest, or None if this device no longer has it.
+    """
+
+    def __init__(self, published: PublishedManifest, other: PublishedManifest | None) -> None:
+        winner = "another manifest" if other is None else f"version {other.manifest.version}"
+        manifest = published.manifest
+        super().__init__(
+            "counter used twice",
+            f"{winner} has the same counter, {manifest.counter}, and wins; "
+            f"publish {manifest.version} again to run it",
+            published,
+        )
+        self.other = other
+
+
+@dataclass(frozen=True, slots=True)
+class PublishedManifest:
+    """A valid manifest, with the payload that contains it."""
+
+    manifest: Manifest
+    payload: bytes
+    """As published."""
+    sha256: str
+    """Digest of the manifest's bytes."""
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedManifest(PublishedManifest):
+    """A manifest that this device accepted."""
+
+    variant: Variant
+    """The variant for this device."""
+
+
+class Acceptance:
+    """Decides which manifests of one model a device accepts.
+
+    Args:
+        topic: The topic of the model's manifests.
+        trust: Verifies signatures; None if there are no identities.
+        unsigned: Whether to accept unsigned manifests if there are no identities.
+        history: Remembers earlier manifests.
+        moment: Returns the time.
+        kinds: The kinds that run here, in order of preference.
+        stage: The stage that this device runs; empty for the whole model.
+    """
+
+    def __init__(
+        self,
+        topic: str,
+        trust: ModelTrust | None,
+        history: ManifestHistory,
+        moment: Callable[[], Moment],
+        kinds: tuple[Kind, ...],
+        *,
+        unsigned: bool,
+        stage: str = "",
+    ) -> None:
+        self._topic = topic
+        self._stage = stage
+        name = parse(topic)["name"]
+        self._model = f"{name}/{stage}" if stage else name
+        """The key of the history."""
+        self._trust = trust
+        self._history = history
+        self._documents = SignedDocuments(history, trust)
+        self._moment = moment
+        self._kinds = kinds
+        self._unsigned = unsigned
+        self.unverified: Mapping[str, int] = trust.watch(topic) if trust is not None else {}
+        """Messages on the topic that no device believes, counted by reason."""
+
+    def accept(self, payload: bytes) -> AcceptedManifest:
+        """Accept a manifest and store its counter. Blocks while the disk writes.
+
+        Args:
+            payload: The manifest as published.
+
+        Raises:
+            ManifestRefused: It is not accepted, and nothing has changed.
+            NotStored: Its counter could not be stored; a retry may succeed.
+        """
+        accepted, document = self._examine(payload)
+        self._store(accepted, document)
+        return accepted
+
+    def accept_again(self, accepted: AcceptedManifest) -> None:
+        """Repeat the checks of `accept` that may have another result after a wait: the operator may be revoked now.
+
+        Raises:
+            ManifestRefused: The manifest is no longer accepted.
+            NotStored: Its counter could not be stored; a retry may succeed.
+        """
+        document = self._verify(accepted.payload)
+        self._check(document, accepted)
+        self._store(accepted, document)
+
+    def check_manifest(self, payload: bytes) -> AcceptedManifest:
+        """Check a manifest as `accept` does, without storing anything.
+
+        Raises:
+            ManifestRefused: It would not be accepted.
+        """
+        return self._examine(payload)[0]
+
+    def last_good(self) -> AcceptedManifest | None:
+        """Return the last version that proved itself, even if its operator was revoked since; None if there is none."""
+        payload = self._history.good(self._model)
+        if payload is None:
+            return None
+        try:
+            return self._select_variant(self._read(payload))
+        except ManifestRefused:
+            return None
+
+    def has_expired(self, published: PublishedManifest) -> bool:
+        """Return whether a manifest has expired by the clock as it is now."""
+        return self._moment().now_ms > published.manifest.expires_ms
+
+    def store_good(self, accepted: AcceptedManifest) -> None:
+        """Store a version as proven: the device starts with it after a restart.
+
+        Raises:
+            SecretUnusable: It cannot be stored.
+        """
+        self._history.store_good(self._model, accepted.payload, accepted.sha256)
+
+    def start_trial(self, accepted: AcceptedManifest) -> int:
+        """Record that this boot tries a version. Return the number of earlier boots that did.
+
+        Raises:
+            SecretUnusable: It cannot be stored.
+        """
+        return self._history.start_trial(self._model, accepted.sha256)
+
+    def cancel_trial(self, accepted: AcceptedManifest) -> None:
+        """Take back `start_trial`: the device stops cleanly during the trial, so this boot does not count.
+
+        Raises:
+            SecretUnusable: It cannot be stored.
+        """
+        self._history.cancel_trial(self._model, accepted.sha256)
+
+    def failure(self, accepted: AcceptedManifest) -> FailedManifest | None:
+        """Return how a manifest failed on this device, or None."""
+        return self._history.failure(self._model, accepted.sha256)
+
+    def store_failed(
+        self, accepted: AcceptedManifest, state: Literal["failed", "rolled-back"], reason: str
+    ) -> None:
+        """Store that a manifest failed, so that it is not tried again.
+
+        Raises:
+            SecretUnusable: It cannot be stored; it is remembered until a restart.
+        """
+        self._history.store_failed(self._model, FailedManifest(accepted.sha256, state, reason))
+
+    # Internal.
+
+    def _examine(self, payload: bytes) -> tuple[AcceptedManifest, Document]:
+        """Check a payload. Return its manifest, and what to store about it."""
+        document = self._verify(payload)
+        published = self._read(payload)
+        self._check(document, published)
+        return self._select_variant(published), document
+
+    def _verify(self, payload: bytes) -> Document:
+        """Verify the signature, unless this device accepts unsigned manifests."""
+        if self._trust is None and not self._unsigned:
+            raise ManifestRefused("unsigned", UNSIGNED_ADVICE)
+        try:
+            return read_document(self._trust, self._topic, payload)
+        except SignatureInvalid as error:
+            raise ManifestRefused(error.reason, error.detail) from None
+
+    def _read(self, payload: bytes) -> PublishedManifest:
+        """Decode and validate the manifest in a payload."""
+        data = _manifest_in(payload)
+        try:
+            manifest = read_manifest(data)
+        except ManifestInvalid as error:
+            raise ManifestRefused("unreadable", str(error)) from None
+        ids = parse(self._topic)
+        if (manifest.site, manifest.name) != (ids["site"], ids["name"]):
+            raise ManifestRefused(
+                "another model's", f"it is for {manifest.name} of site {manifest.site}"
+            )
+        return PublishedManifest(manifest, payload, sha256(data).hexdigest())
+
+    def _check(self, document: Document, published: PublishedManifest) -> None:
+        """Check counter, key and expiry."""
+        try:
+            was_accepted = self._documents.was_accepted(self._model, document, self._gives_way)
+        except DocumentRefused as error:
+            if isinstance(error, Outdone) and error.winner:
+                raise CounterConflict(published, self._find_stored(error.winner)) from None
+            raise ManifestRefused(error.reason, error.detail, published) from None
+        if not was_accepted and self.has_expired(published):
+            advice = "publish the version again, or set this device's clock if that is wrong"
+            raise ManifestRefused("expired", f"it is {self._moment()} here; {advice}", published)
+
+    def _gives_way(self, digest: str) -> bool:
+        """Return whether a manifest lets others with its counter win: it has failed here, or expired."""
+        if self._history.failure(self._model, digest) is not None:
+            return True
+        stored = self._find_stored(digest)
+        return stored is not None and self.has_expired(stored)
+
+    def _store(self, accepted: AcceptedManifest, document: Document) -> None:
+        try:
+            self._documents.store(self._model, document)
+        except SecretUnusable as error:
+            raise NotStored(str(error), accepted) from None
+
+    def _find_stored(self, digest: str) -> PublishedManifest | None:
+        """Return the stored manifest with this digest, or None."""
+        payloads = self._history.taken(self._model)
+        found = next((each for each in payloads if manifest_digest(each) == digest), None)
+        return None if found is None else self._read(found)
+
+    def _select_variant(self, published: PublishedManifest) -> AcceptedManifest:
+        """Add the preferred variant that runs here."""
+        manifest = published.manifest
+        if self._stage:
+            stage = manifest.stage(self._stage)
+            if stage is None:
+                there = ", ".join(each.name for each in manifest.stages) or "none"
+                raise ManifestRefused(
+                    "no stage", f"it has no stage {self._stage}; its stages are: {there}", published
+                )
+            manifest = manifest_of_stage(manifest, stage)
+        found = (manifest.variant(kind) for kind in self._kinds)
+        variant = next((each for each in found if each is not None), None)
+        if variant is None:
+            there = ", ".join(each.kind for each in manifest.variants)
+            here = ", ".join(self._kinds)
+            raise ManifestRefused(
+                "no variant", f"it has {there}, and this device runs {here}", published
+            )
+        return AcceptedManifest(manifest, published.payload, published.sha256, variant)
+
+
+def manifest_digest(payload: bytes) -> str:
+    """Return the digest of the manifest in a published payload.
+
+    Raises:
+        ManifestRefused: The payload contains no manifest.
+    """
+    return sha256(_manifest_in(payload)).hexdigest()
+
+
+def _manifest_in(payload: bytes) -> bytes:
+    """Return the bytes of the manifest in a published payload.
+
+    Raises:
+        ManifestRefused: The payload contains no manifest.
+    """
+    try:
+        return manifest_in(read_envelope(payload))
+    except SignatureInvalid as error:
+        raise ManifestRefused(error.reason, error.detail) from None

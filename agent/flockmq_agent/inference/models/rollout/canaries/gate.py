@@ -1,0 +1,95 @@
+"""Waits until this device may try a version whose manifest asks for canaries.
+
+`selection.py` decides; this module gives it the state of the fleet and publishes which devices it waits for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.inference.models.rollout.canaries.selection import CanarySelection, PeerStatus
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
+    from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
+    from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
+
+__all__ = ["CanaryGate"]
+
+CHECK_INTERVAL_S: Final = 0.5
+"""Interval for checking whether other devices have tried a version. Its health window is seconds to hours."""
+STATUS_INTERVAL_S: Final = 5.0
+"""Minimum time between status messages about waiting. One device's status can trigger one from every other. Guess."""
+
+
+class CanaryGate:
+    """Delays the trial of one model's versions until the canaries are healthy.
+
+    Args:
+        context: The device.
+        reporter: Publishes which devices it waits for.
+        inferences: Returns how many inferences the running version has made; None if none runs.
+    """
+
+    def __init__(
+        self,
+        context: FollowerContext,
+        reporter: ModelStatusReporter,
+        inferences: Callable[[], int | None],
+    ) -> None:
+        self._context = context
+        self._reporter = reporter
+        self._inferences = inferences
+        self._selection: tuple[str, CanarySelection] | None = None
+        """The canary selection and the digest of its manifest. A repeated wait continues with it."""
+
+    async def wait(self, accepted: AcceptedManifest) -> None:
+        """Wait until this device may try the version: it is a canary, or the canaries are healthy."""
+        selection = self._selection_for(accepted)
+        told: tuple[str, int] | None = None
+        told_s = -STATUS_INTERVAL_S
+        while True:
+            fleet = self._context.fleet()
+            statuses = {
+                device: PeerStatus(status.state, _printable(status.reason))
+                for device, status in fleet.statuses.items()
+                if status.manifest == accepted.sha256
+            }
+            clearance = selection.decide(
+                fleet.alive, statuses, time.monotonic_ns(), self._inferences()
+            )
+            if clearance.state == "go":
+                return
+            now_s = time.monotonic()
+            if (clearance.state, selection.round) != told and now_s >= told_s + STATUS_INTERVAL_S:
+                told, told_s = (clearance.state, selection.round), now_s
+                level = logging.INFO if clearance.state == "waiting" else logging.WARNING
+                self._reporter.publish(accepted, clearance.state, clearance.reason, level)
+            await asyncio.sleep(CHECK_INTERVAL_S)
+
+    def has_failed(self, accepted: AcceptedManifest) -> bool:
+        """Return whether the version failed on a canary."""
+        return self._selection_for(accepted).has_failed
+
+    def _selection_for(self, accepted: AcceptedManifest) -> CanarySelection:
+        if self._selection is None or self._selection[0] != accepted.sha256:
+            spec = accepted.manifest.rollout
+            selection = CanarySelection(
+                accepted.sha256,
+                spec.canary_share,
+                spec.health_window_s,
+                self._context.device,
+                time.monotonic_ns(),
+            )
+            self._selection = (accepted.sha256, selection)
+        return self._selection[1]
+
+
+def _printable(text: str) -> str:
+    """Replace unprintable characters in text from another device, for the log."""
+    return "".join(each if each.isprintable() else " " for each in text)

@@ -1,0 +1,496 @@
+"""Follows the fleet's model version: checks the manifest on the topic, has it tried, and reports the result.
+
+A manifest goes through these steps. `status_reporter.py` publishes each on `model-status/`:
+
+    step                                      status
+    checked (`acceptance.py`)                 `refused` if it fails
+    its files are fetched                     `missing`
+    canaries try it (`canaries/selection.py`)   `waiting`; `held` if it failed on one of them
+    tried here (`trial_runner.py`)            `failed` if it fails
+    in use (`version_switcher.py`)            `watched` until its health window is over, then `active` or
+                                              `rolled-back`
+
+The last two also say so if the version makes no inferences.
+
+Decides which manifest to follow. After any failure the previous version keeps running, and the reason is counted. A
+version that failed or was rolled back is not tried again for the same manifest, and neither is one under which the
+device crashed CRASHED_BOOTS_MAX times. Only one that did not fit device.toml is, after a restart. A manifest with a
+higher counter replaces one in progress; a refused manifest does not. Of two with the same counter all devices follow
+one, and restore it on the topic (`flockmq_agent/core/signed_documents/restorer.py`).
+
+Assumes that the clock gives the latest time known. On failure: problems that the version did not cause, such as a full
+disk or a worker that does not start, are retried. After a restart the device starts with the last version that proved
+itself, and a version that was still watched begins its health window again. If the former cannot run at once, it
+follows as soon as it can and no newer one runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from functools import partial
+from typing import TYPE_CHECKING, Final, Literal, TypeVar
+
+from flockmq_agent.core.interfaces.backend import ModelRejected
+from flockmq_agent.core.signed_documents.deferred_writes import LateWrites
+from flockmq_agent.inference.models.errors import RetryLater
+from flockmq_agent.inference.models.packages.library import FETCH_RETRY_S
+from flockmq_agent.inference.models.rollout.acceptance import (
+    CounterConflict,
+    ManifestRefused,
+    NotStored,
+)
+from flockmq_agent.inference.models.rollout.canaries.gate import CanaryGate
+from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
+from flockmq_agent.inference.models.rollout.health import NO_REPLY
+from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
+from flockmq_agent.inference.models.rollout.trial import SettingsMisfit, VersionRejected
+from flockmq_agent.inference.models.rollout.trial_runner import TrialRunner
+from flockmq_agent.inference.models.rollout.version_fetcher import VersionFetcher
+from flockmq_agent.inference.models.rollout.version_switcher import VersionSwitcher
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator, Mapping
+
+    from flockmq_agent.contract.messages import ModelState, ModelStatus
+    from flockmq_agent.inference.engine.failover_client import FailoverClient
+    from flockmq_agent.inference.models.packages.library import ModelLibrary
+    from flockmq_agent.inference.models.rollout.acceptance import (
+        Acceptance,
+        AcceptedManifest,
+        PublishedManifest,
+    )
+    from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
+    from flockmq_agent.inference.models.rollout.health import HealthVerdict
+    from flockmq_agent.inference.models.rollout.version_switcher import Compared
+
+__all__ = ["ModelFollower"]
+
+logger = get_logger(__name__)
+
+T = TypeVar("T")
+
+START_TIMEOUT_S: Final = 30.0
+"""How long a starting device waits for the files of the last proven version, if they are damaged."""
+NOTICE_S: Final = 2.0
+"""A trial that takes longer is reported, so that its operator does not look for a mistake. Most take 0.1 s; with
+ONNX Runtime 1.31, an IsolationForest of scikit-learn takes 5 s (measured)."""
+ACTIVE_CHECK_S: Final = 1.0
+"""Interval for checking whether a newer version still runs, while the last proven one could not start. Guess."""
+IDLE: Final = "it has made no inference here yet"
+"""The reason in the status of a version that runs, but without inputs."""
+IDLE_CHECK_S: Final = 5.0
+"""A version without an inference between two checks is reported as idle. Most sensors deliver every second. Guess."""
+
+
+class _Replaced(Exception):
+    """Another manifest was published."""
+
+
+class ModelFollower:
+    """Keeps one model up to date.
+
+    Args:
+        client: Runs the model.
+        library: Provides its files.
+        acceptance: Decides which manifests are accepted.
+        context: The device.
+    """
+
+    def __init__(
+        self,
+        client: FailoverClient,
+        library: ModelLibrary,
+        acceptance: Acceptance,
+        context: FollowerContext,
+    ) -> None:
+        self._client = client
+        self._library = library
+        self._protect = context.protect
+        self._acceptance = acceptance
+        self._topic_payload = b""
+        self._checked = True
+        self._has_run = False
+        self._changed = asyncio.Event()
+        self._expired: PublishedManifest | None = None
+        """The manifest on the topic, if it was refused as expired."""
+        self._pending: AcceptedManifest | None = None
+        """The accepted manifest in progress."""
+        self._storing = asyncio.Lock()
+        """Protects the files of one version at a time, however slow the disk is."""
+        self._late_writes = LateWrites()
+        self._late_start: asyncio.Task[None] | None = None
+        """Starts the last proven version, if it could not run at once."""
+        self._switcher = VersionSwitcher(client, self._on_proved, self._on_rolled_back)
+        self._reporter = ModelStatusReporter(context, lambda: self.active, acceptance.unverified)
+        self._files = VersionFetcher(library, client, self._reporter)
+        self._idle: AcceptedManifest | None = None
+        """The running version, if it had made no inference at the last check."""
+        self._canary_gate = CanaryGate(context, self._reporter, lambda: self._switcher.inferences)
+        self._trials = TrialRunner(client, acceptance, self._reporter, context)
+        self._restore = context.restore
+
+    @property
+    def active(self) -> AcceptedManifest | None:
+        """The manifest of the running version."""
+        return self._switcher.active
+
+    @property
+    def status(self) -> ModelStatus | None:
+        """The last published status."""
+        return self._reporter.status
+
+    @property
+    def refused(self) -> Mapping[str, int]:
+        """Refusals and failures, counted by reason."""
+        return self._reporter.refused
+
+    @property
+    def last_refused(self) -> str:
+        """The last of these, for people."""
+        return self._reporter.last_refused
+
+    @property
+    def compared(self) -> Compared | None:
+        """The versions whose forecasts are compared now, or None."""
+        return self._switcher.compared
+
+    def report_errors(self, errors: Callable[[], dict[str, float]]) -> None:
+        """Publish the mean error of each version's forecasts with the status."""
+        self._reporter.errors = errors
+
+    def version_of(self, sha256: str) -> str | None:
+        """Return the version of a file that ran recently, or None."""
+        return self._switcher.version_of(sha256)
+
+    def on_manifest(self, payload: bytes) -> None:
+        """Follow the manifest on the model's topic. A refused one is checked again if it is published again."""
+        status = self._reporter.status
+        again = self._pending is None and status is not None and status.state == "refused"
+        if payload != self._topic_payload or again:
+            self._topic_payload, self._checked = payload, False
+            self._changed.set()
+
+    def publish_stopped(self, reason: str) -> None:
+        """Publish that no version runs any more, and why. Call it after `run` has ended."""
+        self._reporter.publish_stopped(reason)
+
+    async def run(self) -> None:
+        """Adopt each manifest that is published, until cancelled. After a failure, stop the client and run it again."""
+        if self._has_run:  # as after a restart of the device
+            self._switcher = VersionSwitcher(self._client, self._on_proved, self._on_rolled_back)
+            self._pending = self._late_start = None
+            self._checked = not self._topic_payload
+            self._changed.set()
+        self._has_run = True
+        beside = [
+            start_task(self._reporter.keep_current(), "keeping the model's status current"),
+            *(
+                start_task(_repeat(step, pause_s), step.__name__)
+                for step, pause_s in (
+                    (self._recheck_expired, FETCH_RETRY_S),
+                    (self._complete_version, FETCH_RETRY_S),
+                    (self._report_idle, IDLE_CHECK_S),
+                )
+            ),
+        ]
+        try:
+            await self._start()
+            if self._late_start is not None:
+                beside.append(self._late_start)
+            while True:
+                await self._changed.wait()
+                self._changed.clear()
+                try:
+                    await self._check()
+                    if self._pending is not None:
+                        await self._adopt(self._pending)
+                        self._pending = None
+                except _Replaced:
+                    continue  # `_changed` is set, so the newer manifest is checked next
+                except RetryLater as later:
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(later.pause_s):
+                            await self._changed.wait()
+                    self._changed.set()
+        finally:
+            for task in beside:
+                task.cancel()
+            await asyncio.gather(*beside, return_exceptions=True)
+            self._late_writes.close()
+            await self._switcher.close()
+            self._trials.cancel()
+
+    # Starting.
+
+    async def _start(self) -> None:
+        """Run the last proven version without a trial. If it cannot run yet, it starts later."""
+        good = await asyncio.to_thread(self._acceptance.last_good)
+        if good is None:
+            return
+        self._reporter.resumed = good
+        try:
+            async with asyncio.timeout(START_TIMEOUT_S):
+                await self._resume(good)
+        except (RetryLater, TimeoutError):  # its status was published
+            self._late_start = start_task(self._start_late(good), "starting the last good version")
+
+    async def _start_late(self, good: AcceptedManifest) -> None:
+        """Run the last proven version as soon as it can run and no newer one does."""
+        content, deltas = good.variant.content, good.manifest.deltas
+        while True:
+            pause_s = ACTIVE_CHECK_S
+            if self.active is None:
+                await self._library.fetch_until_available(content, deltas)
+                try:
+                    await self._resume(good)
+                except RetryLater as later:
+                    pause_s = later.pause_s
+                else:
+                    self._changed.set()  # a manifest in progress may have the same files
+                    return
+            await asyncio.sleep(pause_s)
+
+    async def _resume(self, good: AcceptedManifest) -> None:
+        """Fetch, load and use a version that proved itself before.
+
+        Raises:
+            RetryLater: Its files cannot be fetched, stored or loaded now, or a newer version was faster.
+        """
+        files = await self._files.fetch(good)
+        try:
+            version = await self._trials.load(good, files)
+        except (ModelRejected, VersionRejected) as error:
+            # Not `failed`: other devices may wait for this version's result, and it did well here.
+            self._reporter.count("does not load")
+            text = f"it ran well before, but does not load now: {error}"
+            self._reporter.publish(good, "waiting", text)
+            return
+        if self.active is not None:
+            self._client.retire(version)
+            raise RetryLater(ACTIVE_CHECK_S)
+        self._switcher.resume(good, version)
+        await self._on_proved(good)
+
+    # Adopting the manifest on the topic.
+
+    async def _check(self) -> None:
+        """Check the manifest on the topic.
+
+        Raises:
+            RetryLater: The disk cannot store its counter.
+        """
+        if self._checked:
+            return
+        self._checked, self._expired = True, None
+        payload = self._topic_payload  # another one may arrive during the check
+        try:
+            self._pending = await asyncio.to_thread(self._acceptance.accept, payload)
+        except CounterConflict as error:
+            await self._follow_winner(error, payload)
+        except ManifestRefused as error:
+            # While another manifest is in progress, the published status is about that one.
+            self._reporter.report_refusal(error, announce=self._pending is None)
+            self._expired = error.published if error.reason == "expired" else None
+            if isinstance(error, NotStored):
+                self._checked = False
+                raise RetryLater(FETCH_RETRY_S) from None
+
+    async def _recheck_expired(self) -> None:
+        """Check a manifest again if only a wrong clock made it expired."""
+        if self._expired is not None and not self._acceptance.has_expired(self._expired):
+            self._checked = False
+            self._changed.set()
+
+    async def _follow_winner(self, outdone: CounterConflict, payload: bytes) -> None:
+        """Follow the winning manifest instead of the refused one, unless it failed on a canary."""
+        pending = self._pending
+        if pending is not None and self._canary_gate.has_failed(pending):
+            await self._on_failed(pending, "failed", "canaries", "it failed on other devices")
+            self._pending, self._checked = None, False
+            self._changed.set()
+            return
+        # The published status stays about the winning manifest.
+        self._reporter.report_refusal(outdone, announce=outdone.other is None and pending is None)
+        if outdone.other is not None:
+            self._restore(outdone.other.payload, payload)
+
+    async def _adopt(self, accepted: AcceptedManifest) -> None:
+        """Fetch, try and use the version of an accepted manifest.
+
+        Raises:
+            _Replaced: Another manifest was published.
+            RetryLater: Try again later.
+        """
+        active = self._switcher.active
+        if active is not None and active.manifest.variants == accepted.manifest.variants:
+            await self._unless_replaced(self._files.fetch_labels(accepted))  # they may be new
+            self._pending = None
+            if not await self._switcher.continue_under(accepted):
+                self._reporter.publish(accepted, "watched")
+            return
+        bad = self._acceptance.failure(accepted)
+        if bad is not None:
+            self._reporter.publish(accepted, bad.state, bad.reason)
+            return
+        if accepted.manifest.rollout.canary_share:
+            # While it waits for canaries, the files stay on disk, not in memory.
+            await self._unless_replaced(self._files.fetch(accepted))
+            await self._unless_replaced(self._canary_gate.wait(accepted))
+        files = await self._unless_replaced(self._files.fetch(accepted))
+        try:
+            with self._noticed_if_long(accepted):
+                # This may be hours later, and the operator may have been revoked.
+                await asyncio.to_thread(self._acceptance.accept_again, accepted)
+                attempt = self._trials.try_version(accepted, files, self._switcher.version)
+                version, usual_ns = await self._unless_replaced(attempt)
+        except ManifestRefused as error:
+            self._pending = None
+            self._reporter.report_refusal(error, announce=True)
+            return
+        except SettingsMisfit as error:
+            self._reporter.count(error.reason, str(error))
+            self._reporter.publish(accepted, "failed", str(error))
+            await asyncio.to_thread(self._trials.cancel)
+            return
+        except VersionRejected as error:
+            await self._on_failed(accepted, "failed", error.reason, str(error))
+            return
+        self._pending = None
+        self._switcher.switch_to(accepted, version, usual_ns)
+        if accepted.manifest.rollout.is_watched:
+            self._reporter.publish(accepted, "watched")
+
+    @contextlib.contextmanager
+    def _noticed_if_long(self, accepted: AcceptedManifest) -> Iterator[None]:
+        """Say that a trial goes on. Never after its end: that would replace its failure, which others wait for."""
+        text = "it is being loaded and tested"
+        notice = asyncio.get_running_loop().call_later(
+            NOTICE_S, self._reporter.publish, accepted, "waiting", text, logging.INFO
+        )
+        try:
+            yield
+        finally:
+            notice.cancel()
+
+    async def _complete_version(self) -> None:
+        """Fetch the running version's file for the Edge TPU if it was not there before."""
+        active, version = self._switcher.active, self._switcher.version
+        if active is None or version is None or version.compiled is not None:
+            return
+        for file in (await self._files.fetch_compiled(active)).values():
+            if self._switcher.add_compiled(version, file):
+                async with self._storing:
+                    await self._protect_running()
+
+    async def _unless_replaced(self, step: Coroutine[None, None, T]) -> T:
+        """Return the result of a step.
+
+        Raises:
+            _Replaced: Another manifest was published first.
+        """
+        working = asyncio.ensure_future(step)
+        changed = asyncio.ensure_future(self._changed.wait())
+        try:
+            await asyncio.wait({working, changed}, return_when=asyncio.FIRST_COMPLETED)
+            if not working.done():
+                raise _Replaced
+            return working.result()
+        finally:
+            for task in (working, changed):
+                task.cancel()
+            await asyncio.gather(working, changed, return_exceptions=True)
+
+    # Results.
+
+    async def _on_proved(self, accepted: AcceptedManifest) -> None:
+        if self._late_start is not None and self._late_start is not asyncio.current_task():
+            self._late_start.cancel()  # this is the last good version now
+        self._publish_result(accepted, "active", "")
+        async with self._storing:
+            await self._protect_running()
+        until_then = f"version {accepted.manifest.version} is not used after a restart"
+        store = partial(self._acceptance.store_good, accepted)
+        await self._late_writes.write("good", store, until_then)
+        self._trials.finish(accepted)
+
+    async def _protect_running(self) -> None:
+        """Keep the files of the running version on disk."""
+        active, version = self._switcher.active, self._switcher.version
+        if active is not None and version is not None:
+            compiled = () if version.compiled is None else (version.compiled.sha256,)
+            labels = active.manifest.labels
+            beside = () if labels is None else (labels.sha256,)
+            await self._protect(version.info.sha256, *compiled, *beside)
+
+    async def _on_rolled_back(self, accepted: AcceptedManifest, verdict: HealthVerdict) -> None:
+        reason = f"{verdict.reason}: {verdict.detail}"
+        if verdict.reason == NO_REPLY and self._trials.allow_more_time(accepted):
+            if self._pending is None:
+                self._reporter.publish(accepted, "waiting", f"{reason}; will retry")
+                self._pending = accepted
+                self._changed.set()
+            return
+        self._reporter.resumed = self.active or self._reporter.resumed
+        await self._on_failed(accepted, "rolled-back", verdict.reason, reason)
+
+    async def _report_idle(self) -> None:
+        """Say in the status that the running version has made no inference, and no longer once it has.
+
+        While it is idle, a crash of the device does not count against it, and its files stay on disk.
+        """
+        active, status, before = self.active, self._reporter.status, self._idle
+        self._idle = None if self._switcher.inferences else active
+        if self._pending is not None or active is None or status is None:
+            return
+        if status.manifest != active.sha256 or status.state not in RUNNING:
+            return
+        is_watched = status.state == "watched"
+        if self._idle is None and status.reason == IDLE:
+            self._reporter.publish(active, status.state)
+            if is_watched:
+                await self._trials.count_crashes(active)
+        elif self._idle is not None and self._idle is before and not status.reason:
+            self._reporter.publish(active, status.state, IDLE, logging.INFO)
+            if is_watched:
+                await asyncio.to_thread(self._trials.cancel)
+                async with self._storing:
+                    await self._protect_running()
+
+    async def _on_failed(
+        self,
+        accepted: AcceptedManifest,
+        state: Literal["failed", "rolled-back"],
+        kind: str,
+        text: str,
+    ) -> None:
+        self._reporter.count(kind, text)
+        reason = self._reporter.last_refused
+        self._publish_result(accepted, state, reason)
+        until_then = f"version {accepted.manifest.version} is tried again after a restart"
+        store = partial(self._acceptance.store_failed, accepted, state, reason)
+        await self._late_writes.write("bad", store, until_then)
+        self._trials.finish(accepted)
+
+    def _publish_result(self, accepted: AcceptedManifest, state: ModelState, reason: str) -> None:
+        """Publish the result, unless another manifest is in progress."""
+        if self._pending is None or self._pending.sha256 == accepted.sha256:
+            self._reporter.publish(accepted, state, reason)
+        else:
+            self._reporter.republish()
+
+
+async def _repeat(step: Callable[[], Coroutine[None, None, None]], pause_s: float) -> None:
+    """Run a step again and again until cancelled, whatever fails: there may be no thread for it now."""
+    problem = ""
+    while True:
+        await asyncio.sleep(pause_s)
+        try:
+            await step()
+        except Exception as error:
+            if repr(error) != problem:
+                logger.exception("a model's regular check failed; it is repeated")
+            problem = repr(error)

@@ -1,0 +1,38 @@
+"""What `ModelFollower` needs from its device, as plain functions, so that it can run without a mesh."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Mapping
+
+    from flockmq_agent.contract.messages import ModelStatus
+    from flockmq_agent.inference.engine.results import ModelInfo
+
+__all__ = ["FleetStatus", "FollowerContext"]
+
+
+class FleetStatus(NamedTuple):
+    """The state of the other devices."""
+
+    alive: Collection[str]
+    statuses: Mapping[str, ModelStatus]
+    """The last status of this model from each device."""
+
+
+class FollowerContext(NamedTuple):
+    """What a follower needs from its device."""
+
+    device: str
+    publish_status: Callable[[ModelStatus], bool]
+    """Publishes a new status. Returns whether it was refused, as by a full mesh."""
+    clock_ms: Callable[[], int]
+    """Returns the wall time in milliseconds."""
+    fleet: Callable[[], FleetStatus]
+    describe_misfit: Callable[[ModelInfo], str]
+    """Returns why the device's features do not fit a model; empty if they do."""
+    restore: Callable[[bytes, bytes], None]
+    """Publishes a manifest again while the model's topic has the second one, which lost against it."""
+    protect: Callable[..., Awaitable[None]]
+    """Keeps the files with these digests on disk, since the running version needs them."""

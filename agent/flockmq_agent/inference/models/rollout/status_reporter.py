@@ -1,0 +1,168 @@
+"""Publishes a device's model status on `model-status/`, and counts failures.
+
+There is one status for each change. It includes the running version and how often each reason occurred. An unsigned
+manifest is counted, but not even its name is published.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.contract.limits import REASON_CHARACTERS_MAX
+from flockmq_agent.contract.messages import ModelStatus
+from flockmq_agent.inference.models.rollout.canaries.selection import RUNNING
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from flockmq_agent.contract.messages import ModelState
+    from flockmq_agent.inference.models.rollout.acceptance import (
+        AcceptedManifest,
+        ManifestRefused,
+        PublishedManifest,
+    )
+    from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
+
+__all__ = ["ModelStatusReporter"]
+
+logger = get_logger(__name__)
+
+STATUS_INTERVAL_S: Final = 5.0
+"""Any client of a broker can send invalid manifests without limit. The fleet need not receive a status for each."""
+
+
+class ModelStatusReporter:
+    """Publishes this device's model status.
+
+    Args:
+        context: The device.
+        running: Returns the manifest of the running version.
+        unverified: Counts messages about the model that no device believes, by reason.
+    """
+
+    def __init__(
+        self,
+        context: FollowerContext,
+        running: Callable[[], AcceptedManifest | None],
+        unverified: Mapping[str, int],
+    ) -> None:
+        self._context = context
+        self._running = running
+        self._unverified = unverified
+        self._reported_unverified = 0
+        self.status: ModelStatus | None = None
+        """The last published status."""
+        self._is_owed = False
+        """Whether the node has refused it."""
+        self.resumed: AcceptedManifest | None = None
+        """The version that runs again after a restart or a rollback. Its states replace those of no other manifest."""
+        self._refused: Counter[str] = Counter()
+        self.last_refused = ""
+        self.errors: Callable[[], dict[str, float]] = dict
+        """Returns the mean error of each version's forecasts."""
+
+    @property
+    def refused(self) -> Counter[str]:
+        """Refusals and failures, counted by reason."""
+        return self._refused + Counter(self._unverified)
+
+    def count(self, word: str, text: str = "") -> None:
+        """Count a reason, and keep its text if there is one."""
+        self._refused[word] += 1
+        if text:
+            self.last_refused = text[:REASON_CHARACTERS_MAX]
+
+    def publish(
+        self,
+        accepted: AcceptedManifest,
+        state: ModelState,
+        reason: str = "",
+        level: int = logging.WARNING,
+    ) -> None:
+        """Publish the state of an accepted manifest, and log the reason at this level if there is one."""
+        manifest = accepted.manifest
+        if reason:
+            logger.log(level, "model %s version %s: %s", manifest.name, manifest.version, reason)
+        status = self.status
+        if accepted is self.resumed and status is not None and status.manifest != accepted.sha256:
+            self.republish()
+        else:
+            self._publish(accepted, accepted.variant.content.sha256, state, reason)
+
+    def republish(self) -> None:
+        """Publish the last status again, with current counts and the running version."""
+        if self.status is not None:
+            self.status = msgspec.structs.replace(
+                self.status,
+                running=self._running_version(),
+                refused=dict(self.refused),
+                errors=self.errors(),
+            )
+            self._is_owed = self._context.publish_status(self.status)
+
+    def publish_stopped(self, reason: str) -> None:
+        """Publish that no version runs until inference begins anew. A running version no longer counts as healthy."""
+        if self.status is not None:
+            state = "rolled-back" if self.status.state in RUNNING else self.status.state
+            reason = reason[:REASON_CHARACTERS_MAX]
+            self.status = msgspec.structs.replace(
+                self.status, state=state, reason=reason, running=None
+            )
+            self._is_owed = self._context.publish_status(self.status)
+
+    async def keep_current(self) -> None:
+        """Publish the status again after unverified messages, and if it was refused. Runs until cancelled."""
+        while True:
+            count = sum(self._unverified.values())
+            if count > self._reported_unverified:
+                self._reported_unverified = count
+                self.last_refused = (
+                    "a manifest without a valid operator signature, from a client or another device"
+                )
+                self.republish()
+            elif self._is_owed:
+                self.republish()
+            await asyncio.sleep(STATUS_INTERVAL_S)
+
+    def report_refusal(self, error: ManifestRefused, *, announce: bool) -> None:
+        """Count a refused manifest and publish the refusal.
+
+        Args:
+            error: The reason.
+            announce: Whether to publish a status for this manifest, if an operator signed it. Otherwise it is only
+                counted.
+        """
+        self.count(error.reason, str(error))
+        logger.warning("a manifest was refused: %s", self.last_refused)
+        if announce and error.published is not None:
+            first = error.published.manifest.variants[0].content.sha256
+            self._publish(error.published, first, "refused", self.last_refused)
+        else:
+            self.republish()
+
+    def _publish(
+        self, published: PublishedManifest, sha256: str, state: ModelState, reason: str
+    ) -> None:
+        self.status = ModelStatus(
+            name=published.manifest.name,
+            version=published.manifest.version,
+            manifest=published.sha256,
+            sha256=sha256,
+            state=state,
+            reason=reason[:REASON_CHARACTERS_MAX],
+            running=self._running_version(),
+            refused=dict(self.refused),
+            at_ms=self._context.clock_ms(),
+            errors=self.errors(),
+        )
+        self._is_owed = self._context.publish_status(self.status)
+
+    def _running_version(self) -> str | None:
+        running = self._running()
+        return running.manifest.version if running is not None else None

@@ -1,0 +1,229 @@
+"""Tries a new version beside the running one, before any result of it is used.
+
+A version passes if its input and output have the shapes in its manifest, this device's features fit its input, the
+manifest's sample gives the expected output, and its inferences are not much slower than those of the running version.
+Both are measured in turns. The trial has its own worker, so a hang or crash affects only the new version. Half of the
+time is left to the running version. A version that fails raises `VersionRejected`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+from flockmq_agent.core.interfaces.backend import (
+    InferenceError,
+    InvokeFailed,
+    NoRoom,
+    NoTime,
+    with_categories,
+)
+from flockmq_agent.inference.engine.results import WorkerLost
+from flockmq_agent.inference.engine.worker.process_exit import KILLED, LATE
+from flockmq_agent.inference.models.rollout.health import too_slow
+from flockmq_broker.base.runtime.completion import run_to_completion
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+    from flockmq_agent.core.interfaces.backend import Backend, FloatArray, TensorInfo
+    from flockmq_agent.inference.engine.failover_client import LoadedVersion
+    from flockmq_agent.inference.engine.inference_client import InferenceClient
+    from flockmq_agent.inference.engine.results import ModelInfo
+    from flockmq_agent.inference.models.manifest import Draft, Manifest, Sample, TensorForm
+
+__all__ = [
+    "INFERENCES",
+    "SettingsMisfit",
+    "VersionRejected",
+    "accelerator_check",
+    "inference_ns",
+    "run_trial",
+    "sample_features",
+    "sample_mismatch",
+    "shape_mismatch",
+]
+
+INFERENCES: Final = 3
+"""Inferences of each version in one round, of which the fastest counts, since a busy machine slows others. More rounds
+follow only while the version looks too slow, since ten devices that share two cores wait for each other's trials."""
+ROUNDS_MAX: Final = 9
+"""Maximum number of rounds. Beside 24 computing threads on two cores, a 5 ms version that was as fast as the previous
+one looked too slow in 11 of 100 first rounds, and in 1 of 2,000 trials."""
+
+
+class VersionRejected(Exception):
+    """A version is not used, or not kept.
+
+    Args:
+        reason: The word under which it is counted.
+        detail: More about the reason, for people.
+    """
+
+    def __init__(self, reason: str, detail: str) -> None:
+        super().__init__(f"{reason}: {detail}")
+        self.reason = reason
+
+
+class SettingsMisfit(VersionRejected):
+    """This device's features do not fit the version. A change of device.toml can mend that."""
+
+
+def sample_features(sample: Sample, shape: tuple[int, ...]) -> FloatArray:
+    """Return the input that a sample describes, as float32 of this shape."""
+    levels = np.frombuffer(sample.levels(math.prod(shape)), np.uint8).astype(np.float32)
+    span = np.float32(sample.high) - np.float32(sample.low)
+    return (np.float32(sample.low) + levels * (span / np.float32(255))).reshape(shape)
+
+
+async def run_trial(
+    version: LoadedVersion,
+    manifest: Manifest,
+    running: LoadedVersion | None,
+    describe_misfit: Callable[[ModelInfo], str],
+) -> int | None:
+    """Try a loaded version.
+
+    Args:
+        version: The version.
+        manifest: Its manifest.
+        running: The version that it would replace; None: there is none.
+        describe_misfit: Returns why this device's features do not fit a model; empty if they do.
+
+    Returns:
+        The fastest inference of the running version on the processor, in nanoseconds; None if it was not measured.
+
+    Raises:
+        VersionRejected: It must not be used.
+        NoRoom: Memory ran out.
+        NoTime: An inference of it was late.
+    """
+    info = version.info
+    wrong = shape_mismatch(manifest, info)
+    if wrong:
+        raise VersionRejected("wrong shape", wrong)
+    if running is None or _taken(running.info) != _taken(info):
+        misfit = describe_misfit(info)
+        if misfit:
+            raise SettingsMisfit("wrong shape", f"it takes {info.input.shape}: {misfit}")
+    try:
+        wrong = await sample_mismatch(version.client, manifest.sample, info)
+        if wrong:
+            raise VersionRejected("sample", wrong)
+        return await _compare_speed(version, running, manifest.rollout.latency_factor_max)
+    except (WorkerLost, InvokeFailed) as problem:
+        if problem.reason.startswith(KILLED):
+            raise NoRoom(f"its worker {problem.reason}, as happens if memory runs out") from None
+        if problem.reason.startswith(LATE):
+            raise NoTime(f"its worker {problem.reason} during the trial") from None
+        raise VersionRejected("trial failed", problem.reason) from None
+
+
+def shape_mismatch(manifest: Draft, model: ModelInfo | Backend) -> str:
+    """Describe how a file's inputs or outputs differ from its manifest; empty if they do not."""
+    if manifest.tensors is None:
+        for what, plain, only in (
+            ("takes", manifest.inputs, model.input),
+            ("gives", manifest.outputs, model.output),
+        ):
+            said = [tensor.shape for tensor in plain]
+            if said != [only.shape]:
+                return f"the model {what} {only.shape}, but its manifest says {', '.join(map(str, said))}"
+        return ""
+    for what, tensors, seen in (
+        ("takes", manifest.tensors.inputs, model.inputs),
+        ("gives", manifest.tensors.outputs, model.outputs),
+    ):
+        there, here = (", ".join(map(_form, each)) for each in (tensors, seen))
+        if there != here:
+            return f"the model {what} {here}, but its manifest says {there}"
+    return ""
+
+
+def _form(tensor: TensorInfo | TensorForm) -> str:
+    """Describe an input or output that has a name. Open dimensions may differ between runtimes."""
+    shape = ["any" if at in tensor.open else str(size) for at, size in enumerate(tensor.shape)]
+    return f"{tensor.name} ({', '.join(shape)})"
+
+
+def _taken(info: ModelInfo) -> list[tuple[str, tuple[int, ...]]]:
+    """Return what features must fit: the shape of the input, or names and shapes of several."""
+    if info.plain:
+        return [("", info.input.shape)]
+    return [(tensor.name, tensor.shape) for tensor in info.inputs]
+
+
+async def sample_mismatch(client: InferenceClient, sample: Sample, info: ModelInfo) -> str:
+    """Describe how a sample's output differs from the expected one; empty if it does not.
+
+    Raises:
+        InferenceError: The sample does not run.
+    """
+    # In a thread, because a 12 MB picture takes 50 ms.
+    features = await asyncio.to_thread(sample_features, sample, info.input.shape)
+    features = with_categories(features, info.inputs)
+    output = (await client.infer(features)).output.ravel()
+    if sample.agrees(output[:: sample.stride].tolist()):
+        return ""
+    return f"the sample's output differs by more than {sample.tolerance:.3g} from its manifest"
+
+
+def accelerator_check(
+    manifest: Manifest,
+) -> Callable[[InferenceClient, ModelInfo], Coroutine[None, None, str]]:
+    """Return a function that checks a version's accelerator file against its manifest.
+
+    `FailoverClient` has already compared its shapes with the other file, which `run_trial` compares with the manifest.
+    """
+
+    async def check(client: InferenceClient, info: ModelInfo) -> str:
+        return await sample_mismatch(client, manifest.sample, info)
+
+    return check
+
+
+async def inference_ns(client: InferenceClient, info: ModelInfo, count: int) -> list[int]:
+    """Measure some inferences, in nanoseconds. An equal pause follows each.
+
+    When cancelled, it waits for the current inference. Interrupting one would cost the worker, which may be the one in
+    use, and would count against its version.
+
+    Raises:
+        InferenceError: An inference failed.
+    """
+    zeros = with_categories(np.zeros(info.input.shape, np.float32), info.inputs)
+    taken = []
+    for _ in range(count):
+        taken.append((await run_to_completion(client.infer(zeros))).invoke_ns)
+        await asyncio.sleep(taken[-1] / 1e9)
+    return taken
+
+
+async def _compare_speed(
+    version: LoadedVersion, running: LoadedVersion | None, factor_max: float
+) -> int | None:
+    """Compare both versions. Return the fastest inference of the running one, in nanoseconds.
+
+    Raises:
+        VersionRejected: The new version is too slow.
+        InferenceError: An inference of the new version failed.
+    """
+    taken: list[int] = []
+    usual: list[int] = []
+    for _ in range(ROUNDS_MAX):
+        for _ in range(INFERENCES):
+            taken += await inference_ns(version.client, version.info, 1)
+            if running is not None:
+                try:
+                    usual += await inference_ns(running.client, running.info, 1)
+                except InferenceError:  # does not count against the new version
+                    running = None
+        if running is None:
+            return None
+        if not too_slow(min(taken), min(usual), factor_max):
+            return min(usual)
+    text = f"an inference takes {min(taken) / 1e6:.1f} ms, up from {min(usual) / 1e6:.1f} ms"
+    raise VersionRejected("slow", text)

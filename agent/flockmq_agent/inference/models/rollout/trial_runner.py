@@ -1,0 +1,214 @@
+"""Loads and tries a version. Records each trial on disk first, because a version may crash the whole device.
+
+Repeated crashes of the device count against the version that was tried. Problems that are not the version's fault, such
+as too little memory or a worker that does not start, raise `RetryLater`. So does a version that is late: it then gets
+more time, and fails after LATE_TRIES_MAX such tries. `trial.py` decides whether a loaded version is good.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from functools import partial
+from random import SystemRandom
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.interfaces.backend import InferenceError, ModelRejected, NoRoom, NoTime
+from flockmq_agent.core.reports.process_usage import memory_free_mb
+from flockmq_agent.inference.engine.limits import LATE_TRIES_MAX
+from flockmq_agent.inference.models.errors import RetryLater
+from flockmq_agent.inference.models.manifest import needs_of
+from flockmq_agent.inference.models.rollout.health import NO_REPLY
+from flockmq_agent.inference.models.rollout.trial import (
+    VersionRejected,
+    accelerator_check,
+    run_trial,
+)
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.runtime.completion import run_to_completion
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from flockmq_agent.inference.engine.failover_client import (
+        FailoverClient,
+        LoadedVersion,
+        ModelFile,
+    )
+    from flockmq_agent.inference.engine.model_kinds import Kind
+    from flockmq_agent.inference.models.rollout.acceptance import Acceptance, AcceptedManifest
+    from flockmq_agent.inference.models.rollout.follower_context import FollowerContext
+    from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
+
+__all__ = ["TrialRunner"]
+
+WORKER_RETRY_S: Final = 5.0
+"""Pause after a worker problem that the model did not cause. The worker needs 0.1 s to restart. Guess."""
+MEMORY_RETRY_S: Final = 60.0
+"""Pause after there was not enough memory for a file; another program may free some. Guess."""
+TRIAL_DELAY_MAX_S: Final = 0.9
+"""A replacement version is tried after a random delay of up to this, unless no other device is alive. Devices that
+fetch together finish together, and would otherwise all load and try it at once. With ten devices on two cores,
+obstacle messages took 1.2 to 1.7 times as long as without a new version, instead of 1.7 to 2.9 times (measured)."""
+CRASHED_BOOTS_MAX: Final = 3
+"""A version fails after this many boots that ended uncleanly while it was tried. Two may be power cuts. Guess."""
+
+
+class TrialRunner:
+    """Loads and tries versions of one model.
+
+    Args:
+        client: Runs the versions.
+        acceptance: Records which trials have started.
+        reporter: Reports why a trial is repeated.
+        context: Tells whether this device's features fit the model, and which other devices are alive.
+    """
+
+    def __init__(
+        self,
+        client: FailoverClient,
+        acceptance: Acceptance,
+        reporter: ModelStatusReporter,
+        context: FollowerContext,
+    ) -> None:
+        self._client = client
+        self._acceptance = acceptance
+        self._reporter = reporter
+        self._context = context
+        self._begun: AcceptedManifest | None = None
+        """The manifest whose trial is recorded on disk and has not ended."""
+        self._late = ("", 0)
+        """The digest of the last manifest whose version was late, and how often it was."""
+
+    async def load(
+        self,
+        accepted: AcceptedManifest,
+        files: Mapping[Kind, ModelFile],
+        begin: Callable[[], Awaitable[None]] | None = None,
+    ) -> LoadedVersion:
+        """Load a version without trying it.
+
+        Args:
+            accepted: Its manifest.
+            files: Its files.
+            begin: Called once there is a worker; what it raises is passed on.
+
+        Raises:
+            ModelRejected: It does not load.
+            VersionRejected: It was late too often.
+            RetryLater: There is not enough memory, no worker, or it was late.
+        """
+        self._check_memory(accepted)
+        check = accelerator_check(accepted.manifest)
+        try:
+            return await self._client.prepare(files, check, begin, self._late_tries(accepted))
+        except ModelRejected:
+            raise
+        except NoTime as error:
+            raise self._after_late(accepted, error) from None
+        except NoRoom as error:
+            raise self._later(accepted, error, MEMORY_RETRY_S) from None
+        except (InferenceError, OSError) as error:
+            raise self._later(accepted, error, WORKER_RETRY_S) from None
+
+    async def try_version(
+        self,
+        accepted: AcceptedManifest,
+        files: Mapping[Kind, ModelFile],
+        running: LoadedVersion | None,
+    ) -> tuple[LoadedVersion, int | None]:
+        """Load a version and try it.
+
+        Args:
+            accepted: Its manifest.
+            files: Its files.
+            running: The version that it would replace.
+
+        Returns:
+            The loaded version, and the inference time of the running one in nanoseconds, if measured.
+
+        Raises:
+            VersionRejected: It must not be used.
+            RetryLater: It could not be tried.
+        """
+        if running is not None and self._context.fleet().alive:
+            await asyncio.sleep(SystemRandom().uniform(0.0, TRIAL_DELAY_MAX_S))
+        self._check_memory(accepted)
+        try:
+            version = await self.load(accepted, files, partial(self._record_start, accepted))
+            try:
+                return version, await run_trial(
+                    version, accepted.manifest, running, self._context.describe_misfit
+                )
+            except BaseException as error:
+                self._client.retire(version)
+                if isinstance(error, NoRoom):
+                    raise self._later(accepted, error, MEMORY_RETRY_S) from None
+                if isinstance(error, NoTime):
+                    raise self._after_late(accepted, error) from None
+                raise
+        except ModelRejected as error:
+            raise VersionRejected("does not load", error.reason) from None
+        except SecretUnusable as error:
+            raise self._later(accepted, error, WORKER_RETRY_S) from None
+        except RetryLater:
+            # The version does not run during the wait, so a power cut then does not count against it.
+            await run_to_completion(asyncio.to_thread(self.cancel))
+            raise
+
+    def allow_more_time(self, accepted: AcceptedManifest) -> bool:
+        """Give a version that was late more time in its next try. Return False if it had the most already."""
+        tries = self._late_tries(accepted)
+        self._late = (accepted.sha256, tries + 1)
+        return tries < LATE_TRIES_MAX
+
+    def finish(self, accepted: AcceptedManifest) -> None:
+        """End a trial: the disk records that the version proved itself or failed."""
+        if self._begun is not None and self._begun.sha256 == accepted.sha256:
+            self._begun = None
+
+    def cancel(self) -> None:
+        """End a trial without a result: this boot does not count against its version. Blocks while the disk writes."""
+        begun, self._begun = self._begun, None
+        if begun is not None:
+            with contextlib.suppress(SecretUnusable):
+                self._acceptance.cancel_trial(begun)
+
+    def _check_memory(self, accepted: AcceptedManifest) -> None:
+        """Raise RetryLater if less memory is free than the manifest asks for."""
+        needed_mb, free_mb = needs_of(accepted.manifest).memory_mb, memory_free_mb()
+        if free_mb < needed_mb:
+            missing = NoRoom(
+                f"it needs {needed_mb} MB of free memory, and {free_mb:.0f} MB are free"
+            )
+            raise self._later(accepted, missing, MEMORY_RETRY_S)
+
+    async def count_crashes(self, accepted: AcceptedManifest) -> int:
+        """Let a crash of the device count against a version from now on. Return how many already do."""
+        if self._begun is not None and self._begun.sha256 == accepted.sha256:
+            return 0
+        boots = await asyncio.to_thread(self._acceptance.start_trial, accepted)
+        self._begun = accepted
+        return boots
+
+    async def _record_start(self, accepted: AcceptedManifest) -> None:
+        boots = await self.count_crashes(accepted)
+        if boots >= CRASHED_BOOTS_MAX:
+            text = f"the device crashed or lost power {boots} times while it was tried or watched"
+            raise VersionRejected("restarts", text)
+
+    def _late_tries(self, accepted: AcceptedManifest) -> int:
+        sha256, tries = self._late
+        return tries if sha256 == accepted.sha256 else 0
+
+    def _after_late(
+        self, accepted: AcceptedManifest, error: NoTime
+    ) -> RetryLater | VersionRejected:
+        """Return what follows when a version was late."""
+        if self.allow_more_time(accepted):
+            return self._later(accepted, error, WORKER_RETRY_S)
+        return VersionRejected(NO_REPLY, error.reason)
+
+    def _later(self, accepted: AcceptedManifest, error: Exception, pause_s: float) -> RetryLater:
+        self._reporter.publish(accepted, "waiting", f"{error}; will retry")
+        return RetryLater(pause_s)

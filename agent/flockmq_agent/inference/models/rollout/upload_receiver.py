@@ -1,0 +1,143 @@
+"""Receives the files of a new version from an operator, so that the whole fleet can fetch them.
+
+The operator's program is connected to some device of the fleet, which may be this one or one without models. It calls
+the service `offer` of a device that follows the model, with the signed manifest that it is going to publish. The device
+then fetches the missing files one after the other: deltas, and variants of all kinds. The program sends the chunks on
+`chunk/` under the name of the device that it is connected to, and queries the service `chunks` for progress. Neighbours
+that have some chunks are asked as usual.
+
+Only files in a manifest that this device would accept may be uploaded, so no byte is stored that an operator has not
+signed for. There is one upload at a time; a new one replaces it, and it ends after OFFER_IDLE_S without a new chunk.
+Received chunks are kept for the next attempt.
+
+The caller publishes the manifest afterwards. The running version is not affected by a refused offer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.errors import TransferError
+from flockmq_agent.inference.models.limits import OFFER_IDLE_S
+from flockmq_agent.inference.models.rollout.acceptance import ManifestRefused
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.completion import run_while_progressing
+from flockmq_broker.base.runtime.tasks import start_task
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.manifest import Delta, Manifest
+    from flockmq_agent.inference.models.packages.library import ModelLibrary
+    from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
+    from flockmq_broker.services.rpc.calls import Calls, Request
+
+__all__ = ["SERVICE", "OfferReply", "UploadReceiver"]
+
+logger = get_logger(__name__)
+
+SERVICE: Final = "offer"
+
+
+class OfferReply(msgspec.Struct, frozen=True):
+    """The reply to an offer."""
+
+    wanted: tuple[str, ...] = ()
+    """Digests of the missing files, in the order in which they are fetched."""
+    refused: str = ""
+    """Why the offer is refused or has ended; empty if it continues."""
+
+
+class UploadReceiver:
+    """Receives uploads on one device.
+
+    Args:
+        calls: The device's calls.
+        device: Its id.
+        library: Stores the files.
+        check: Returns a manifest that this device would accept, or raises ManifestRefused.
+    """
+
+    def __init__(
+        self,
+        calls: Calls,
+        device: str,
+        library: ModelLibrary,
+        check: Callable[[bytes], AcceptedManifest],
+    ) -> None:
+        self._device = device
+        self._library = library
+        self._check = check
+        self._offer = ""
+        """The sender of the last offer, and the digest of its manifest."""
+        self._task: asyncio.Task[None] | None = None
+        self._turn = asyncio.Lock()
+        """Held while an offer is checked and started."""
+        self._failure = ""
+        calls.serve(SERVICE, self._serve)
+
+    async def close(self) -> None:
+        """Stop the current upload."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    async def _serve(self, request: Request) -> bytes:
+        try:
+            accepted = await asyncio.to_thread(self._check, request.payload)
+        except ManifestRefused as error:
+            return _encode(OfferReply(refused=str(error)))
+        async with self._turn:
+            offer = f"{request.sender} {sha256_of(request.payload)}"
+            return _encode(await self._take(offer, request.sender, accepted.manifest))
+
+    async def _take(self, offer: str, sender: str, manifest: Manifest) -> OfferReply:
+        """Start an upload, or report the progress of the current one."""
+        try:
+            missing = [
+                content
+                for content in manifest.contents
+                if not await self._library.make_available(content)
+            ]
+        except TransferError as error:
+            return OfferReply(refused=str(error))
+        wanted = tuple(dict.fromkeys(content.sha256 for content in missing))
+        if offer == self._offer and self._task is not None:
+            if not self._task.done():
+                return OfferReply(wanted)
+            if self._failure:
+                failure, self._failure, self._offer = self._failure, "", ""
+                return OfferReply(wanted, failure)
+        await self.close()
+        self._offer, self._failure = offer, ""
+        if missing:
+            self._library.allow_upload_from(sender)
+            name = f"{self._device} receiving an upload"
+            self._task = start_task(self._fetch(missing, manifest), name)
+        return OfferReply(wanted)
+
+    async def _fetch(self, missing: list[Content], manifest: Manifest) -> None:
+        for content in missing:
+            try:
+                await self._fetch_while_progressing(content, manifest.deltas)
+            except (TransferError, TimeoutError) as error:
+                self._failure = str(error) or f"no chunk arrived for {OFFER_IDLE_S:g} s"
+                logger.warning("%s: the upload failed: %s", self._device, self._failure)
+                return
+
+    async def _fetch_while_progressing(self, content: Content, deltas: Sequence[Delta]) -> None:
+        """Fetch a file. Raises TimeoutError if chunks stop arriving."""
+        await run_while_progressing(
+            self._library.fetch(content, deltas),
+            lambda: self._library.chunks_there(content, deltas),
+            OFFER_IDLE_S,
+        )
+
+
+def _encode(offered: OfferReply) -> bytes:
+    return msgspec.json.encode(offered)

@@ -1,0 +1,117 @@
+"""Fetches the files of a version that a device needs.
+
+These are the file for the processor, that of the labels if the version has one, and the one compiled for the Edge TPU
+if the device has one. The latter is optional: if no device has it now, the version runs on the processor until it
+arrives. Missing and damaged files are reported on `model-status/`. Errors raise `RetryLater`; chunks already fetched
+are kept for the next attempt.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from functools import partial
+from typing import TYPE_CHECKING
+
+from flockmq_agent.inference.engine.failover_client import ModelFile
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.errors import RetryLater, TransferError
+from flockmq_agent.inference.models.limits import COMPILED_STALE_S
+from flockmq_agent.inference.models.packages.library import FETCH_RETRY_S
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.completion import run_while_progressing
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.engine.failover_client import FailoverClient
+    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.packages.library import ModelLibrary
+    from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
+    from flockmq_agent.inference.models.rollout.status_reporter import ModelStatusReporter
+
+__all__ = ["VersionFetcher"]
+
+logger = get_logger(__name__)
+
+
+class VersionFetcher:
+    """Fetches the files of one model's versions.
+
+    Args:
+        library: Provides the files.
+        client: Knows whether there is an Edge TPU.
+        reporter: Publishes what is missing.
+    """
+
+    def __init__(
+        self, library: ModelLibrary, client: FailoverClient, reporter: ModelStatusReporter
+    ) -> None:
+        self._library = library
+        self._client = client
+        self._reporter = reporter
+        self._compiled_problem = ""
+        """Why a file for the Edge TPU could not be fetched the last time; it is logged once."""
+
+    async def fetch(self, accepted: AcceptedManifest) -> dict[Kind, ModelFile]:
+        """Return the files that this device needs. Wait until they can be fetched.
+
+        Raises:
+            RetryLater: They cannot be fetched or stored.
+        """
+        file = await self._fetch(accepted, accepted.variant.content)
+        await self.fetch_labels(accepted)
+        return {accepted.variant.kind: file} | await self.fetch_compiled(accepted)
+
+    async def fetch_labels(self, accepted: AcceptedManifest) -> None:
+        """Fetch the version's file of labels, if it has one. Wait until it can be fetched.
+
+        Raises:
+            RetryLater: It cannot be fetched or stored.
+        """
+        if accepted.manifest.labels is not None:
+            await self._fetch(accepted, accepted.manifest.labels)
+
+    async def fetch_compiled(self, accepted: AcceptedManifest) -> dict[Kind, ModelFile]:
+        """Return the file for the Edge TPU; nothing if it cannot be fetched now, or would not be used."""
+        compiled = accepted.manifest.variant(Kind.EDGETPU)
+        if compiled is None or not self._client.wants_compiled:
+            return {}
+        deltas = accepted.manifest.deltas
+        there = partial(self._library.chunks_there, compiled.content, deltas)
+        try:
+            file = await run_while_progressing(
+                self._read(accepted, compiled.content), there, COMPILED_STALE_S
+            )
+        except (TransferError, TimeoutError) as error:
+            problem = f"version {accepted.manifest.version}: {str(error) or 'no device has it'}"
+            if problem != self._compiled_problem:
+                logger.warning(
+                    "the processor serves until the file for the Edge TPU arrives; %s", problem
+                )
+            self._compiled_problem = problem
+            return {}
+        self._compiled_problem = ""
+        return {compiled.kind: file}
+
+    async def _fetch(self, accepted: AcceptedManifest, content: Content) -> ModelFile:
+        """Return a file that the version needs as soon as it is here. Raises RetryLater."""
+        if not await asyncio.to_thread(self._library.is_here, content):
+            text = f"fetching {content.size_bytes:,} bytes from other devices"
+            self._reporter.publish(accepted, "missing", text, logging.INFO)
+        try:
+            return await self._read(accepted, content)
+        except TransferError as error:
+            self._reporter.count(error.reason, str(error))
+            self._reporter.publish(accepted, "missing", str(error))
+            raise RetryLater(FETCH_RETRY_S) from None
+
+    async def _read(self, accepted: AcceptedManifest, content: Content) -> ModelFile:
+        """Return a file as soon as it is here. Raises TransferError."""
+        decayed = partial(self._decayed, accepted)
+        data = await self._library.read(content, accepted.manifest.deltas, decayed)
+        return ModelFile(data, content.sha256)
+
+    def _decayed(self, accepted: AcceptedManifest) -> None:
+        """Report that a file on disk no longer matches its digest."""
+        text = "decayed: a file on disk is damaged; its bad chunks are fetched again"
+        self._reporter.count("decayed", text)
+        self._reporter.publish(accepted, "missing", text)

@@ -1,0 +1,260 @@
+"""Switches between versions: the one in use, the previous one kept loaded, and the new one's health window.
+
+A switch happens between two inferences, and back again as soon as the new version is unhealthy. Until a version has
+proved itself, the last proven one stays loaded and answers when the new one fails; if none is proven, the first one
+that ran. If inferences are slow, the previous version is measured again first, because other load on the device slows
+both.
+
+The versions were tried before (`trial.py`). If the first version ever fails, nothing runs and there are no inferences.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.rollout.health import Health, HealthVerdict
+from flockmq_agent.inference.models.rollout.trial import INFERENCES, inference_ns
+from flockmq_broker.base.runtime.tasks import start_task
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from flockmq_agent.inference.engine.failover_client import (
+        FailoverClient,
+        LoadedVersion,
+        ModelFile,
+    )
+    from flockmq_agent.inference.engine.inference_client import InferenceClient
+    from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
+    from flockmq_agent.inference.models.rollout.error_comparison import ErrorComparison
+
+__all__ = ["Compared", "VersionSwitcher"]
+
+CHECK_INTERVAL_S: Final = 0.25
+"""Interval for checking for a lost worker, and whether the health window is over. A failed inference triggers a check
+at once."""
+NAMES_MAX: Final = 8
+"""Files whose version is remembered: four versions with an Edge TPU file each. Results in progress belong to the last
+two."""
+
+
+class Compared(NamedTuple):
+    """A version in its health window, and the one before it, whose forecasts are compared."""
+
+    version: str
+    previous: str
+    clients: Mapping[str, InferenceClient]
+    """Run the two on the processor."""
+    errors: ErrorComparison
+
+
+@dataclass(slots=True, eq=False)
+class _InUse:
+    accepted: AcceptedManifest
+    version: LoadedVersion
+    health: Health
+    workers_lost: int
+    proved: bool = False
+
+
+class VersionSwitcher:
+    """Runs the versions of one model.
+
+    Args:
+        client: Runs the inferences.
+        proved: Called when a version was healthy for its whole window.
+        rolled_back: Called when a version was rolled back, with the reason.
+    """
+
+    def __init__(
+        self,
+        client: FailoverClient,
+        proved: Callable[[AcceptedManifest], Awaitable[None]],
+        rolled_back: Callable[[AcceptedManifest, HealthVerdict], Awaitable[None]],
+    ) -> None:
+        self._client = client
+        self._proved = proved
+        self._rolled_back = rolled_back
+        self._current: _InUse | None = None
+        self._previous: _InUse | None = None
+        """The version before, while the current one is not proven."""
+        self._watching: asyncio.Task[None] | None = None
+        self._woken = asyncio.Event()
+        self._version_by_file: dict[str, str] = {}
+
+    @property
+    def active(self) -> AcceptedManifest | None:
+        """The manifest of the running version."""
+        return self._current.accepted if self._current is not None else None
+
+    @property
+    def version(self) -> LoadedVersion | None:
+        """The running version, loaded."""
+        return self._current.version if self._current is not None else None
+
+    @property
+    def inferences(self) -> int | None:
+        """How many inferences the running version has made; None if none runs."""
+        return self._current.health.inferences if self._current is not None else None
+
+    @property
+    def compared(self) -> Compared | None:
+        """The versions whose forecasts are compared now, or None."""
+        now, before = self._current, self._previous
+        if now is None or before is None or not now.health.errors.is_open:
+            return None
+        names = now.accepted.manifest.version, before.accepted.manifest.version
+        if names[0] == names[1]:
+            return None  # their forecasts cannot be told apart
+        clients = {names[0]: now.version.client, names[1]: before.version.client}
+        return Compared(*names, clients, now.health.errors)
+
+    def version_of(self, sha256: str) -> str | None:
+        """Return the version of a file that ran recently, or None."""
+        return self._version_by_file.get(sha256)
+
+    def switch_to(
+        self, accepted: AcceptedManifest, version: LoadedVersion, usual_ns: int | None
+    ) -> None:
+        """Use a version from the next inference on.
+
+        Args:
+            accepted: Its manifest.
+            version: The version, loaded and tried.
+            usual_ns: Fastest inference of the running version on the processor.
+        """
+        now, before = self._current, self._previous
+        usual = {} if usual_ns is None else {version.info.kind: usual_ns}
+        if now is not None:
+            usual |= now.health.fastest((Kind.EDGETPU,))
+        if before is None:
+            self._previous = now
+        self._current = self._in_use(accepted, version, usual)
+        self._apply()
+        if self._watching is not None:
+            self._watching.cancel()
+        if before is not None and now is not None:
+            self._client.retire(now.version)
+        self._start_watching(self._current)
+
+    def resume(self, accepted: AcceptedManifest, version: LoadedVersion) -> None:
+        """Run a version that proved itself before the device restarted."""
+        self._current = self._in_use(accepted, version, {})
+        self._current.proved = True
+        self._apply()
+
+    async def continue_under(self, accepted: AcceptedManifest) -> bool:
+        """Continue under another manifest with the same files. Return whether the version has proved itself."""
+        assert self._current is not None, "a version is running"
+        self._current.accepted = accepted
+        self._current.health.rollout = accepted.manifest.rollout
+        self._record_version(accepted)
+        if self._watching is not None:
+            return False
+        await self._proved(accepted)
+        return True
+
+    def add_compiled(self, version: LoadedVersion, file: ModelFile) -> bool:
+        """Add a file for the Edge TPU that arrived late. Return whether its version runs and has proved itself."""
+        now = self._current
+        if now is None or now.version is not version:
+            return False
+        now.version = version._replace(compiled=file)
+        self._apply()
+        return self._watching is None
+
+    async def close(self) -> None:
+        """Stop watching. The client ends the workers."""
+        if self._watching is not None:
+            self._watching.cancel()
+            await asyncio.gather(self._watching, return_exceptions=True)
+
+    # Internal.
+
+    def _in_use(
+        self, accepted: AcceptedManifest, version: LoadedVersion, usual_ns: dict[Kind, int]
+    ) -> _InUse:
+        rollout = accepted.manifest.rollout
+        health = Health(rollout, usual_ns, self._woken.set)
+        lost = version.client.statistics().workers_lost
+        return _InUse(accepted, version, health, lost)
+
+    def _record_version(self, accepted: AcceptedManifest) -> None:
+        for variant in accepted.manifest.variants:
+            self._version_by_file.pop(variant.content.sha256, None)
+            self._version_by_file[variant.content.sha256] = accepted.manifest.version
+        for oldest in [*self._version_by_file][:-NAMES_MAX]:
+            del self._version_by_file[oldest]
+
+    def _apply(self) -> None:
+        now, before = self._current, self._previous
+        # Both may give results, whatever was tried since they were recorded.
+        for each in (before, now):
+            if each is not None:
+                self._record_version(each.accepted)
+        self._client.use(
+            now.version if now is not None else None,
+            before.version if before is not None else None,
+        )
+        self._client.watcher = now.health if now is not None else None
+
+    def _start_watching(self, version: _InUse) -> None:
+        name = f"watching version {version.accepted.manifest.version}"
+        self._watching = start_task(self._watch(version), name)
+
+    async def _watch(self, watched: _InUse) -> None:
+        """Watch a version until there is a verdict, then keep it or roll it back."""
+        while (verdict := await self._verdict(watched)) is None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_INTERVAL_S):
+                    await self._woken.wait()
+            self._woken.clear()
+        self._watching = None
+        before, self._previous = self._previous, None
+        if not verdict.reason:
+            watched.proved = True
+            if before is not None:
+                self._client.retire(before.version)
+            await self._proved(watched.accepted)
+            return
+        if before is not None and not before.proved:
+            before = self._in_use(before.accepted, before.version, {})
+            self._start_watching(before)
+        self._current = before
+        self._apply()
+        self._client.retire(watched.version)
+        await self._rolled_back(watched.accepted, verdict)
+
+    async def _verdict(self, watched: _InUse) -> HealthVerdict | None:
+        health = watched.health
+        counted = watched.version.client.statistics()
+        if counted.workers_lost > watched.workers_lost:
+            health.add_worker_loss(counted.last_loss)
+        slow = health.slow()
+        if slow is not None:
+            kind, taken_ns = slow
+            before_ns = await self._measure_previous(kind)
+            if before_ns is not None:
+                health.update_usual(kind, before_ns)
+            if health.slow() is not None:
+                took = f"an inference takes {taken_ns / 1e6:.1f} ms"
+                usual = f", up from {before_ns / 1e6:.1f} ms" if before_ns is not None else ""
+                return HealthVerdict("slow", took + usual)
+        return health.verdict(time.monotonic_ns())
+
+    async def _measure_previous(self, kind: Kind) -> int | None:
+        """Measure the previous version now. Return its fastest inference, or None if it cannot be measured."""
+        before = self._previous
+        if before is None or kind is Kind.EDGETPU:
+            return None
+        version = before.version
+        try:
+            return min(await inference_ns(version.client, version.info, INFERENCES))
+        except InferenceError:
+            return None

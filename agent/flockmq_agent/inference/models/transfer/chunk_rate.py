@@ -1,0 +1,68 @@
+"""Limits how fast a file's chunks are requested, with a token bucket.
+
+An empty bucket gives nothing until it has tokens for BURST_CHUNKS, so a limited fetch sends few queries for several
+chunks each. The bucket is small, so a busy device that is late to ask does not catch up. A device that is much too late
+makes no requests for a multiple of the delay after the next burst. `now_ns` is an argument; there is no clock.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.inference.models.limits import (
+    BURST_CHUNKS,
+    LATE_NS,
+    PACE_BYTES_PER_S,
+    PACE_CHUNKS_MAX,
+    PACE_S_MAX,
+    REST_FACTOR,
+    REST_MAX_NS,
+)
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.models.content import Content
+
+__all__ = ["ChunkRateLimit"]
+
+_S: Final = 1_000_000_000
+
+
+class ChunkRateLimit:
+    """The rate limit of one fetch, counted in nanoseconds of filling."""
+
+    __slots__ = ("_chunk_ns", "_empty_ns", "_rest_ns", "next_ns")
+
+    def __init__(self, content: Content, now_ns: int) -> None:
+        bytes_per_s = max(PACE_BYTES_PER_S, content.size_bytes // PACE_S_MAX)
+        self._chunk_ns = content.chunk_bytes * _S // bytes_per_s
+        self._empty_ns = now_ns - BURST_CHUNKS * self._chunk_ns
+        """Time when the bucket was empty. It has been filling since."""
+        self._rest_ns = 0
+        """How long it does not fill after the next request."""
+        self.next_ns = now_ns
+        """Time when chunks may be requested again."""
+
+    def chunks(self, now_ns: int) -> int:
+        """Return how many chunks may be requested now."""
+        if now_ns < self.next_ns:
+            return 0
+        self._empty_ns = max(self._empty_ns, now_ns - PACE_CHUNKS_MAX * self._chunk_ns)
+        return (now_ns - self._empty_ns) // self._chunk_ns
+
+    def end_wait(self, now_ns: int) -> None:
+        """Note that a wait has ended. If it ended late, the device or its machine is busy.
+
+        The next burst is still allowed, since a device that is always late would otherwise never finish. A pause
+        follows.
+        """
+        late_ns = now_ns - self.next_ns
+        if late_ns >= LATE_NS:
+            self._rest_ns = min(late_ns * REST_FACTOR, REST_MAX_NS)
+
+    def spend(self, chunks: int, now_ns: int) -> None:
+        """Count requested chunks."""
+        if chunks:
+            self._empty_ns += chunks * self._chunk_ns + self._rest_ns
+            self._rest_ns = 0
+        if now_ns - self._empty_ns < self._chunk_ns:
+            self.next_ns = self._empty_ns + BURST_CHUNKS * self._chunk_ns

@@ -1,0 +1,159 @@
+"""Rates one neighbour as a source of chunks: what it has, how fast it is, and whether to use it.
+
+The window follows the time that chunks take. Repeated time-outs lead to a pause, because they may pass. Wrong bytes
+cannot be a transmission error, since every hop checks its frames, so the neighbour is avoided for ten minutes. `now_ns`
+is an argument; there is no clock.
+"""
+
+from __future__ import annotations
+
+from flockmq_agent.inference.models.limits import (
+    ASK_CHUNKS_MAX,
+    AVOID_MAX_NS,
+    AVOID_NS,
+    DECLINED_MAX,
+    PATIENCE_FACTOR,
+    PATIENCE_FIRST_NS,
+    PATIENCE_MAX_NS,
+    PATIENCE_MIN_NS,
+    PAUSE_MAX_NS,
+    PAUSE_NS,
+    QUEUE_NS,
+    REASK_FIRST_NS,
+    REASK_NS,
+    SEED_FACTOR,
+    SERVICE_MIN_NS,
+    STRIKES_MAX,
+)
+
+__all__ = ["ChunkSource"]
+
+_WEIGHT = 4
+"""Weight of past values in the smoothed times."""
+
+
+class ChunkSource:
+    """A neighbour with a link."""
+
+    __slots__ = (
+        "_asked_ns",
+        "_asked_times",
+        "_avoided_times",
+        "_declined",
+        "_latency_ns",
+        "_service_ns",
+        "_strikes",
+        "avoided_until_ns",
+        "awaiting_reply",
+        "have",
+        "have_sent",
+        "have_sent_ns",
+        "in_transit",
+        "known",
+        "paused_until_ns",
+        "window",
+    )
+
+    def __init__(self, now_ns: int) -> None:
+        self.have = 0
+        """The chunks that it claims to have, as a bitmap."""
+        self.known = False
+        """Whether it knows this file."""
+        self.have_sent = 0
+        """The chunks of this device that were announced to it."""
+        self.have_sent_ns = 0
+        self.in_transit: dict[int, tuple[int, int]] = {}
+        """For each requested chunk: when it was requested, and how many were then in transit."""
+        self.window = 1
+        self.awaiting_reply = False
+        """Whether a query is open."""
+        self._asked_ns = now_ns
+        self.paused_until_ns = now_ns
+        self.avoided_until_ns = now_ns
+        self._service_ns = SERVICE_MIN_NS
+        self._latency_ns: int | None = None
+        self._strikes = self._declined = self._avoided_times = self._asked_times = 0
+
+    def usable(self, now_ns: int) -> bool:
+        """Return whether it is not avoided."""
+        return now_ns >= self.avoided_until_ns
+
+    def cost_ns(self, everything: int, now_ns: int) -> int:
+        """Estimate the time for the next chunk. It is higher for a complete neighbour, to keep its uploads low."""
+        cost_ns = (len(self.in_transit) + 1) * max(self._service_ns, SERVICE_MIN_NS)
+        if self.in_transit:
+            oldest_ns = next(iter(self.in_transit.values()))[0]
+            cost_ns = max(cost_ns, now_ns - oldest_ns)
+        return cost_ns * SEED_FACTOR if self.have == everything else cost_ns
+
+    def on_query(self, now_ns: int) -> None:
+        """Record a query. A neighbour that does not know the file may learn of it, so it is queried again soon."""
+        self.awaiting_reply = True
+        self._asked_ns = now_ns
+        self._asked_times += 1
+
+    @property
+    def due_ns(self) -> int:
+        """When to query its chunks, if nothing is requested before."""
+        if not self._asked_times:
+            return self._asked_ns
+        if self.known:
+            return self._asked_ns + REASK_NS
+        return self._asked_ns + min(REASK_FIRST_NS << min(self._asked_times - 1, 16), REASK_NS)
+
+    @property
+    def patience_ns(self) -> int:
+        """How long to wait for a chunk."""
+        if self._latency_ns is None:
+            return PATIENCE_FIRST_NS
+        usual_ns = PATIENCE_FACTOR * self._latency_ns
+        return min(max(usual_ns, PATIENCE_MIN_NS), PATIENCE_MAX_NS)
+
+    @property
+    def late_ns(self) -> int | None:
+        """When the oldest chunk in transit is overdue."""
+        if not self.in_transit:
+            return None
+        return next(iter(self.in_transit.values()))[0] + self.patience_ns
+
+    def on_chunk(self, index: int, now_ns: int) -> None:
+        """Record a correct chunk."""
+        self._strikes = self._declined = 0
+        asked = self.in_transit.pop(index, None)
+        if asked is None:
+            return
+        asked_ns, company = asked
+        latency_ns = now_ns - asked_ns
+        past_ns = latency_ns if self._latency_ns is None else self._latency_ns
+        self._latency_ns = past_ns + (latency_ns - past_ns) // _WEIGHT
+        self._service_ns += (latency_ns // company - self._service_ns) // _WEIGHT
+        if latency_ns <= QUEUE_NS:
+            self.window = min(self.window + 1, ASK_CHUNKS_MAX)
+        elif latency_ns > 2 * QUEUE_NS:
+            self.window = max(1, self.window - 1)
+
+    def on_declined(self, now_ns: int, *, claims: bool) -> None:
+        """Record a reply without any requested chunk. `claims`: its bitmap contains one of them."""
+        pause_ns = PAUSE_NS << min(self._declined, 16)
+        self.paused_until_ns = now_ns + min(pause_ns, PAUSE_MAX_NS)
+        self._declined += 1
+        if claims and self._declined >= DECLINED_MAX:
+            self._avoid(now_ns)
+
+    def add_strike(self, now_ns: int) -> None:
+        """Record a time-out or a malformed message."""
+        self._strikes += 1
+        self.window = 1
+        self._service_ns = max(self._service_ns, PATIENCE_MIN_NS)  # prefer others from now on
+        if self._strikes >= STRIKES_MAX:
+            self._avoid(now_ns)
+
+    def on_wrong_bytes(self, now_ns: int) -> None:
+        """Avoid it, because it sent wrong bytes."""
+        self.avoided_until_ns = now_ns + AVOID_MAX_NS
+
+    def _avoid(self, now_ns: int) -> None:
+        avoid_ns = AVOID_NS << min(self._avoided_times, 16)
+        self.avoided_until_ns = now_ns + min(avoid_ns, AVOID_MAX_NS)
+        self._avoided_times += 1
+        self._strikes = self._declined = 0

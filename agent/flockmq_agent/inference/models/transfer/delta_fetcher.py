@@ -1,0 +1,122 @@
+"""Fetches a file by a delta if possible, otherwise in full.
+
+The smallest delta whose base is in the store is tried first. After any failure (no device has the delta, its base is
+damaged, or the result is wrong) the full file is fetched. The results of deltas are counted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from typing import TYPE_CHECKING, Final
+
+from flockmq_agent.core.reports.fields import DeltaCounters
+from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.errors import DeltaRefused, TransferError
+from flockmq_agent.inference.models.limits import STALE_S
+from flockmq_agent.inference.models.transfer.delta import apply_delta
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.completion import run_to_completion, run_while_progressing
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.manifest import Delta
+    from flockmq_agent.inference.models.transfer.content_store import ContentStore
+    from flockmq_agent.inference.models.transfer.transfers import Transfers
+
+__all__ = ["DeltaFetcher"]
+
+logger = get_logger(__name__)
+
+NO_BASE: Final = "no base"
+"""Counted when there was a delta but none of the bases is here."""
+
+
+class DeltaFetcher:
+    """Fetches files into a device's store.
+
+    Args:
+        transfers: Fetches from neighbours.
+        store: The device's store.
+    """
+
+    def __init__(self, transfers: Transfers, store: ContentStore) -> None:
+        self._transfers = transfers
+        self._store = store
+        self._applied = self._saved_bytes = 0
+        self._failed: Counter[str] = Counter()
+        self._last_failure = ""
+
+    async def fetch(self, content: Content, deltas: Iterable[Delta] = ()) -> None:
+        """Fetch a file into the store. Return at once if it is there.
+
+        Args:
+            content: The file.
+            deltas: The deltas in its manifest. Those for other files are ignored.
+
+        Raises:
+            TransferError: As `Transfers.fetch`.
+        """
+        if not self._store.holds(content.sha256):
+            worth = [
+                delta
+                for delta in deltas
+                if delta.target == content.sha256 and delta.content.size_bytes < content.size_bytes
+            ]
+            usable = [delta for delta in worth if self._store.holds(delta.base)]
+            if worth and not usable:
+                self._failed[NO_BASE] += 1
+            for delta in sorted(usable, key=lambda delta: delta.content.size_bytes):
+                if await self._by_delta(content, delta):
+                    break
+        await self._transfers.fetch(content)
+
+    def chunks_there(self, *contents: Content) -> int:
+        """Return how many chunks of files in progress are here."""
+        progress = self._transfers.progress()
+        return sum(
+            progress[each.sha256].chunks_there for each in contents if each.sha256 in progress
+        )
+
+    def report(self) -> DeltaCounters:
+        """Describe the results of deltas so far."""
+        return DeltaCounters(
+            applied=self._applied,
+            saved_bytes=self._saved_bytes,
+            failed=dict(self._failed),
+            last_failure=self._last_failure,
+        )
+
+    async def _by_delta(self, content: Content, delta: Delta) -> bool:
+        """Try one delta. Return whether the file is now in the store."""
+        try:
+            await self._fetch_delta(delta.content)
+            await run_to_completion(asyncio.to_thread(self._apply, content, delta))
+        except TransferError as error:
+            self._failed[error.reason] += 1
+            self._last_failure = f"{content.sha256[:12]} from {delta.base[:12]}: {error}"
+            logger.warning("a delta failed, so the full file is fetched: %s", self._last_failure)
+            return False
+        self._applied += 1
+        self._saved_bytes += content.size_bytes - delta.content.size_bytes
+        return True
+
+    def _apply(self, content: Content, delta: Delta) -> None:
+        """Make a file from its base. Blocks; call it in a thread."""
+        store = self._store
+        data = apply_delta(store.read(delta.content.sha256), store.read(delta.base))
+        if len(data) != content.size_bytes or sha256_of(data) != content.sha256:
+            raise DeltaRefused(
+                f"the result has {len(data)} bytes and digest {sha256_of(data)[:12]}"
+            )
+        store.add(data, content.chunk_bytes)
+
+    async def _fetch_delta(self, content: Content) -> None:
+        """Fetch a delta, and give up when chunks stop arriving."""
+        fetch = self._transfers.fetch(content)
+        try:
+            await run_while_progressing(fetch, lambda: self.chunks_there(content), STALE_S)
+        except TimeoutError:
+            raise DeltaRefused(f"no chunk of the delta arrived for {STALE_S:g} s") from None

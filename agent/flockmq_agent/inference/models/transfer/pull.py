@@ -1,0 +1,342 @@
+"""Fetches one file from neighbours: decides which chunk to request from which neighbour. Sans-I/O.
+
+Neighbours send each other which chunks they have, in every query, reply and chunk, or in a note if there is nothing
+else to send. A device has requests open with several neighbours at once. The window of each follows the time that its
+chunks take. It requests the rarest chunks first, in an order of its own, so devices fetch different chunks from the
+first source and the rest from each other. A chunk that several neighbours have is requested from the one that will
+finish first. A neighbour with the complete file is asked mainly for the chunks that only it has. So a chain works as a
+pipeline, and a publisher in a full mesh uploads little more than one copy. The rate is limited, because models are not
+urgent.
+
+A chunk is used if its digest is right. `chunk_source.py` handles wrong bytes, silence, slowness and false claims. An
+unrequested chunk is accepted if it is missing and right: it may have been in transit when this device restarted.
+Without a usable neighbour, the fetch waits for one.
+
+Sources: rarest first, BitTorrent (Cohen, 2003); delay as the sign of a queue, LEDBAT.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from itertools import chain, islice
+from random import Random
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_agent.inference.models.limits import (
+    IN_TRANSIT_MAX,
+    MASKED_NS,
+    NOTE_NS,
+    REASK_NS,
+    SEED_WINDOW,
+    SOURCES_MAX,
+)
+from flockmq_agent.inference.models.transfer.chunk_rate import ChunkRateLimit
+from flockmq_agent.inference.models.transfer.chunk_source import ChunkSource
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from flockmq_agent.inference.models.content import Content
+
+__all__ = ["ChunkRequest", "PullStatistics", "Puller"]
+
+
+class ChunkRequest(NamedTuple):
+    """A query for a neighbour."""
+
+    peer: str
+    want: tuple[int, ...]
+    """Requested chunks; empty to ask only which chunks it has."""
+
+
+class PullStatistics(NamedTuple):
+    """Counts since the fetch started in this process."""
+
+    fetched: int
+    """Chunks that arrived, were right and were missing."""
+    twice: int
+    """Chunks that arrived but were already here."""
+    wrong: int
+    """Chunks with wrong bytes."""
+    late: int
+    """Chunks that timed out."""
+    avoided: tuple[str, ...]
+    """Neighbours that are avoided."""
+
+
+class Puller:
+    """Fetches one file.
+
+    Args:
+        content: The file.
+        have: The chunks already here, as a bitmap.
+        device: This device's id, which determines the order among equally rare chunks.
+        now_ns: Monotonic time.
+    """
+
+    def __init__(self, content: Content, have: int, device: str, now_ns: int) -> None:
+        self.content = content
+        self.have = have
+        self.waits = False
+        """Whether to ask only which chunks neighbours have, and request none."""
+        self._everything = (1 << content.count) - 1
+        self._digests = content.digests()
+        self._order = list(range(content.count))
+        Random(f"{device} {content.sha256}").shuffle(self._order)  # noqa: S311 - an order, nothing secret
+        self._sources: dict[str, ChunkSource] = {}
+        self._rate_limit = ChunkRateLimit(content, now_ns)
+        self._left_alone: dict[str, int] = {}
+        """Avoided devices that are no longer queried, and until when they are avoided."""
+        self._masked = self._paced = False
+        """Why available chunks were not requested the last time."""
+        self._fetched = self._twice = self._wrong = self._late = 0
+
+    @property
+    def whole(self) -> bool:
+        """Whether all chunks are here."""
+        return self.have == self._everything
+
+    @property
+    def sources(self) -> list[str]:
+        """The devices that are queried."""
+        return list(self._sources)
+
+    @property
+    def peers(self) -> list[str]:
+        """The neighbours that have any chunk."""
+        return [peer for peer, source in self._sources.items() if source.have]
+
+    def has_source(self, now_ns: int) -> bool:
+        """Return whether a usable neighbour has a missing chunk."""
+        return any(s.have & ~self.have and s.usable(now_ns) for s in self._sources.values())
+
+    def statistics(self, now_ns: int) -> PullStatistics:
+        """Return the counts so far."""
+        avoided = tuple(p for p, source in self._sources.items() if not source.usable(now_ns))
+        return PullStatistics(self._fetched, self._twice, self._wrong, self._late, avoided)
+
+    # Events.
+
+    def link_up(self, peer: str, now_ns: int) -> None:
+        """Add a neighbour, or a distant device that is to be queried like one."""
+        if peer not in self._sources and len(self._sources) < SOURCES_MAX:
+            source = self._sources[peer] = ChunkSource(now_ns)
+            source.avoided_until_ns = self._left_alone.pop(peer, now_ns)
+
+    def link_down(self, peer: str, now_ns: int) -> None:
+        """Remove a neighbour or a distant device. Its open requests go to others."""
+        source = self._sources.pop(peer, None)
+        if source is None or source.usable(now_ns):
+            return
+        avoided = {name: until for name, until in self._left_alone.items() if until > now_ns}
+        if len(avoided) < SOURCES_MAX:
+            avoided[peer] = source.avoided_until_ns  # a new link does not reset this
+        self._left_alone = avoided
+
+    def on_have(self, peer: str, have: int | None) -> None:
+        """Record which chunks a neighbour has; None if it does not know the file."""
+        source = self._sources.get(peer)
+        if source is not None:
+            source.known = have is not None
+            source.have = (have or 0) & self._everything
+
+    def on_reply(
+        self, peer: str, want: tuple[int, ...], coming: Collection[int], now_ns: int
+    ) -> None:
+        """Handle a reply: these chunks will follow. Call `on_have` before."""
+        source = self._sources.get(peer)
+        if source is None:
+            return
+        source.awaiting_reply = False
+        declined = [index for index in want if index not in coming and index in source.in_transit]
+        for index in declined:
+            del source.in_transit[index]
+        if declined and len(declined) == len(want):
+            claims = any(source.have >> index & 1 for index in declined)
+            source.on_declined(now_ns, claims=claims)
+
+    def on_no_reply(self, peer: str, want: tuple[int, ...], now_ns: int) -> None:
+        """Handle a query without a valid reply."""
+        source = self._sources.get(peer)
+        if source is None:
+            return
+        source.awaiting_reply = False
+        for index in want:
+            source.in_transit.pop(index, None)
+        source.add_strike(now_ns)
+        self._release_if_avoided(source, now_ns)
+
+    def on_invalid(self, peer: str, now_ns: int) -> None:
+        """Handle a malformed chunk message."""
+        source = self._sources.get(peer)
+        if source is not None:
+            source.add_strike(now_ns)
+            self._release_if_avoided(source, now_ns)
+
+    def on_chunk(self, peer: str, index: int, data: bytes, now_ns: int) -> bool:
+        """Handle a chunk from a neighbour. Return True if it is right and was missing, so write it."""
+        source = self._sources.get(peer)
+        if source is None or not source.usable(now_ns):
+            return False
+        if self.have >> index & 1:
+            self._twice += 1
+            source.in_transit.pop(index, None)
+            return False
+        if not self.add_chunk(index, data):
+            source.on_wrong_bytes(now_ns)
+            self._release_if_avoided(source, now_ns)
+            return False
+        source.on_chunk(index, now_ns)
+        return True
+
+    def is_awaiting(self, peer: str, index: int) -> bool:
+        """Return whether a chunk was requested from a neighbour and has not arrived."""
+        source = self._sources.get(peer)
+        return source is not None and index in source.in_transit
+
+    def add_chunk(self, index: int, data: bytes) -> bool:
+        """Check a chunk from any source. Return True if it is right and was missing, so write it."""
+        if self.have >> index & 1:
+            self._twice += 1
+            return False
+        if hashlib.sha256(data).digest() != self._digests[index]:
+            self._wrong += 1
+            return False
+        self._fetched += 1
+        self.have |= 1 << index
+        return True
+
+    def on_chunk_lost(self, index: int) -> None:
+        """Mark a chunk as missing: it could not be written, or is damaged."""
+        self.have &= ~(1 << index)
+
+    def on_have_sent(self, peer: str, now_ns: int) -> None:
+        """Record that this device's chunks were announced to a neighbour."""
+        source = self._sources.get(peer)
+        if source is not None:
+            source.have_sent, source.have_sent_ns = self.have, now_ns
+
+    # Actions.
+
+    def next_ns(self, now_ns: int) -> int:
+        """Return when to call `queries` and `peers_to_notify` again, if nothing happens before."""
+        due_ns = now_ns + REASK_NS
+        if self._masked:
+            due_ns = now_ns + MASKED_NS
+        if self._paced:
+            due_ns = min(due_ns, self._rate_limit.next_ns)
+        for source in self._sources.values():
+            if self._needs_note(source):
+                due_ns = min(due_ns, max(now_ns, source.have_sent_ns + NOTE_NS))
+            if self.whole:
+                continue
+            if (late_ns := source.late_ns) is not None:
+                due_ns = min(due_ns, late_ns)
+            if not source.awaiting_reply:
+                rests_until_ns = max(source.paused_until_ns, source.avoided_until_ns)
+                resumes = source.have & ~self.have and rests_until_ns > now_ns
+                again_ns = rests_until_ns if resumes else max(source.due_ns, rests_until_ns)
+                due_ns = min(due_ns, again_ns)
+        return due_ns
+
+    def queries(self, now_ns: int) -> list[ChunkRequest]:
+        """Return the queries to send now. Each one also announces this device's chunks."""
+        self._masked = False
+        if self.whole:
+            return []
+        if self._paced and now_ns >= self._rate_limit.next_ns:
+            self._rate_limit.end_wait(now_ns)
+        self._expire(now_ns)
+        ready = [
+            (source.cost_ns(self._everything, now_ns), source.due_ns, peer)
+            for peer, source in self._sources.items()
+            if source.usable(now_ns)
+            and not source.awaiting_reply
+            and now_ns >= source.paused_until_ns
+        ]
+        requests = []
+        for _, _, peer in sorted(ready):  # among equals, the one queried longest ago
+            source = self._sources[peer]
+            want = self._wanted(source, now_ns)
+            if want or now_ns >= source.due_ns:
+                source.on_query(now_ns)
+                self._rate_limit.spend(len(want), now_ns)
+                company = len(source.in_transit) + len(want)
+                source.in_transit.update(dict.fromkeys(want, (now_ns, company)))
+                self.on_have_sent(peer, now_ns)
+                requests.append(ChunkRequest(peer, want))
+        self._paced = not self._rate_limit.chunks(now_ns)
+        return requests
+
+    def peers_to_notify(self, now_ns: int) -> list[str]:
+        """Return the neighbours to notify now of this device's chunks. When all are here, notify at once."""
+        peers = [
+            peer
+            for peer, source in self._sources.items()
+            if self._needs_note(source) and (self.whole or now_ns >= source.have_sent_ns + NOTE_NS)
+        ]
+        for peer in peers:
+            self.on_have_sent(peer, now_ns)
+        return peers
+
+    # Internal.
+
+    def _needs_note(self, source: ChunkSource) -> bool:
+        return source.known and bool(self.have & ~source.have_sent & ~source.have)
+
+    def _wanted(self, source: ChunkSource, now_ns: int) -> tuple[int, ...]:
+        """Return the chunks to request from a neighbour, if its window has room for at least half a window."""
+        window = source.window
+        if source.have == self._everything and self._has_company(source):
+            window = min(window, SEED_WINDOW)
+        room = window - len(source.in_transit)
+        allowed = self._rate_limit.chunks(now_ns)
+        if self.waits or not allowed or room < max(1, window // 2):
+            return ()
+        taken = [index for each in self._sources.values() for index in each.in_transit]
+        room = min(room, IN_TRANSIT_MAX - len(taken), allowed)
+        open_ = source.have & ~self.have
+        for index in taken:
+            open_ &= ~(1 << index)
+        if not open_ or room <= 0:
+            return ()
+        elsewhere, own_ns = 0, source.cost_ns(self._everything, now_ns)
+        held_once = held_more = 0
+        for each in self._sources.values():
+            if not each.usable(now_ns):
+                continue
+            held_more |= held_once & each.have
+            held_once |= each.have
+            if each is not source and each.cost_ns(self._everything, now_ns) < own_ns:
+                elsewhere |= each.have
+        self._masked |= bool(open_ & elsewhere)
+        open_ &= ~elsewhere
+        rare, rest = open_ & ~held_more, open_ & held_more
+        wanted = chain(
+            (index for index in self._order if rare >> index & 1),
+            (index for index in self._order if rest >> index & 1),
+        )
+        return tuple(islice(wanted, room))
+
+    def _has_company(self, source: ChunkSource) -> bool:
+        """Return whether another neighbour knows this file, so that both may request the same chunk."""
+        return any(each.known and each is not source for each in self._sources.values())
+
+    def _expire(self, now_ns: int) -> None:
+        """Give up overdue chunks, so that others are asked. One silence counts once, whatever its chunks."""
+        for source in self._sources.values():
+            late_ns = source.late_ns
+            if late_ns is None or now_ns < late_ns:
+                continue
+            patience_ns = source.patience_ns
+            late = [i for i, asked in source.in_transit.items() if now_ns >= asked[0] + patience_ns]
+            for index in late:
+                del source.in_transit[index]
+            self._late += len(late)
+            source.add_strike(now_ns)
+            self._release_if_avoided(source, now_ns)
+
+    @staticmethod
+    def _release_if_avoided(source: ChunkSource, now_ns: int) -> None:
+        if not source.usable(now_ns):
+            source.in_transit.clear()

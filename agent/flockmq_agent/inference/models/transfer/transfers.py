@@ -1,0 +1,411 @@
+"""Fetches model files from neighbours and serves them, by connecting `Puller` and the store to the mesh.
+
+Queries are calls. Chunks have the lowest priority, so urgent messages overtake them on every link. A turn serves only a
+few chunks; slow work, such as digesting or syncing whole files, runs in threads. A file in progress is served, too.
+
+`pull.py` decides which neighbour to ask. While no device has the file, a fetch waits. If it fails, the chunks already
+fetched are kept.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import cache
+from itertools import takewhile
+from random import Random
+from typing import TYPE_CHECKING, Final, NamedTuple
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from flockmq_agent.inference.models.errors import DiskFailed, TransferError
+from flockmq_agent.inference.models.limits import (
+    ASK_DEADLINE_MS,
+    CHUNK_DEADLINE_MS,
+    CHUNKS_SYNC,
+    DISTANT_MAX,
+    FAR_MAX,
+    FAR_NS,
+    PATIENCE_MAX_NS,
+    PULLS_MAX,
+    SERVE_CHUNKS,
+    UPLOADS_MAX,
+)
+from flockmq_agent.inference.models.transfer.chunks import (
+    SERVICE,
+    ChunkInvalid,
+    ChunkQuery,
+    ChunkReply,
+    decode_bitmap,
+    decode_chunk,
+    decode_query,
+    decode_reply,
+    encode_bitmap,
+    encode_chunk,
+    transfer_id,
+)
+from flockmq_agent.inference.models.transfer.pull import Puller
+from flockmq_broker.base.errors import CallFailed, CallTimeout, Refused, Unreachable
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.completion import run_to_completion
+from flockmq_broker.topics.contract import parse
+from flockmq_broker.topics.topic_names import chunk_topic
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterable
+
+    from flockmq_agent.inference.models.content import Content
+    from flockmq_agent.inference.models.transfer.chunks import Chunk
+    from flockmq_agent.inference.models.transfer.content_store import ContentStore
+    from flockmq_agent.inference.models.transfer.partial_file import PartialFile
+    from flockmq_agent.inference.models.transfer.pull import ChunkRequest, PullStatistics
+    from flockmq_broker.node.node import Delivered, Node
+    from flockmq_broker.services.rpc.calls import Calls, Request
+
+__all__ = ["FetchProgress", "Transfers"]
+
+logger = get_logger(__name__)
+
+_S: Final = 1_000_000_000
+
+
+def _no_holders(sha256: str) -> Iterable[str]:
+    del sha256
+    return ()
+
+
+class FetchProgress(NamedTuple):
+    """The progress of a fetch."""
+
+    chunks_there: int
+    chunks: int
+    peers: tuple[str, ...]
+    """Neighbours that have any of its chunks."""
+    counted: PullStatistics
+
+
+class _Pull:
+    """A file in progress."""
+
+    def __init__(self, puller: Puller, partial: PartialFile) -> None:
+        self.puller = puller
+        self.partial = partial
+        self.whole: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.timer: asyncio.Handle | None = None
+        self.unsynced = 0
+        self.source_seen_ns = time.monotonic_ns()
+        """Time when a neighbour last had a missing chunk, or distant devices were added."""
+        self.distant: list[str] = []
+        """Distant devices that are queried, the latest last."""
+
+    def fail(self, error: TransferError) -> None:
+        if not self.whole.done():
+            self.whole.set_exception(error)
+
+
+class Transfers:
+    """Fetches and serves the files of one device.
+
+    Args:
+        node: The device's node.
+        calls: Its calls.
+        store: Its store.
+        site: The site in the topics.
+        holders: Returns the devices that claim to have a file, by digest. They are asked if no neighbour has it.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        calls: Calls,
+        store: ContentStore,
+        site: str,
+        holders: Callable[[str], Iterable[str]] = _no_holders,
+    ) -> None:
+        self._node = node
+        self._calls = calls
+        self._store = store
+        self._site = site
+        self._holders = holders
+        self._prefix = f"flock/v1/{site}/chunk/{node.device}/"
+        self._pulls: dict[str, _Pull] = {}
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """One for each file with waiting callers, so that it is fetched once."""
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.uploader = node.device
+        """The device in whose name an operator may upload chunks, besides this one: `rollout/upload_receiver.py`."""
+        self.uploaded: dict[str, int] = {}
+        """Bytes sent to other devices, by file."""
+        self._random = Random(node.device)  # noqa: S311 - selects devices to ask, not security
+        self._listen = cache(lambda: node.subscribe(self._on_messages))
+        """Called before each fetch. Until the first one, no message concerns it."""
+        node.watch_links(self._on_link)
+        calls.serve(SERVICE, self._serve)
+
+    async def fetch(self, content: Content) -> None:
+        """Fetch a file into the store. Return at once if it is there.
+
+        Raises:
+            TransferError: It is too large, there is no room, the disk failed, or its digests contradict each other.
+        """
+        name = content.sha256
+        lock = self._locks.setdefault(name, asyncio.Lock())
+        async with lock:
+            if not self._store.holds(name):
+                self._store.check(content)
+                await self._pull(content)
+
+    def progress(self) -> dict[str, FetchProgress]:
+        """Return the progress of each fetch, by digest."""
+        now_ns = time.monotonic_ns()
+        return {
+            name: FetchProgress(
+                pull.puller.have.bit_count(),
+                pull.puller.content.count,
+                tuple(pull.puller.peers),
+                pull.puller.statistics(now_ns),
+            )
+            for name, pull in self._pulls.items()
+        }
+
+    async def close(self) -> None:
+        """Cancel all tasks. Cancel callers of `fetch` before."""
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    # Fetching.
+
+    async def _pull(self, content: Content) -> None:
+        store = self._store
+        partial = await run_to_completion(asyncio.to_thread(store.open, content), store.release)
+        now_ns = time.monotonic_ns()
+        puller = Puller(content, partial.have, self._node.device, now_ns)
+        self._listen()
+        pull = self._pulls[content.sha256] = _Pull(puller, partial)
+        for peer in self._node.links.reachable():
+            puller.link_up(peer, now_ns)
+        try:
+            self._step(pull)
+            await pull.whole
+            await run_to_completion(asyncio.to_thread(self._store.finish, partial))
+        finally:
+            if pull.timer is not None:
+                pull.timer.cancel()
+            del self._pulls[content.sha256]
+            self._store.release(partial)
+            for other in self._pulls.values():
+                self._schedule(other)  # it may have waited for this one
+
+    def _step(self, pull: _Pull) -> None:
+        """Send what the fetch needs now, and schedule the next step."""
+        if pull.whole.done():
+            return
+        puller = pull.puller
+        if self._store.holds(puller.content.sha256):  # it was copied from a folder meanwhile
+            pull.whole.set_result(None)
+            return
+        now_ns = time.monotonic_ns()
+        self._add_distant_sources(pull, now_ns)
+        puller.waits = self._is_behind(pull, now_ns)
+        for request in puller.queries(now_ns):
+            self._spawn(self._query(pull, request))
+        for peer in puller.peers_to_notify(now_ns):
+            self._send_chunk(peer, puller.content, 0, puller.have, b"")
+        if puller.whole:
+            pull.whole.set_result(None)
+            return
+        if pull.timer is not None:
+            pull.timer.cancel()
+        delay_s = max(0, puller.next_ns(now_ns) - now_ns) / _S
+        pull.timer = asyncio.get_running_loop().call_later(delay_s, self._step, pull)
+
+    def _is_behind(self, pull: _Pull, now_ns: int) -> bool:
+        """Return whether PULLS_MAX earlier fetches have a source. Those without one hold up nobody."""
+        if len(self._pulls) <= PULLS_MAX:
+            return False
+        earlier = takewhile(lambda each: each is not pull, self._pulls.values())
+        return sum(each.puller.has_source(now_ns) for each in earlier) >= PULLS_MAX
+
+    def _add_distant_sources(self, pull: _Pull, now_ns: int) -> None:
+        """Add a few distant devices as sources when no neighbour has had a missing chunk for long."""
+        # A neighbour that has started may itself wait for a slow link. Do not add traffic to that
+        # link too soon.
+        patience_ns = PATIENCE_MAX_NS if pull.puller.have else FAR_NS
+        if pull.puller.has_source(now_ns):
+            pull.source_seen_ns = now_ns
+        elif now_ns - pull.source_seen_ns >= patience_ns:
+            pull.source_seen_ns = now_ns
+            known = {self._node.device, *pull.puller.sources}
+            holders = sorted(set(self._holders(pull.puller.content.sha256)) - known)
+            added = self._random.sample(holders, min(FAR_MAX, len(holders)))
+            pull.distant += added
+            linked = set(self._node.links.reachable())
+            for device in pull.distant[:-DISTANT_MAX]:
+                if device not in linked:
+                    pull.puller.link_down(device, now_ns)
+            del pull.distant[:-DISTANT_MAX]
+            for device in added:
+                pull.puller.link_up(device, now_ns)
+
+    async def _query(self, pull: _Pull, request: ChunkRequest) -> None:
+        puller, content = pull.puller, pull.puller.content
+        have = encode_bitmap(puller.have, content.count)
+        query = ChunkQuery(content.sha256, content.chunk_bytes, have, request.want)
+        coming: tuple[int, ...] | None = None
+        try:
+            payload = msgspec.json.encode(query)
+            data = await self._calls.call(
+                request.peer, SERVICE, payload, deadline_ms=ASK_DEADLINE_MS
+            )
+            reply = decode_reply(data)
+            bits = None if reply.have is None else decode_bitmap(reply.have, content.count)
+            puller.on_have(request.peer, bits)
+            coming = reply.coming
+        except Refused:
+            coming = ()  # a local limit, which will pass
+        except CallFailed as error:
+            if error.kind == "no-service":
+                puller.on_have(request.peer, None)
+                coming = ()
+        except (CallTimeout, Unreachable, ChunkInvalid):
+            pass
+        now_ns = time.monotonic_ns()
+        if coming is None:
+            puller.on_no_reply(request.peer, request.want, now_ns)
+        else:
+            puller.on_reply(request.peer, request.want, coming, now_ns)
+        self._step(pull)
+
+    def _on_messages(self, batch: list[Delivered]) -> None:
+        for message in batch:
+            if not message.topic.startswith(self._prefix) or message.rebuild:
+                continue
+            names = parse(message.topic)
+            if not names or names["from"] != message.origin:
+                continue
+            for pull in list(self._pulls.values()):
+                if transfer_id(pull.puller.content.sha256) == names["id"]:
+                    self._on_chunk(pull, message.origin, message.payload)
+
+    def _on_chunk(self, pull: _Pull, peer: str, payload: bytes) -> None:
+        puller = pull.puller
+        now_ns = time.monotonic_ns()
+        try:
+            chunk = decode_chunk(payload, puller.content.count)
+        except ChunkInvalid as error:
+            logger.warning("%s: malformed chunk from %s: %s", self._node.device, peer, error)
+            puller.on_invalid(peer, now_ns)
+            return
+        puller.on_have(peer, chunk.have)
+        if chunk.data and self._accept_chunk(puller, peer, chunk, now_ns):
+            try:
+                pull.partial.write(chunk.index, chunk.data)
+            except DiskFailed as error:
+                puller.on_chunk_lost(chunk.index)
+                pull.fail(error)
+                return
+            pull.unsynced += 1
+            if pull.unsynced >= CHUNKS_SYNC:
+                pull.unsynced = 0
+                self._spawn(self._sync(pull))
+        self._schedule(pull)
+
+    def _accept_chunk(self, puller: Puller, peer: str, chunk: Chunk, now_ns: int) -> bool:
+        """Check a chunk. An operator uploads under the name of this device, or of the one it is connected to."""
+        uploaders = {self._node.device, self.uploader}
+        if peer in uploaders and not puller.is_awaiting(peer, chunk.index):
+            return puller.add_chunk(chunk.index, chunk.data)
+        return puller.on_chunk(peer, chunk.index, chunk.data, now_ns)
+
+    def _schedule(self, pull: _Pull) -> None:
+        """Run the next step at the end of this turn, once for all its chunks."""
+        if pull.timer is not None:
+            pull.timer.cancel()
+        pull.timer = asyncio.get_running_loop().call_soon(self._step, pull)
+
+    async def _sync(self, pull: _Pull) -> None:
+        if pull.whole.done():
+            return  # `finish` syncs it
+        try:
+            await asyncio.to_thread(pull.partial.sync)
+        except DiskFailed as error:
+            pull.fail(error)
+
+    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - the node's callback
+        now_ns = time.monotonic_ns()
+        for pull in self._pulls.values():
+            if up:
+                pull.puller.link_up(peer, now_ns)
+            else:
+                pull.puller.link_down(peer, now_ns)
+            self._schedule(pull)
+
+    # Serving.
+
+    async def _serve(self, request: Request) -> bytes:
+        query = decode_query(request.payload)
+        pull = self._pulls.get(query.sha256)
+        content = pull.puller.content if pull else self._store.content(query.sha256)
+        if content is None or content.chunk_bytes != query.chunk_bytes:
+            return msgspec.json.encode(ChunkReply())
+        if pull is not None:
+            pull.puller.on_have(request.sender, decode_bitmap(query.have, content.count))
+        coming: list[int] = []
+        for index in query.want:
+            if coming and len(coming) % SERVE_CHUNKS == 0:
+                await asyncio.sleep(0)  # send the next ones in another turn
+            data = self._read(content, index)
+            if data is None:
+                continue
+            if not self._send_chunk(request.sender, content, index, self._have(content), data):
+                break
+            coming.append(index)
+        if pull is not None:
+            pull.puller.on_have_sent(request.sender, time.monotonic_ns())
+            self._schedule(pull)
+        have = encode_bitmap(self._have(content), content.count)
+        return msgspec.json.encode(ChunkReply(have, tuple(coming)))
+
+    def _have(self, content: Content) -> int:
+        pull = self._pulls.get(content.sha256)
+        if pull is not None:
+            return pull.puller.have
+        return (1 << content.count) - 1 if self._store.holds(content.sha256) else 0
+
+    def _read(self, content: Content, index: int) -> bytes | None:
+        pull = self._pulls.get(content.sha256)
+        if pull is None:
+            return self._store.chunk(content.sha256, index)
+        if not pull.puller.have >> index & 1:
+            return None
+        data = pull.partial.read(index)
+        if data is None:
+            pull.puller.on_chunk_lost(index)
+        return data
+
+    def _send_chunk(self, peer: str, content: Content, index: int, have: int, data: bytes) -> bool:
+        """Send a chunk, or a note without data. Return False if too much is in transit."""
+        topic = chunk_topic(
+            site=self._site,
+            to=peer,
+            sender=self._node.device,
+            transfer=transfer_id(content.sha256),
+        )
+        payload = encode_chunk(index, have, content.count, data)
+        try:
+            self._node.publish_nowait(topic, payload, deadline_ms=CHUNK_DEADLINE_MS)
+        except Refused:
+            return False
+        if data:
+            self.uploaded[content.sha256] = self.uploaded.get(content.sha256, 0) + len(data)
+            if len(self.uploaded) > UPLOADS_MAX:
+                del self.uploaded[next(iter(self.uploaded))]
+        return True
+
+    def _spawn(self, coroutine: Coroutine[None, None, None]) -> None:
+        task = asyncio.get_running_loop().create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)

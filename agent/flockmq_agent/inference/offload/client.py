@@ -1,0 +1,136 @@
+"""Runs a device's model here or on other devices. The inference loop uses it like `FailoverClient`."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import numpy as np
+
+from flockmq_agent.core.interfaces.backend import is_finite
+from flockmq_agent.inference.engine.results import InputRefused
+from flockmq_agent.inference.engine.tensors.named_arrays import NamedInputs, arrays_of
+from flockmq_agent.inference.offload.scheduling.latency_estimate import UsualTime
+from flockmq_agent.inference.offload.strategies.query import Question
+from flockmq_agent.inference.offload.wire.messages import Purpose
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+    from flockmq_agent.core.interfaces.backend import FloatArray, InputArray
+    from flockmq_agent.core.interfaces.features import InputOrigin
+    from flockmq_agent.inference.engine.failover_client import FailoverClient
+    from flockmq_agent.inference.engine.results import InferenceResult
+    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.offload.strategies.query import Plan
+
+__all__ = ["SharedClient"]
+
+M = TypeVar("M")
+
+
+class SharedClient:
+    """Answers with a plan, which uses other devices and this device's own model.
+
+    Args:
+        own: Runs this device's own model.
+        manifest: Returns the manifest of its version; None if none runs.
+        plan: Answers questions.
+        deadline_ms: How long an answer may take.
+        origin: Returns where an input comes from, by the result of `fill`.
+        decide_at: The device that runs the last stage and publishes the decision; None if this one does.
+    """
+
+    def __init__(
+        self,
+        own: FailoverClient,
+        manifest: Callable[[], Manifest | None],
+        plan: Plan,
+        deadline_ms: int,
+        origin: Callable[[Any], InputOrigin],
+        decide_at: str | None = None,
+    ) -> None:
+        self._own = own
+        self._manifest = manifest
+        self._plan = plan
+        self._deadline_s = deadline_ms / 1000
+        self._origin = origin
+        self._decide_at = decide_at
+        self._usual = UsualTime()
+        self._trial: asyncio.Future[InferenceResult] | None = None
+        """The last run that only shows how long the own model takes now."""
+
+    @property
+    def own_ms(self) -> float:
+        """How long this device's own model usually takes."""
+        return self._usual.ms(time.monotonic())
+
+    async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """See `InferenceClient.infer_filled`."""
+        manifest, info = self._manifest(), self._own.in_use
+        if manifest is None or info is None:
+            return await self._own.infer_filled(fill)
+        values = np.empty(info.input.shape, np.float32)
+        filled = fill(values)
+        if not is_finite(values):
+            raise InputRefused("the features contain NaN or infinity")
+        origin = self._origin(filled)
+        purpose = None
+        if self._decide_at is not None:
+            purpose = Purpose(
+                at=self._decide_at,
+                tick_s=origin.tick_s,
+                horizon_s=origin.horizon_s,
+                state_age_ms=origin.state_age_ns / 1e6,
+            )
+        now_s = time.monotonic()
+        question = Question(
+            manifest,
+            info,
+            values,
+            partial(self._run, values),
+            self.own_ms,
+            origin.captured_ns / 1e9,
+            now_s + self._deadline_s,
+            purpose,
+        )
+        too_slow = question.own_ms > self._deadline_s * 1000
+        trying = self._trial is not None and not self._trial.done()
+        if too_slow and self._usual.is_old(now_s) and not trying:
+            self._trial = question.own()  # it hardly runs otherwise, and may be quick again
+        return filled, await self._plan.answer(question)
+
+    async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
+        """See `InferenceClient.infer_named`. Other devices get one row at a time."""
+        info = self._own.in_use
+        if self._manifest() is None or info is None:
+            return await self._own.infer_named(fill)
+
+        def fill_row(into: InputArray) -> M:
+            given = NamedInputs(info.inputs)
+            filled = fill(given)
+            (array,) = arrays_of(given, info.inputs)
+            if array.shape != into.shape:
+                raise InputRefused(
+                    "other devices take one row at a time; give one, or remove [ask]"
+                )
+            np.copyto(into, array)
+            return filled
+
+        return await self.infer_filled(fill_row)
+
+    async def _run(self, values: FloatArray) -> InferenceResult:
+        """Run this device's own model."""
+
+        def fill(into: InputArray) -> None:
+            if into.shape != values.shape:  # the version has changed since
+                raise InputRefused(f"the model now takes {into.shape}, not {values.shape}")
+            np.copyto(into, values)
+
+        begun_s = time.monotonic()
+        _, result = await self._own.infer_filled(fill)
+        now_s = time.monotonic()
+        self._usual.add((now_s - begun_s) * 1000, now_s)
+        return result

@@ -1,0 +1,186 @@
+"""Adds noise to tensors that leave a device, so that they do not show small differences in what its sensor saw.
+
+The guarantee is differential privacy of each request: for two tensors that differ by `hides` steps in total, the chance
+of any noisy tensor differs by a factor of at most e^epsilon. For larger differences the factor grows accordingly. Each
+request spends its epsilon from a budget for the day, which is stored before it is used. When it is spent, the device
+infers alone until midnight UTC. So it does if the file and its copy are damaged: then nobody knows what was spent.
+
+Only the integers of quantised models get noise (`flockmq_agent/core/privacy_noise.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+import numpy as np
+
+from flockmq_agent.core.privacy_noise import noise
+from flockmq_agent.inference.offload.serving.served_model import Refusal
+from flockmq_agent.inference.offload.wire.tensors import Packed
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.files.secret_file import write_file
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.security.identity.limits import DAY_MS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from flockmq_agent.core.config.tables.offload import PrivacyConfig
+
+__all__ = ["Budget", "Privacy"]
+
+logger = get_logger(__name__)
+
+FILE: Final = "privacy.json"
+FLOATS: Final = "[ask.privacy] needs a model with 8-bit tensors"
+SPENT: Final = "today's privacy budget is spent"
+BLOCKS: Final = 100
+"""The budget is stored as spent in parts of a hundredth, so few requests wait for the disk. A restart loses one."""
+
+
+class _Spent(msgspec.Struct):
+    day: int = 0
+    epsilon: float = 0.0
+
+
+class Budget:
+    """The epsilon that a device may still spend today.
+
+    Args:
+        path: Its file.
+        per_day: How much there is for a day.
+        now_ms: Returns the time since 1970. Days never go back, whatever the clock does.
+    """
+
+    def __init__(self, path: Path, per_day: float, now_ms: Callable[[], int]) -> None:
+        self._path = path
+        self._per_day = per_day
+        self._now_ms = now_ms
+        self.unknown = ""
+        """Why today's budget counts as spent although perhaps it is not; empty if the file says what was spent."""
+        self.problem = ""
+        """Why what is spent could not be stored last time, so that nothing was sent; empty: it could."""
+        stored, problem = _read(path)
+        if stored is None:
+            stored = _Spent(now_ms() // DAY_MS, per_day)
+            self.unknown = (
+                f"{problem}, so today's privacy budget counts as spent; if this device has sent nothing today, write "
+                "{} into that file and restart the device"
+            )
+            logger.warning("%s", self.unknown)
+            try:
+                _write(path, stored)  # for a start tomorrow
+            except SecretUnusable as error:
+                logger.error("the privacy budget cannot be stored: %s", error)
+        self._stored = stored
+        self._spent = stored.epsilon
+        self._storing = asyncio.Lock()
+
+    @property
+    def left(self) -> float:
+        """What is left of today's budget."""
+        new_day = self._now_ms() // DAY_MS > self._stored.day
+        return self._per_day if new_day else max(0.0, self._per_day - self._spent)
+
+    async def spend(self, epsilon: float) -> bool:
+        """Spend a part of the budget. Return False if too little is left, or if it cannot be stored."""
+        async with self._storing:
+            day = max(self._stored.day, self._now_ms() // DAY_MS)
+            spent = self._spent if day == self._stored.day else 0.0
+            if spent + epsilon > self._per_day:
+                return False
+            if day != self._stored.day or spent + epsilon > self._stored.epsilon:
+                block = max(epsilon, self._per_day / BLOCKS)
+                stored = _Spent(day, min(self._per_day, spent + block))
+                try:
+                    await asyncio.to_thread(_write, self._path, stored)
+                except SecretUnusable as error:
+                    if not self.problem:
+                        logger.error("nothing leaves this device for inference: %s", error)
+                    self.problem = str(error)
+                    return False
+                self._stored, self.unknown, self.problem = stored, "", ""
+            self._spent = spent + epsilon
+            return True
+
+
+class Privacy:
+    """Protects the tensors that one device sends.
+
+    Args:
+        config: `[ask.privacy]`.
+        budget: What may still be spent.
+    """
+
+    def __init__(self, config: PrivacyConfig, budget: Budget) -> None:
+        self._epsilon = config.epsilon
+        self._scale = config.hides / config.epsilon
+        self._problem = config.problem
+        self._warned = False
+        self.budget = budget
+        if self._problem:
+            self._warn(self._problem)
+
+    def why_not(self, dtype: str) -> str:
+        """Return why no tensor of this type may leave the device now; empty if one may."""
+        if self._problem:
+            return self._problem
+        if dtype == "float32":
+            return FLOATS
+        if self.budget.left < self._epsilon:
+            return self.budget.unknown or SPENT
+        return ""
+
+    async def protect(self, packed: Packed) -> Packed:
+        """Return a tensor with noise.
+
+        Raises:
+            Refusal: Today's budget is spent, or the tensor has no integers.
+        """
+        why_not = self.why_not(packed.form.dtype)
+        if why_not == FLOATS and not self._warned:
+            self._warn(why_not)
+        if why_not or not await self.budget.spend(self._epsilon):
+            raise Refusal("failed", why_not or self.budget.problem or SPENT)
+        # In a thread, since a picture of 300 x 300 pixels takes 60 ms.
+        return await asyncio.to_thread(_with_noise, packed, self._scale)
+
+    def _warn(self, why_not: str) -> None:
+        self._warned = True
+        logger.warning("nothing leaves this device for inference: %s", why_not)
+
+
+def _with_noise(packed: Packed, scale: float) -> Packed:
+    kind = np.dtype(packed.form.dtype)
+    values = np.frombuffer(packed.data, kind)
+    bounds = np.iinfo(kind)
+    noisy = np.clip(values + noise(values.size, scale), bounds.min, bounds.max)
+    return Packed(packed.form, noisy.astype(kind).tobytes())
+
+
+def _copy_of(path: Path) -> Path:
+    return path.with_suffix(".copy.json")
+
+
+def _write(path: Path, spent: _Spent) -> None:
+    """Store what was spent, twice, so that one lost file gives no new budget. Raises SecretUnusable."""
+    for each in (_copy_of(path), path):
+        write_file(each, msgspec.json.encode(spent), secret=True)
+
+
+def _read(path: Path) -> tuple[_Spent | None, str]:
+    """Return what was spent: nothing, if there is no file yet. None and the reason if nobody knows."""
+    found, problem = [], ""
+    for each in (path, _copy_of(path)):
+        try:
+            found.append(msgspec.json.decode(each.read_bytes(), type=_Spent))
+        except FileNotFoundError:
+            continue
+        except (OSError, ValueError) as error:
+            problem = f"{path} could not be read ({error})"
+    if found:
+        return max(found, key=lambda spent: (spent.day, spent.epsilon)), ""
+    return (None, problem) if problem else (_Spent(), "")

@@ -1,0 +1,65 @@
+"""Reads which version of each model the fleet has, from the manifests that operators published."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_agent.inference.models.manifest import ManifestInvalid, read_manifest
+from flockmq_broker.security.signing.model_envelope import (
+    SignatureInvalid,
+    manifest_in,
+    read_envelope,
+)
+from flockmq_broker.topics import topic_names
+from flockmq_broker.topics.contract import parse
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.inference.models.manifest import Manifest
+
+__all__ = ["PublishedModels"]
+
+
+class PublishedModels:
+    """The published manifests, whether this device follows them or not.
+
+    Args:
+        here: This device.
+    """
+
+    def __init__(self, here: LocalDevice) -> None:
+        self._node = here.node
+        self._site = here.site
+        self._manifests: dict[str, tuple[bytes, Manifest]] = {}
+        """By model: the manifest, and the payload that it was read from."""
+
+    def __iter__(self) -> Iterator[str]:
+        """Yield the names of all models."""
+        for topic, _, _ in self._node.retained_matching(f"flock/v1/{self._site}/model/+"):
+            yield parse(topic)["name"]
+
+    @property
+    def joining(self) -> bool:
+        """Whether this device does not know yet what the others have."""
+        return self._node.joining
+
+    def manifest(self, name: str) -> Manifest | None:
+        """Return the manifest of a model's current version; None if there is none."""
+        try:
+            topic = topic_names.model_topic(site=self._site, name=name)
+        except ValueError:
+            return None
+        payload = self._node.retained_value(topic)
+        if not payload:
+            self._manifests.pop(name, None)
+            return None
+        known = self._manifests.get(name)
+        if known is None or known[0] != payload:
+            try:
+                known = payload, read_manifest(manifest_in(read_envelope(payload)))
+            except (ManifestInvalid, SignatureInvalid):
+                return None
+            self._manifests[name] = known
+        return known[1]

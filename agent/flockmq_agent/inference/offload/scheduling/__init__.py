@@ -1,0 +1,1 @@
+"""Chooses the remote worker for an offloaded request, from measured latencies."""

@@ -1,0 +1,291 @@
+"""Shares inference between this device and others, as `[share]` and `[ask]` of device.toml say.
+
+Each model or stage that this device runs for others has a worker of its own, behind this device's own processes. It is
+followed like the model of `[model]`: fetched, tried, watched and rolled back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.core.interfaces.features import KnowsDoubt
+from flockmq_agent.core.reports.fields import ServedStatus, TogetherStatus, WantedStatus
+from flockmq_agent.core.reports.process_usage import battery_percent, memory_free_mb
+from flockmq_agent.inference.engine.failover_client import FailoverClient
+from flockmq_agent.inference.engine.limits import InferenceLimits
+from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.engine.runtimes.onnx import GPU
+from flockmq_agent.inference.offload.client import SharedClient
+from flockmq_agent.inference.offload.fleet_models import SharedModels
+from flockmq_agent.inference.offload.privacy import FILE, Budget, Privacy
+from flockmq_agent.inference.offload.published_models import PublishedModels
+from flockmq_agent.inference.offload.runner import Runner
+from flockmq_agent.inference.offload.scheduling.demand import Wanted, describe, wanted_by
+from flockmq_agent.inference.offload.scheduling.remote_workers import Helpers, Penalties
+from flockmq_agent.inference.offload.serving.second_worker import SecondWorker
+from flockmq_agent.inference.offload.serving.served_model import ServedModel
+from flockmq_agent.inference.offload.strategies.experts import Experts
+from flockmq_agent.inference.offload.strategies.lowest_latency import Soonest
+from flockmq_agent.inference.offload.strategies.staged import InStages
+from flockmq_agent.inference.offload.strategies.student_first import StudentFirst, margin_doubt
+from flockmq_agent.inference.offload.strategies.voting import Voting
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
+    from flockmq_agent.core.interfaces.features import Features, InputOrigin
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.inference.models.manager import DeviceModels
+    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
+    from flockmq_agent.inference.models.rollout.follower import ModelFollower
+    from flockmq_agent.inference.offload.scheduling.remote_workers import Helper
+    from flockmq_agent.inference.offload.strategies.query import Plan
+    from flockmq_agent.world.reducer import World
+    from flockmq_broker.services.rpc.calls import Calls
+
+__all__ = ["SharedInference"]
+
+logger = get_logger(__name__)
+
+NICE: Final = 5
+"""Of the workers for others: they get a third of the processor time of this device's own, if both want all."""
+ACCELERATORS: Final = {"Edge TPU": "edgetpu", "GPU": GPU}
+"""Name to what the names of runtimes that use one contain."""
+START_AGAIN_S: Final = 30.0
+"""A worker that does not start may lack memory or a runtime, which can change while the device runs."""
+
+
+class SharedInference:
+    """Shared inference of one device.
+
+    Args:
+        config: The device's configuration.
+        here: This device.
+        calls: Its calls.
+        world: Its world.
+        models: Follows models.
+        main: Follows the model of `[model]`; None if there is none.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        here: LocalDevice,
+        calls: Calls,
+        world: World,
+        models: DeviceModels,
+        main: ModelFollower | None,
+    ) -> None:
+        self._device = config.device
+        self._models = models
+        self._main = main
+        self._main_name = config.model.name if config.model is not None else ""
+        self._ask = config.ask
+        self._client: SharedClient | None = None
+        """Runs this device's own model, or asks others."""
+        self._clients: list[FailoverClient] = []
+        self.runs: dict[str, Callable[[], Awaitable[None]]] = {}
+        """By served model: starts its worker, and runs what belongs to it. Cancel them before `stop`."""
+        self._served: list[ServedModel] = []
+        if config.share is not None:
+            self._serve_others(config.share)
+        penalties, privacy = Penalties(), None
+        if config.ask is not None:
+            self._serve_itself(config.ask)
+            penalties = Penalties(config.ask.battery_penalty_ms, config.ask.heat_penalty_ms)
+            protect = config.ask.privacy
+            if protect is not None:
+                path = Path(config.state) / FILE
+                budget = Budget(path, protect.epsilon_per_day, here.now_ms)
+                privacy = Privacy(protect, budget)
+        self._privacy = privacy
+        self.helpers = Helpers(penalties)
+        self.runner = Runner(here, calls, world, self.helpers, self._served, privacy)
+        self.models = SharedModels(PublishedModels(here), self.runner)
+        """For sensors and programs of this device."""
+
+    async def stop(self) -> None:
+        """Stop the workers."""
+        await asyncio.gather(*(client.stop() for client in self._clients))
+
+    def offered(self) -> frozenset[str]:
+        """Return the ids of what this device offers to others."""
+        return frozenset(served.id for served in self._served if served.offer() is not None)
+
+    @property
+    def shares(self) -> list[str]:
+        """The names of the models that it follows for others."""
+        return list(dict.fromkeys(served.model for served in self._served))
+
+    def client(
+        self,
+        ask: AskConfig,
+        own: FailoverClient,
+        origin: Callable[[Any], InputOrigin],
+        features: Features,
+    ) -> SharedClient:
+        """Return a client that answers as `[ask]` says.
+
+        Args:
+            ask: `[ask]`.
+            own: Runs the device's own model.
+            origin: Returns where an input comes from, by the result of its `fill`.
+            features: May know how unsure an answer is.
+        """
+        plan: Plan
+        if ask.stages:
+            plan = InStages(self.runner, ask.stages)
+        elif ask.voters > 1:
+            plan = Voting(self.runner, self.helpers, ask.voters, ask.combine)
+        elif ask.teacher is not None:
+            doubt = features.doubt if isinstance(features, KnowsDoubt) else margin_doubt
+            plan = StudentFirst(self._device, self.runner, ask.teacher, ask.teacher_share, doubt)
+        elif ask.gate is not None:
+            plan = Experts(self.runner, ask.gate, ask.experts, ask.experts_at_once)
+        else:
+            plan = Soonest(self.runner)
+
+        self._client = SharedClient(
+            own, self._manifest, plan, ask.deadline_ms, origin, ask.decide_at
+        )
+        return self._client
+
+    def add_offers(self, resources: Resources) -> Resources:
+        """Return the device's resources with what it offers to others."""
+        offers = tuple(offer for served in self._served if (offer := served.offer()) is not None)
+        if not offers:
+            return resources
+        used = " ".join(served.runtime for served in self._served)
+        accelerators = tuple(name for name, mark in ACCELERATORS.items() if mark in used)
+        return msgspec.structs.replace(
+            resources,
+            cores=os.cpu_count() or 1,
+            memory_free_mb=memory_free_mb(),
+            accelerators=accelerators,
+            battery_percent=battery_percent(),
+            serves=offers,
+        )
+
+    def report(self) -> TogetherStatus:
+        """Return who helps whom, and why not."""
+        own_ms = self._client.own_ms if self._client is not None else 0.0
+        wanted = [Wanted(name, name, dtype=self._dtype(name)) for name in self.models.asked]
+        if self._ask is not None:
+            active = self._active(self._main)
+            manifest = active.manifest if active is not None else None
+            wanted += wanted_by(self._ask, manifest, own_ms)
+        return TogetherStatus(
+            serves={
+                served.name: ServedStatus(
+                    version=served.manifest.version if served.manifest is not None else None,
+                    why_not=served.why_not,
+                    runtime=served.runtime,
+                    waiting=served.waiting,
+                    served=served.served,
+                    refused={str(why): times for why, times in served.refused.items()},
+                )
+                for served in self._served
+            },
+            helped=self.runner.helped,
+            asks={each.name: self._describe(each) for each in wanted},
+            helpers=self.helpers.report(time.monotonic()),
+            privacy_left=self._privacy.budget.left if self._privacy is not None else None,
+        )
+
+    # Internal.
+
+    def _manifest(self) -> Manifest | None:
+        """Return the manifest of the version that `[model]` runs; None if none does, or others cannot run it."""
+        active = self._active(self._main)
+        return active.manifest if active is not None and active.manifest.plain else None
+
+    def _dtype(self, name: str) -> str:
+        """Return the type of a published model's input; empty if there is no such model."""
+        manifest = self.models.manifest(name)
+        return manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
+
+    def _describe(self, wanted: Wanted) -> WantedStatus:
+        """Return who could help with something, and why nobody does."""
+        why_not = self._privacy.why_not(wanted.dtype) if self._privacy is not None else ""
+        return (
+            WantedStatus(devices={}, why_not=why_not) if why_not else describe(wanted, self._ranked)
+        )
+
+    def _ranked(self, wanted: str) -> list[Helper]:
+        return self.runner.ranked(wanted, 0)
+
+    def _serve_others(self, share: ShareConfig) -> None:
+        for index, name in enumerate(share.models or (self._main_name,)):
+            model, _, stage = name.partition("/")
+            edge_tpu = EdgeTpu() if share.edge_tpu == "auto" and not index else None
+            self._serve(model, stage, share.threads, edge_tpu, share.waiting_max, shared=True)
+
+    def _serve_itself(self, ask: AskConfig) -> None:
+        """Run the stages and the gate that `[ask]` needs here."""
+        wanted = [(self._main_name, stage) for stage in ask.stages]
+        if ask.gate is not None:
+            wanted.append((ask.gate, ""))
+        known = {(served.model, served.stage) for served in self._served}
+        for model, stage in wanted:
+            if (model, stage) not in known:
+                self._serve(model, stage, 1, None, 0, shared=False)
+
+    def _serve(
+        self,
+        model: str,
+        stage: str,
+        threads: int,
+        edge_tpu: EdgeTpu | None,
+        waiting_max: int,
+        *,
+        shared: bool,
+    ) -> None:
+        nice = NICE if shared else 0
+        if self._main is not None and model == self._main_name and not stage:
+            client = FailoverClient(InferenceLimits(), num_threads=threads, nice=nice)
+            second = SecondWorker(client, self._models.library, lambda: self._active(self._main))
+            running, run = (lambda: second.running), second.run
+        else:
+            client = FailoverClient(
+                InferenceLimits(), num_threads=threads, edge_tpu=edge_tpu, nice=nice, guests=shared
+            )
+            follower = self._models.follow(client, model, stage)
+            running, run = (lambda: self._active(follower)), follower.run
+        served = ServedModel(
+            self._device, model, stage, client, running, waiting_max, shared=shared
+        )
+        self._clients.append(client)
+        self._served.append(served)
+        self.runs[f"serving {served.name}"] = partial(self._run, client, run)
+
+    @staticmethod
+    def _active(follower: ModelFollower | None) -> AcceptedManifest | None:
+        return follower.active if follower is not None else None
+
+    async def _run(self, client: FailoverClient, run: Callable[[], Awaitable[None]]) -> None:
+        """Start a worker, again and again if necessary, and then what runs beside it."""
+        while True:
+            try:
+                await client.start()
+                break
+            except (InferenceError, OSError) as error:
+                logger.error("%s shares no inference for now: %s", self._device, error)
+                await asyncio.sleep(START_AGAIN_S)
+        try:
+            await run()
+        except Exception:
+            await client.stop()  # it begins anew
+            raise

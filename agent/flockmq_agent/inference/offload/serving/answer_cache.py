@@ -1,0 +1,73 @@
+"""Keeps answers to inputs that repeat, and turns itself off where they do not; no I/O."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_agent.inference.offload.limits import (
+    CACHE_BYTES_MAX,
+    CACHE_REST,
+    CACHE_SHARE_MIN,
+    CACHE_TRIAL,
+)
+
+if TYPE_CHECKING:
+    from flockmq_agent.inference.offload.wire.tensors import Packed
+
+__all__ = ["AnswerCache"]
+
+OBJECT_BYTES = 200
+
+
+class AnswerCache:
+    """The last answers of one model or stage."""
+
+    def __init__(self) -> None:
+        self._answers: OrderedDict[bytes, bytes] = OrderedDict()
+        self._size_bytes = 0
+        self._asked = 0
+        """Requests since the cache was turned on or off."""
+        self._hits = 0
+        self.on = True
+
+    def key(self, tensor: Packed, caller: str = "") -> bytes:
+        """Return the key of an input: its bytes, what they mean, and who asks. Empty while the cache is off."""
+        self._asked += 1
+        if self.on and self._asked > CACHE_TRIAL and self._hits < CACHE_SHARE_MIN * self._asked:
+            self.clear()
+            self.on = False
+        elif not self.on and self._asked > CACHE_REST:
+            self.clear()
+            self.on = True
+        if not self.on:
+            return b""
+        digest = blake2b(tensor.data, digest_size=16)
+        digest.update(msgspec.json.encode((tensor.form, caller)))
+        return digest.digest()
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the answer, or None."""
+        answer = self._answers.get(key)
+        if answer is not None:
+            self._hits += 1
+            self._answers.move_to_end(key)
+        return answer
+
+    def put(self, key: bytes, answer: bytes) -> None:
+        """Keep an answer. Those that were not used for longest go."""
+        if not key or key in self._answers:
+            return
+        self._answers[key] = answer
+        self._size_bytes += len(answer) + OBJECT_BYTES
+        while self._size_bytes > CACHE_BYTES_MAX:
+            _, gone = self._answers.popitem(last=False)
+            self._size_bytes -= len(gone) + OBJECT_BYTES
+
+    def clear(self) -> None:
+        """Forget all answers, since another version runs, and count anew."""
+        self._answers.clear()
+        self._size_bytes = self._asked = self._hits = 0

@@ -1,0 +1,299 @@
+"""A model, or a stage of one, that a device runs for itself and for others, one inference at a time."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+
+from flockmq_agent.contract.messages import Offer
+from flockmq_agent.core.interfaces.backend import InferenceError, OutputNotFinite
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.results import InputRefused, WorkerLost
+from flockmq_agent.inference.engine.runtimes.onnx import GPU
+from flockmq_agent.inference.models.manifest import NOT_SHARED, needs_of, status_name
+from flockmq_agent.inference.offload.scheduling.latency_estimate import UsualTime
+from flockmq_agent.inference.offload.serving.answer_cache import AnswerCache
+from flockmq_agent.inference.offload.serving.worker_queue import QueueFull, TooLate, WorkerQueue
+from flockmq_agent.inference.offload.wire.messages import Answer, Failure, Step
+from flockmq_agent.inference.offload.wire.tensors import Form, Packed, TensorInvalid
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Mapping
+
+    from flockmq_agent.core.interfaces.backend import Array, InputArray
+    from flockmq_agent.inference.engine.failover_client import FailoverClient
+    from flockmq_agent.inference.engine.results import InferenceResult
+    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.models.rollout.acceptance import AcceptedManifest
+
+    Infer: TypeAlias = Callable[[], Coroutine[Any, Any, tuple[None, InferenceResult]]]
+    """Runs one inference."""
+
+__all__ = ["Refusal", "ServedModel"]
+
+
+class _Inferred(NamedTuple):
+    """An inference, and how long it took with the way to the worker."""
+
+    inference: InferenceResult
+    ran_ms: float
+
+
+class Refusal(Exception):
+    """A request has no answer.
+
+    Args:
+        failure: Why, as in `Answer.failure`.
+        reason: More about it, for people.
+    """
+
+    def __init__(self, failure: Failure, reason: str) -> None:
+        super().__init__(f"{failure}: {reason}")
+        self.failure = failure
+        self.reason = reason
+
+    def answer(self, waiting: int = 0) -> Answer:
+        """Return the answer that reports it."""
+        return Answer(failure=self.failure, reason=self.reason[:500], waiting=waiting)
+
+
+class ServedModel:
+    """One model or stage.
+
+    Args:
+        device: This device's id.
+        model: The model's name.
+        stage: The stage's name; empty for the whole model.
+        client: Runs it.
+        running: Returns the manifest of the version that `client` runs.
+        waiting_max: How many requests of others may wait.
+        shared: Whether other devices may use it.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        model: str,
+        stage: str,
+        client: FailoverClient,
+        running: Callable[[], AcceptedManifest | None],
+        waiting_max: int,
+        *,
+        shared: bool,
+    ) -> None:
+        self.model = model
+        self.stage = stage
+        self.name = status_name(model, stage)
+        self._device = device
+        self._client = client
+        self._running = running
+        self.shared = shared
+        self._queue = WorkerQueue(waiting_max)
+        self._cache = AnswerCache()
+        self._cached_id = ""
+        self._usual = UsualTime(forgets=True)
+        self._inferring: asyncio.Task[_Inferred | Refusal] | None = None
+        """The inference that runs now, or the last one."""
+        self.served = 0
+        """Requests of others that were answered."""
+        self.refused: dict[Failure, int] = {}
+        """Requests of others that were not."""
+
+    @property
+    def manifest(self) -> Manifest | None:
+        """The manifest of the running version; None if none runs."""
+        accepted = self._running()
+        return accepted.manifest if accepted is not None and self._client.in_use else None
+
+    @property
+    def id(self) -> str:
+        """The id under which devices ask for the running version; empty if none runs."""
+        manifest = self.manifest
+        return _id(manifest) if manifest is not None else ""
+
+    @property
+    def expected_ms(self) -> float:
+        """The time that a new request would take here."""
+        return self._usual.ms(time.monotonic()) * (self._queue.waiting + 1)
+
+    @property
+    def waiting(self) -> int:
+        """The number of requests that wait or run."""
+        return self._queue.waiting
+
+    @property
+    def runtime(self) -> str:
+        """What the model runs on."""
+        info = self._client.in_use
+        return info.runtime if info is not None else ""
+
+    @property
+    def why_not(self) -> str:
+        """Why other devices do not get the running version from here; empty if they do."""
+        manifest, info = self.manifest, self._client.in_use
+        if manifest is None or info is None:
+            return "no version runs"
+        if not self.shared:
+            return "it is not in models of [share]"
+        if not manifest.plain:
+            return NOT_SHARED
+        needs = needs_of(manifest)
+        if needs.sensor:
+            return "only the device with the sensor runs it"
+        if needs.accelerator == "edgetpu" and info.kind is not Kind.EDGETPU:
+            return "it needs an Edge TPU, which is not in use"
+        if needs.accelerator == "gpu" and GPU not in info.runtime:
+            return "it needs a GPU that ONNX Runtime can use"
+        return ""
+
+    def offer(self) -> Offer | None:
+        """Return what this device offers to others; None if nothing."""
+        manifest = self.manifest
+        if manifest is None or self.why_not:
+            return None
+        usual_ms = self._usual.ms(time.monotonic())
+        return Offer(_id(manifest), self.name, manifest.version, usual_ms, self._queue.waiting)
+
+    async def run(
+        self, packed: Packed, due_s: float, *, own: bool, caller: str = ""
+    ) -> tuple[Packed, Step, bool]:
+        """Run one inference.
+
+        Args:
+            packed: The input.
+            due_s: When the answer is due, on the monotonic clock.
+            own: Whether the request is this device's own.
+            caller: Who asks. Each gets only earlier answers to its own questions, or it could test what others asked.
+
+        Returns:
+            The output, how long it took, and whether it is an earlier answer.
+
+        Raises:
+            Refusal: It cannot be run, or not in time.
+        """
+        try:
+            answer = await self._run(packed, due_s, own=own, caller=caller)
+        except Refusal as refusal:
+            if not own:
+                self.refused[refusal.failure] = self.refused.get(refusal.failure, 0) + 1
+            raise
+        self.served += not own
+        return answer
+
+    async def run_named(
+        self, inputs: Mapping[str, Array], due_s: float
+    ) -> tuple[InferenceResult, Step]:
+        """Run one inference for a program of this device, with inputs by name.
+
+        Raises:
+            Refusal: It cannot be run, or not in time.
+        """
+        manifest = self.manifest
+        if manifest is None:
+            raise Refusal("unknown", f"{self._device} runs no version of {self.name} now")
+        infer = partial(self._client.infer_named, lambda into: into.update(inputs))
+        return await self._in_time(infer, manifest, due_s, own=False)
+
+    async def _run(
+        self, packed: Packed, due_s: float, *, own: bool, caller: str
+    ) -> tuple[Packed, Step, bool]:
+        manifest = self.manifest
+        if manifest is None:
+            raise Refusal("unknown", f"{self._device} runs no version of {self.name} now")
+        if not manifest.plain:
+            raise Refusal("invalid", NOT_SHARED)
+        shape, output = manifest.inputs[0].shape, Form.of(manifest.outputs[0])
+        if packed.form.shape != shape:
+            raise Refusal(
+                "invalid", f"{self.name} takes a tensor of shape {shape}, not {packed.form.shape}"
+            )
+        version = _id(manifest)
+        key = self._key(packed, version, caller)
+        known = self._cache.get(key) if key else None
+        if known is not None:
+            step = Step(self._device, self.name, manifest.version, 0.0, 0.0, self.runtime)
+            return Packed(output, known), step, True
+        inference, step = await self._in_time(
+            partial(self._infer, packed), manifest, due_s, own=own
+        )
+        answer = Packed(output, values=inference.output)
+        if key and version == self._cached_id:
+            self._cache.put(key, answer.data)
+        return answer, step, False
+
+    async def _in_time(
+        self, infer: Infer, manifest: Manifest, due_s: float, *, own: bool
+    ) -> tuple[InferenceResult, Step]:
+        """Run one inference when it is its turn. Raises Refusal."""
+        asked_s = time.monotonic()
+        await self._wait_for_worker(due_s, own=own)
+        waited_ms = (time.monotonic() - asked_s) * 1000
+        # Cancelling an inference kills the worker. So one that has begun goes on if its caller gives up.
+        self._inferring = asyncio.create_task(self._use_worker(infer))
+        done, _ = await asyncio.wait({self._inferring}, timeout=max(0.0, due_s - time.monotonic()))
+        if not done:
+            raise Refusal("late", "the deadline has passed")
+        inferred = done.pop().result()
+        if isinstance(inferred, Refusal):
+            raise inferred
+        inference, ran_ms = inferred
+        if all(inference.model.sha256 != each.content.sha256 for each in manifest.variants):
+            raise Refusal("busy", f"the version of {self.name} has just changed; ask again")
+        runtime = inference.model.runtime
+        return inference, Step(
+            self._device, self.name, manifest.version, waited_ms, ran_ms, runtime
+        )
+
+    def _key(self, packed: Packed, version: str, caller: str) -> bytes:
+        """Return the cache's key of an input; empty if it is off."""
+        if version != self._cached_id:
+            self._cache.clear()
+            self._cached_id = version
+        return self._cache.key(packed, caller)
+
+    async def _use_worker(self, infer: Infer) -> _Inferred | Refusal:
+        """Run an inference, and pass the turn on. Return a refusal, since nobody may be left to catch it."""
+        begun_s = time.monotonic()
+        try:
+            _, inference = await infer()
+        except Refusal as refusal:
+            return refusal
+        except (InputRefused, OutputNotFinite) as error:  # the sample's output was finite
+            return Refusal("invalid", error.reason)
+        except WorkerLost as error:
+            return Refusal("failed", f"the worker of {self.name} {error.reason}")
+        except InferenceError as error:
+            return Refusal("failed", error.reason)
+        finally:
+            self._queue.end()
+        now_s = time.monotonic()
+        ran_ms = (now_s - begun_s) * 1000
+        self._usual.add(ran_ms, now_s)
+        return _Inferred(inference, ran_ms)
+
+    async def _wait_for_worker(self, due_s: float, *, own: bool) -> None:
+        usual_s = self._usual.ms(time.monotonic()) / 1000
+        try:
+            await self._queue.take(due_s - usual_s, own=own)
+        except QueueFull:
+            raise Refusal("busy", f"{self._queue.waiting} requests are waiting") from None
+        except TooLate:
+            raise Refusal("late", "the deadline would pass before the answer") from None
+
+    def _infer(self, packed: Packed) -> Coroutine[Any, Any, tuple[None, InferenceResult]]:
+        def fill(into: InputArray) -> None:
+            if into.shape != packed.form.shape:
+                raise Refusal("busy", f"the version of {self.name} has just changed; ask again")
+            try:
+                packed.write(into)
+            except TensorInvalid as error:
+                raise InputRefused(str(error)) from None
+
+        return self._client.infer_filled(fill)
+
+
+def _id(manifest: Manifest) -> str:
+    """Return the id under which devices ask for a version: the digest of its first file."""
+    return manifest.variants[0].content.sha256

@@ -1,0 +1,1 @@
+"""The wire format of offloaded requests and their answers."""

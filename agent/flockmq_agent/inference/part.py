@@ -1,0 +1,210 @@
+"""All inference of one device: its own model, the models that it follows, and what it shares with other devices."""
+
+# ruff: noqa: D102 - `Part` describes them
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from flockmq_agent.contract.errors import ModelMissing
+from flockmq_agent.contract.limits import RUNTIME_CHARACTERS_MAX
+from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
+from flockmq_agent.core.parts.base import Batch, Note, Observed, OffersChanged, Part
+from flockmq_agent.core.reports.process_usage import rss_mb
+from flockmq_agent.core.signed_documents.device_documents import DeviceDocuments
+from flockmq_agent.core.signed_documents.kinds import MODEL
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.runtimes.onnx import is_installed
+from flockmq_agent.inference.local.pipeline import OwnModel
+from flockmq_agent.inference.models.errors import TransferError
+from flockmq_agent.inference.models.manager import DeviceModels
+from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_agent.inference.models.rollout.acceptance import KINDS, Acceptance
+from flockmq_agent.inference.models.transfer.content_store import ContentStore
+from flockmq_broker.security.identity.member import Moment
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Mapping
+
+    from flockmq_agent.contract.messages import Resources
+    from flockmq_agent.core.config.device_config import Config
+    from flockmq_agent.core.config.tables.models import LearnConfig
+    from flockmq_agent.core.interfaces.sensor import Observation
+    from flockmq_agent.core.parts.base import Current, Listeners, Runs
+    from flockmq_agent.core.parts.supervisor import Home
+    from flockmq_agent.core.problems.finding import Found
+    from flockmq_agent.inference.learning.learner import Learner
+    from flockmq_agent.inference.offload.service import SharedInference
+    from flockmq_agent.world.reducer import World
+
+__all__ = ["DeviceInference"]
+
+OFFERS_S: Final = 1.0
+"""How often the device looks whether it can run other models for others."""
+
+
+class DeviceInference(Part):
+    """The inference of a device with `[model]`, `[share]` or `[ask]`.
+
+    Raises:
+        AgentError: The configured features or models cannot be used.
+    """
+
+    def __init__(self, home: Home) -> None:
+        self._config = config = home.config
+        self._here = here = home.here
+        self._tls = tls = home.tls
+        self._tell = tell = home.parts.tell
+        world = home.world
+        self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
+        self._documents = DeviceDocuments(
+            MODEL, here, world, self._trust, Path(config.state), lambda text: tell(Note(text))
+        )
+        self.rivals = self._documents.rivals
+        packages = PackageFolder(config.model.directory if config.model is not None else None)
+        self.calls = home.calls
+        self.models = DeviceModels(
+            here,
+            self.calls,
+            world,
+            _content_store(config),
+            packages,
+            self._documents,
+            self._rules,
+            tell,
+        )
+        self._own_model: OwnModel | None = None
+        if config.model is not None:
+            self._own_model = OwnModel(here, config.model, world, self.models, tell)
+        self.elsewhere = self._own_model.elsewhere if self._own_model is not None else ()
+        """Topics of readings at other sites that the device's model uses."""
+        self.shared_inference: SharedInference | None = None
+        if config.share is not None or config.ask is not None:
+            self.shared_inference = self._share(config, world)
+
+    def learn(self, config: LearnConfig) -> Learner:
+        """Let the own model learn labels from people."""
+        assert self._own_model is not None, "device.toml was checked"
+        return self._own_model.learn(config, Path(self._config.state) / "lessons")
+
+    def listens(self) -> Listeners:
+        own = self._own_model
+        return {
+            "model": lambda message, _: self.models.on_manifest(message.topic),
+            "outdone": lambda message, _: self.rivals.take(message.topic, message.payload),
+            Observed: lambda observed: self.observe(observed.observation),
+            **({Batch: own.hear} if own is not None and own.paths else {}),
+        }
+
+    async def start(self) -> None:
+        self.rivals.start()
+
+    def runs(self) -> Runs:
+        runs: dict[str, Callable[[], Awaitable[None]]] = {}
+        if self._own_model is not None:
+            runs["own model"] = self._own_model.run
+        if self.shared_inference is not None:
+            runs |= self.shared_inference.runs | {"offers": self._watch_offers}
+        return runs
+
+    async def stop(self) -> None:
+        """Stop the workers, and stop fetching and serving files."""
+        self._documents.close()
+        await self.calls.close()  # before the models: a call could start a transfer
+        await self.models.close()
+        if self.shared_inference is not None:
+            await self.shared_inference.stop()
+        if self._own_model is not None:
+            await self._own_model.stop()
+
+    def report(self, report: dict[str, Any]) -> None:
+        if self._own_model is not None:
+            report |= self._own_model.report()
+        report["content"] = self.models.library.report()
+        if self.shared_inference is not None:
+            report["together"] = self.shared_inference.report()
+            report["shares"] = self.shared_inference.shares
+
+    def problems(self) -> list[Found]:
+        return self._documents.problems(self.models.expiring())
+
+    def resources(self, resources: Resources) -> Resources:
+        if self._own_model is not None:
+            worker = self._own_model.worker_pid
+            resources = msgspec.structs.replace(
+                resources,
+                rss_mb=resources.rss_mb + (rss_mb(worker) if worker else 0.0),
+                runtime=self._own_model.runtime[:RUNTIME_CHARACTERS_MAX],
+            )
+        shared = self.shared_inference
+        return resources if shared is None else shared.add_offers(resources)
+
+    def names(self) -> Mapping[str, Collection[str]]:
+        return {"model-status": self.models.status_names}
+
+    def current(self, topic_filter: str) -> Current:
+        if topic_filter == VERSIONS_TOPIC:
+            yield VERSIONS_TOPIC, msgspec.json.encode(self._documents.history.tried()), 1
+
+    async def _watch_offers(self) -> None:
+        assert self.shared_inference is not None, "only runs with one"
+        before: frozenset[str] = frozenset()
+        while True:
+            await asyncio.sleep(OFFERS_S)
+            if (offered := self.shared_inference.offered()) != before:
+                before = offered
+                self._tell(OffersChanged())
+
+    def observe(self, observation: Observation) -> None:
+        """Pass an observation to the device's own model."""
+        if self._own_model is not None:
+            self._own_model.observe(observation)
+
+    def _share(self, config: Config, world: World) -> SharedInference:
+        from flockmq_agent.inference.offload.service import SharedInference  # noqa: PLC0415 - only devices that share need it
+
+        own = self._own_model.follower if self._own_model is not None else None
+        shared = SharedInference(config, self._here, self.calls, world, self.models, own)
+        if config.ask is not None and self._own_model is not None:
+            self._own_model.ask_others(shared, config.ask)
+        return shared
+
+    def _rules(self, model: str, stage: str) -> Acceptance:
+        """Return the rules for the manifests of a model or of one of its stages."""
+        own, share = self._config.model, self._config.share
+        unsigned = own is not None and own.unsigned
+        if share is not None and (own is None or model != own.name):
+            unsigned = unsigned or share.unsigned
+        moment = self._tls.trust.moment if self._tls is not None else self._moment
+        topic = topic_names.model_topic(site=self._config.site, name=model)
+        # 32-bit systems have no ONNX Runtime. A version that cannot run must not count as failed.
+        kinds = KINDS if is_installed() else (Kind.TFLITE,)
+        return Acceptance(
+            topic,
+            self._trust,
+            self._documents.history,
+            moment,
+            kinds,
+            unsigned=unsigned,
+            stage=stage,
+        )
+
+    def _moment(self) -> Moment:
+        return Moment(self._here.now_ms(), synchronised=False)
+
+
+def _content_store(config: Config) -> ContentStore:
+    """Return the store for the bytes of models.
+
+    Raises:
+        ModelMissing: Its folder cannot be used.
+    """
+    try:
+        return ContentStore(Path(config.state) / "models")
+    except TransferError as error:
+        raise ModelMissing(str(error)) from None

@@ -1,0 +1,1 @@
+"""Reads frames from cameras, video files and network streams."""

@@ -1,0 +1,141 @@
+"""Turns the output rows of a detection model into named detections.
+
+A row counts if its box is finite and not empty, its score is at least `score_min` and its kind is wanted. Of rows
+with nearly the same box only the best counts, since models give one object several names (car and truck). Pure.
+
+At most DETECTIONS_MAX are returned, the best first. Invalid rows are skipped.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.text.names import shortened
+from flockmq_agent.inference.engine.tensors.detection_outputs import BOX, KIND, SCORE
+from flockmq_agent.sensors.camera.detection.label_notations import (
+    KIND_CHARACTERS_MAX,
+    clean_name,
+    labels_of,
+)
+from flockmq_agent.sensors.camera.geometry.overlaps import KEPT_MAX, overlaps
+from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.files.text_file import read_text
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Mapping
+    from pathlib import Path
+
+    from flockmq_agent.core.interfaces.backend import FloatArray
+    from flockmq_agent.sensors.camera.detection.label_notations import Labels
+
+__all__ = [
+    "DETECTIONS_MAX",
+    "Detection",
+    "detections_of",
+    "match_names",
+    "overlaps",
+    "read_label_file",
+    "read_labels",
+]
+
+DETECTIONS_MAX: Final = KEPT_MAX
+"""As many as detection models return. The overlaps are computed for each pair."""
+SAME_MIN: Final = 0.8
+"""Boxes with at least this overlap are the same object. Two objects beside or behind each other stay below. Guess."""
+LABELS_BYTES_MAX: Final = 64 * 1024
+"""The names of ImageNet's thousand classes have 22 KB."""
+
+_NAMELESS: Final = re.compile(r"class-\d{1,9}")
+
+Box = tuple[float, float, float, float]
+
+
+class Detection(NamedTuple):
+    """An object that the model has detected in a frame."""
+
+    kind: str
+    score: float
+    box: Box
+    """Top, left, bottom, right, as shares of the picture's height and width."""
+
+
+def detections_of(
+    rows: FloatArray, labels: Mapping[int, str], kinds: Collection[str], score_min: float
+) -> list[Detection]:
+    """Return the detections in a model's output, best score first.
+
+    Args:
+        rows: Shape (1, rows, COLUMNS), see `agent.infer.detection`.
+        labels: Class number to name; an unnamed class is called by its number.
+        kinds: Wanted names; empty: all.
+        score_min: The lowest score that counts.
+    """
+    found = rows[0][np.isfinite(rows[0]).all(axis=1)]
+    found[:, BOX] = np.clip(found[:, BOX], 0.0, 1.0)
+    tall, wide = found[:, 2] > found[:, 0], found[:, 3] > found[:, 1]
+    found = found[tall & wide & (found[:, SCORE] >= score_min)]
+    seen: list[Detection] = []
+    for row in found[np.argsort(-found[:, SCORE], kind="stable")].tolist():
+        kind = labels.get(int(row[KIND])) or f"class-{int(row[KIND])}"[:KIND_CHARACTERS_MAX]
+        if (not kinds or kind in kinds) and len(seen) < DETECTIONS_MAX:
+            seen.append(Detection(kind, row[SCORE], tuple(row[BOX])))
+    boxes = [detection.box for detection in seen]
+    same = overlaps(boxes, boxes) >= SAME_MIN
+    kept: list[int] = []
+    for number in range(len(seen)):
+        if not same[number, kept].any():
+            kept.append(number)
+    return [seen[number] for number in kept]
+
+
+def read_labels(path: Path) -> dict[int, str]:
+    """Return class number to name for a detection model of TensorFlow; see `read_label_file`."""
+    return read_label_file(path).fit(None)
+
+
+def read_label_file(path: Path) -> Labels:
+    """Return the names in a file.
+
+    Raises:
+        SensorError: The file cannot be read, is too large or has another format.
+    """
+    try:
+        text = read_text(path, "labels", bytes_max=LABELS_BYTES_MAX)
+    except OSError as error:
+        raise SensorError(f"labels {path} cannot be read: {error.strerror}") from None
+    except TextUnusable as error:
+        raise SensorError(str(error)) from None
+    try:
+        return labels_of(text)
+    except ValueError as error:
+        raise SensorError(f"labels {path}: {error}") from None
+
+
+def match_names(
+    names: Iterable[str], labels: Mapping[int, str]
+) -> tuple[dict[str, str], list[str]]:
+    """Match names that a person typed with the labels. Return name to label, and the unknown names.
+
+    Args:
+        names: In upper or lower case.
+        labels: Class number to label.
+    """
+    known = {label.casefold(): label for label in labels.values()}
+    known |= {label: label for label in labels.values()}
+    meant, unknown = {}, []
+    for name in names:
+        typed = clean_name(name)
+        short = (shortened(typed, KIND_CHARACTERS_MAX), typed[:KIND_CHARACTERS_MAX])
+        found = (known.get(each) or known.get(each.casefold()) for each in short)
+        label = next(filter(None, found), None)
+        if label is None and _NAMELESS.fullmatch(typed) and int(typed[6:]) not in labels:
+            label = typed
+        if label is None:
+            unknown.append(name)
+        else:
+            meant[name] = label
+    return meant, unknown

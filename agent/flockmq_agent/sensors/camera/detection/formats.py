@@ -1,0 +1,380 @@
+"""The formats of detection models: what picture each takes, and what its outputs mean. Pure.
+
+Several formats have outputs of the same shape, so the user names the format. `classes_of` refuses outputs that cannot
+be of it. `decode` returns rows as `agent.infer.detection` describes them, in shares of the model's picture.
+
+Sources: the papers and the exporters of YOLOv5 and later, YOLOX, DETR, RF-DETR, RT-DETR and D-FINE.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, StrEnum
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.inference.engine.tensors.detection_outputs import BOX, COLUMNS, KIND, SCORE
+from flockmq_agent.sensors.camera.geometry.overlaps import suppress
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from flockmq_agent.core.interfaces.backend import FloatArray
+
+    Shapes = Mapping[str, tuple[int, ...]]
+    Arrays = Mapping[str, FloatArray]
+
+__all__ = [
+    "FORMATS",
+    "JOINED",
+    "TARGET_SIZE",
+    "Format",
+    "FormatMisfit",
+    "Placing",
+    "Traits",
+    "main_output",
+]
+
+CLASSES_MAX: Final = 1_500
+"""LVIS has 1,203. More are no classes, but the boxes of another format."""
+STRIDES: Final = (8, 16, 32)
+"""Pixels between the cells of the three grids of YOLOX."""
+EXPONENT_MAX: Final = 20.0
+"""Keeps the size of a box finite if the model is of another format."""
+JOINED: Final = "joined"
+"""The name of an output that has all others."""
+TARGET_SIZE: Final = "orig_target_sizes"
+"""The second input of D-FINE: width and height of the picture that its boxes refer to."""
+HUB_PARTS: Final = ("pred_boxes", "logits")
+"""The outputs of all detectors that Hugging Face exports."""
+IMAGENET: Final = ((123.675, 116.28, 103.53), (58.395, 57.12, 57.375))
+"""Mean and deviation of red, green and blue in ImageNet."""
+
+
+class Format(StrEnum):
+    """The name of a format, as in device.toml."""
+
+    SSD = "ssd"
+    """TFLite files that end in TFLite_Detection_PostProcess."""
+    YOLO = "yolo"
+    """YOLOv8, v9, 11 and 12."""
+    YOLO5 = "yolo5"
+    """YOLOv5, and others with a score for the object itself."""
+    YOLO_END2END = "yolo-end2end"
+    """YOLOv10, 26, and others that suppress overlaps themselves."""
+    YOLOX = "yolox"
+    DETR = "detr"
+    RFDETR = "rfdetr"
+    RTDETR = "rtdetr"
+    """RT-DETR, and D-FINE as Hugging Face exports it."""
+    RTDETR_YOLO = "rtdetr-yolo"
+    """RT-DETR as Ultralytics exports it, like their YOLOs: with one output."""
+    DFINE = "dfine"
+    """D-FINE with its own exporter."""
+
+
+class Placing(Enum):
+    """How a picture fills the model's picture, which has another shape."""
+
+    STRETCHED = "stretched"
+    STRETCHED_SHARP = "stretched and sharp"
+    """Not smoothed when it shrinks. The same holds for those that stay undistorted."""
+    STRETCHED_AS_PILLOW = "stretched as Pillow does"
+    """With the same pixels, to the bit."""
+    CENTRED = "centred"
+    """Undistorted, with grey at two sides."""
+    TOP_LEFT = "top left"
+    """Undistorted, with grey below or on the right."""
+
+    @property
+    def distorts(self) -> bool:
+        """Whether the picture fills the model's whole one."""
+        return self not in {Placing.CENTRED, Placing.TOP_LEFT}
+
+
+class FormatMisfit(ValueError):
+    """A model's outputs are not those of a format. The text says what the format has."""
+
+
+class Traits(NamedTuple):
+    """What is special about a format."""
+
+    placing: Placing
+    classes_of: Callable[[Shapes, tuple[int, int]], int | None]
+    """Returns the number of classes from the outputs' shapes and the picture's height and width; None if these do not
+    show it. Raises FormatMisfit."""
+    decode: Callable[[Arrays, tuple[int, int], float], FloatArray]
+    """Returns the rows with at least a score, from the outputs and the picture's height and width."""
+    mean: tuple[float, float, float] = (0.0, 0.0, 0.0)
+    deviation: tuple[float, float, float] = (255.0, 255.0, 255.0)
+    """The model takes (pixel - mean) / deviation, with pixels from 0 to 255."""
+    is_bgr: bool = False
+    """Whether blue comes first."""
+    may_name_nothing: bool = False
+    """Whether the last column of the scores is a class only if labels have a name for it."""
+    parts: tuple[str, ...] = ()
+    """Names of several outputs, boxes first. They are joined in this order, since devices share only models with one
+    output."""
+    other_parts: tuple[str, ...] = ()
+    """Their names in files of other exporters."""
+
+    def split(self, outputs: Arrays) -> Arrays:
+        """Return the outputs of a model by their own names, also if they were joined."""
+        if JOINED not in outputs or not self.parts:
+            return outputs
+        whole, (boxes, *others) = outputs[JOINED], self.parts
+        if len(others) == 1:
+            return {boxes: whole[..., :4], others[0]: whole[..., 4:]}
+        return {boxes: whole[..., :4]} | {
+            name: whole[..., column] for column, name in enumerate(others, 4)
+        }
+
+
+def main_output(outputs: Shapes) -> str:
+    """Return the output of a YOLO with its boxes, if others are only there for its training; empty if not.
+
+    YOLOv5 up to v6.1 adds the raw values of its three grids, which have five dimensions. A YOLOv9 with two heads begins
+    with the boxes of the auxiliary one.
+    """
+    boxes = [name for name, shape in outputs.items() if len(shape) == 3]
+    grids = [name for name, shape in outputs.items() if len(shape) == 5]
+    is_one_kind = len({outputs[name] for name in boxes}) == 1
+    return boxes[-1] if is_one_kind and len(boxes) + len(grids) == len(outputs) else ""
+
+
+def _only(shapes: Shapes, what: str) -> tuple[int, ...]:
+    """Return the shape of the only output."""
+    if len(shapes) != 1:
+        raise FormatMisfit(f"one output, {what}")
+    (shape,) = shapes.values()
+    if len(shape) != 3 or shape[0] != 1:
+        raise FormatMisfit(f"an output of shape {what}")
+    return shape
+
+
+def _plausible(classes: int, what: str) -> int:
+    if not 1 <= classes <= CLASSES_MAX:
+        raise FormatMisfit(f"an output of shape {what}")
+    return classes
+
+
+def _yolo_classes(shapes: Shapes, _: tuple[int, int]) -> int:
+    what = "(1, 4 + classes, boxes)"
+    return _plausible(_only(shapes, what)[1] - 4, what)
+
+
+def _yolo5_classes(shapes: Shapes, _: tuple[int, int]) -> int:
+    what = "(1, boxes, 5 + classes)"
+    return _plausible(_only(shapes, what)[2] - 5, what)
+
+
+def _yolox_classes(shapes: Shapes, size: tuple[int, int]) -> int:
+    cells = sum((size[0] // stride) * (size[1] // stride) for stride in STRIDES)
+    what = f"(1, {cells}, 5 + classes) for this picture size"
+    shape = _only(shapes, what)
+    if shape[1] != cells:
+        raise FormatMisfit(f"an output of shape {what}")
+    return _plausible(shape[2] - 5, what)
+
+
+def _end2end_classes(shapes: Shapes, _: tuple[int, int]) -> None:
+    what = "(1, boxes, 6)"
+    if _only(shapes, what)[2] != COLUMNS:
+        raise FormatMisfit(f"an output of shape {what}")
+
+
+def _queries_of(
+    scores: str, boxes: str, nothing: int = 1
+) -> Callable[[Shapes, tuple[int, int]], int]:
+    """Return what finds the classes of a DETR with outputs of these names.
+
+    Args:
+        scores: The output with the scores.
+        boxes: The output with the boxes.
+        nothing: Columns of the scores that are no classes.
+    """
+
+    def classes_of(shapes: Shapes, _: tuple[int, int]) -> int:
+        columns = "classes + 1" if nothing else "classes"
+        what = f"outputs {scores} (1, boxes, {columns}) and {boxes} (1, boxes, 4)"
+        named, placed = shapes.get(scores, ()), shapes.get(boxes, ())
+        fit = len(named) == 3 and named[0] == 1 and placed == (1, named[1], 4)
+        if not fit or not 1 <= named[2] - nothing <= CLASSES_MAX:
+            raise FormatMisfit(what)
+        return named[2] - nothing
+
+    return classes_of
+
+
+def _rtdetr_yolo_classes(shapes: Shapes, _: tuple[int, int]) -> int | None:
+    what = "(1, boxes, 4 + classes) or (1, boxes, 6)"
+    classes = _plausible(_only(shapes, what)[2] - 4, what)
+    return None if classes == 2 else classes
+
+
+def _dfine_classes(shapes: Shapes, _: tuple[int, int]) -> None:
+    labels = shapes.get("labels", ())
+    fit = len(labels) == 2 and labels == shapes.get("scores") and labels[0] == 1
+    if not fit or shapes.get("boxes") != (*labels, 4):
+        raise FormatMisfit("outputs labels (1, boxes), boxes (1, boxes, 4) and scores (1, boxes)")
+
+
+def _rows(corners: FloatArray, kinds: FloatArray, scores: FloatArray) -> FloatArray:
+    """Return rows from boxes as left, top, right, bottom."""
+    rows = np.empty((len(corners), COLUMNS), np.float32)
+    rows[:, BOX] = corners[:, [1, 0, 3, 2]]
+    rows[:, KIND], rows[:, SCORE] = kinds, scores
+    return rows
+
+
+def _corners(centres: FloatArray) -> FloatArray:
+    """Convert boxes from centre, width and height to left, top, right, bottom."""
+    half = centres[:, 2:] / 2
+    return np.concatenate((centres[:, :2] - half, centres[:, :2] + half), axis=1)
+
+
+def _in_shares(corners: FloatArray, size: tuple[int, int]) -> FloatArray:
+    """Convert boxes from pixels to shares of the picture."""
+    height, width = size
+    return np.asarray(corners / np.array((width, height, width, height)), np.float32)
+
+
+def _best(centres: FloatArray, scores: FloatArray, size: tuple[int, int]) -> FloatArray:
+    """Return one row for each object.
+
+    Args:
+        centres: Centre, width and height in pixels, shape (n, 4).
+        scores: Shape (n, classes).
+        size: The picture's height and width.
+    """
+    corners, kinds, best = _in_shares(_corners(centres), size), scores.argmax(1), scores.max(1)
+    return _rows(corners, kinds, best)[suppress(corners, kinds, best)]
+
+
+def _decode_yolo(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
+    ((values,),) = outputs.values()
+    found = values[:, values[4:].max(axis=0) >= score_min].T
+    return _best(found[:, :4], found[:, 4:], size)
+
+
+def _decode_yolo5(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
+    ((values,),) = outputs.values()
+    return _best_objects(values[values[:, 4] >= score_min], size, score_min)
+
+
+def _best_objects(values: FloatArray, size: tuple[int, int], score_min: float) -> FloatArray:
+    """Return the rows of boxes with a score for the object itself in column 4."""
+    scores = values[:, 5:] * values[:, 4:5]
+    enough = scores.max(axis=1, initial=0.0) >= score_min
+    return _best(values[enough, :4], scores[enough], size)
+
+
+def _decode_yolox(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
+    ((values,),) = outputs.values()
+    found = np.flatnonzero(values[:, 4] >= score_min)
+    near, cells = values[found].copy(), _cells(size)[found]
+    near[:, :2] = (near[:, :2] + cells[:, :2]) * cells[:, 2:]
+    near[:, 2:4] = np.exp(np.minimum(near[:, 2:4], EXPONENT_MAX)) * cells[:, 2:]
+    return _best_objects(near, size, score_min)
+
+
+def _cells(size: tuple[int, int]) -> FloatArray:
+    """Return column, row and stride of each cell of the grids."""
+    grids = []
+    for stride in STRIDES:
+        rows, columns = np.indices((size[0] // stride, size[1] // stride)).reshape(2, -1)
+        grids.append(np.stack((columns, rows, np.full_like(rows, stride)), axis=1))
+    return np.concatenate(grids).astype(np.float32)
+
+
+def _decode_end2end(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
+    ((values,),) = outputs.values()
+    found = values[values[:, 4] >= score_min]
+    return _rows(_in_shares(found[:, :4], size), found[:, 5], found[:, 4])
+
+
+def _decode_detr(outputs: Arrays, _: tuple[int, int], score_min: float) -> FloatArray:
+    logits = outputs["logits"][0]
+    shares = np.exp(logits - logits.max(axis=1, keepdims=True))
+    shares /= shares.sum(axis=1, keepdims=True)
+    return _of_queries(shares[:, :-1], outputs["pred_boxes"][0], score_min)
+
+
+def _decode_rfdetr(outputs: Arrays, _: tuple[int, int], score_min: float) -> FloatArray:
+    return _of_queries(_sigmoid(outputs["labels"][0]), outputs["dets"][0], score_min)
+
+
+def _decode_rtdetr(outputs: Arrays, _: tuple[int, int], score_min: float) -> FloatArray:
+    return _of_queries(_sigmoid(outputs["logits"][0]), outputs["pred_boxes"][0], score_min)
+
+
+def _decode_rtdetr_yolo(outputs: Arrays, _: tuple[int, int], score_min: float) -> FloatArray:
+    ((values,),) = outputs.values()
+    centres, scores = values[:, :4], values[:, 4:]
+    if scores.shape[1] != 2 or np.any(scores[:, 1] % 1):
+        return _of_queries(scores, centres, score_min)
+    # Since 8.4.60 the last two columns are the best score and its class.
+    found = scores[:, 0] >= score_min
+    return _rows(_corners(centres[found]), scores[found, 1], scores[found, 0])
+
+
+def _sigmoid(logits: FloatArray) -> FloatArray:
+    clipped = np.clip(logits, -EXPONENT_MAX, EXPONENT_MAX)
+    return np.asarray(1 / (1 + np.exp(-clipped)), np.float32)
+
+
+def _of_queries(scores: FloatArray, centres: FloatArray, score_min: float) -> FloatArray:
+    best = scores.max(axis=1)
+    found = best >= score_min
+    return _rows(_corners(centres[found]), scores[found].argmax(axis=1), best[found])
+
+
+def _decode_dfine(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
+    scores = outputs["scores"][0]
+    found = scores >= score_min
+    corners = _in_shares(outputs["boxes"][0][found], size)
+    return _rows(corners, outputs["labels"][0][found], scores[found])
+
+
+FORMATS: Final = {
+    Format.YOLO: Traits(Placing.CENTRED, _yolo_classes, _decode_yolo),
+    Format.YOLO5: Traits(Placing.CENTRED, _yolo5_classes, _decode_yolo5),
+    Format.YOLO_END2END: Traits(Placing.CENTRED, _end2end_classes, _decode_end2end),
+    Format.YOLOX: Traits(
+        Placing.TOP_LEFT,
+        _yolox_classes,
+        _decode_yolox,
+        deviation=(1.0, 1.0, 1.0),
+        is_bgr=True,
+    ),
+    Format.DETR: Traits(
+        Placing.STRETCHED_AS_PILLOW,
+        _queries_of("logits", "pred_boxes"),
+        _decode_detr,
+        *IMAGENET,
+        parts=HUB_PARTS,
+    ),
+    Format.RFDETR: Traits(
+        Placing.STRETCHED_SHARP,
+        _queries_of("labels", "dets"),
+        _decode_rfdetr,
+        *IMAGENET,
+        may_name_nothing=True,
+        parts=("dets", "labels"),
+        other_parts=HUB_PARTS,
+    ),
+    Format.RTDETR: Traits(
+        Placing.STRETCHED_AS_PILLOW,
+        _queries_of("logits", "pred_boxes", nothing=0),
+        _decode_rtdetr,
+        parts=HUB_PARTS,
+    ),
+    Format.RTDETR_YOLO: Traits(Placing.STRETCHED_SHARP, _rtdetr_yolo_classes, _decode_rtdetr_yolo),
+    Format.DFINE: Traits(
+        Placing.STRETCHED_AS_PILLOW,
+        _dfine_classes,
+        _decode_dfine,
+        parts=("boxes", "labels", "scores"),
+    ),
+}
+"""All formats but `ssd`, whose outputs `agent.infer.detection` decodes."""

@@ -1,0 +1,118 @@
+"""Detects objects for a camera with a model of this device. `remote_detector.py` asks other devices."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol, TypeVar
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.inference.engine.tensors.image_input import Pixels
+from flockmq_agent.sensors.camera.detection.formats import Format
+from flockmq_agent.sensors.camera.detection.model import DetectionModel, Wanted
+from flockmq_agent.sensors.camera.detection.model_files import read_own_labels
+from flockmq_agent.sensors.camera.detection.shared_worker import LocalModel
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
+    from flockmq_agent.sensors.camera.options import Options
+
+__all__ = ["Detector", "OwnDetector"]
+
+M = TypeVar("M")
+
+
+class Detector(Protocol):
+    """What a camera and its inference loop use."""
+
+    model: DetectionModel
+    """Describes the model that is asked now, or was asked last."""
+
+    @property
+    def problem(self) -> str:
+        """Why there is no model yet; empty if there is one."""
+
+    async def start(self) -> tuple[int, int]:
+        """Wait until there is a model. Return the height and the width of its pictures.
+
+        Raises:
+            SensorError: It can never be used.
+        """
+
+    async def check(self) -> None:
+        """Load the model once, for `flockmq doctor`.
+
+        Raises:
+            SensorError: It can never be used.
+        """
+
+    async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """See `InferenceClient.infer_filled`."""
+
+    async def stop(self) -> None:
+        """Stop the worker, if there is one."""
+
+    def runs_on(self) -> str:
+        """Return what ran the model last, for `flockmq status`."""
+
+
+class OwnDetector(Detector):
+    """Uses a model file on this device.
+
+    Args:
+        options: The keys of `[sensor]`.
+
+    Raises:
+        SensorError: A file cannot be used, or none of `kinds` is a label.
+    """
+
+    def __init__(self, options: Options) -> None:
+        self._file = options.model
+        self.model = DetectionModel(
+            Format(options.format),
+            read_own_labels(options),
+            Wanted(options.kinds, options.heights_m),
+            Pixels(options.mean, options.deviation),
+        )
+        self.runner = LocalModel.of_device(options, self.model.pixels)
+        """Runs the model for all cameras of this device that use it."""
+
+    @property
+    def problem(self) -> str:
+        """See `Detector.problem`."""
+        return self.runner.problem
+
+    async def start(self) -> tuple[int, int]:
+        """See `Detector.start`. Tries again until there is a runtime, and memory and time for the model."""
+        return self._fit(await self.runner.start())
+
+    async def check(self) -> None:
+        """See `Detector.check`. Does nothing if no model can run on this machine now."""
+        info = await self.runner.check()
+        if info is not None:
+            self._fit(info)
+
+    async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """See `InferenceClient.infer_filled`."""
+        return await self.runner.infer_filled(fill)
+
+    async def stop(self) -> None:
+        """Stop the worker, unless other cameras use it."""
+        await self.runner.stop()
+
+    def runs_on(self) -> str:
+        """Return the runtime, and why it is not an Edge TPU."""
+        return self.runner.runs_on()
+
+    def _fit(self, info: ModelInfo) -> tuple[int, int]:
+        """Return the height and width of the model's pictures. Raises SensorError."""
+        try:
+            return self.model.fit(info.input.shape, shapes_of(info))
+        except ValueError as error:
+            raise SensorError(f"the model {self._file} {error}") from None
+
+
+def shapes_of(info: ModelInfo) -> dict[str, tuple[int, ...]]:
+    """Return the shapes of a model's outputs, by name."""
+    return {tensor.name: tensor.shape for tensor in info.outputs or (info.output,)}

@@ -1,0 +1,268 @@
+"""What a camera knows about a detection model: its format, its classes, and which of them are wanted."""
+
+from __future__ import annotations
+
+import difflib
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.inference.engine.tensors.detection_outputs import BOX, COLUMNS
+from flockmq_agent.inference.engine.tensors.image_input import Pixels
+from flockmq_agent.sensors.camera.detection.detections import detections_of, match_names
+from flockmq_agent.sensors.camera.detection.formats import (
+    FORMATS,
+    JOINED,
+    Format,
+    FormatMisfit,
+    Placing,
+)
+from flockmq_agent.sensors.camera.detection.letterbox import place, take_back
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from flockmq_agent.core.interfaces.backend import FloatArray, InputArray
+    from flockmq_agent.sensors.camera.capture.reader import Frame, Picture
+    from flockmq_agent.sensors.camera.detection.detections import Detection
+    from flockmq_agent.sensors.camera.detection.formats import Traits
+    from flockmq_agent.sensors.camera.detection.label_notations import Labels
+
+    Shapes = Mapping[str, tuple[int, ...]]
+
+__all__ = ["DetectionModel", "Wanted"]
+
+logger = get_logger(__name__)
+
+
+class Wanted(NamedTuple):
+    """What the user has written about classes."""
+
+    kinds: Sequence[str] = ()
+    """Names of the wanted objects; empty: all."""
+    heights_m: Mapping[str, float] = {}
+
+    def among(self, labels: Mapping[int, str]) -> tuple[frozenset[str], dict[str, float]]:
+        """Return the labels of the wanted kinds, and the heights by label.
+
+        Raises:
+            SensorError: None of the wanted names is a label.
+        """
+        meant, unknown = match_names(self.kinds, labels)
+        if unknown:
+            problem = _unknown_name("kinds", unknown[0], labels)
+            if not any(kind in labels.values() for kind in self.kinds):
+                raise SensorError(problem)
+            logger.warning("%s", problem)  # release 0.1.0 accepted this, and counted the known ones
+        heights, unknown = match_names(self.heights_m, labels)
+        if unknown:
+            logger.warning("%s", _unknown_name("heights_m", unknown[0], labels))
+        heights_m = {label: self.heights_m[name] for name, label in heights.items()}
+        return frozenset(meant.values()), heights_m
+
+
+class DetectionModel:
+    """Prepares pictures for one detection model, and reads its outputs.
+
+    Args:
+        format_: Its format.
+        labels: The names of its classes; None if unknown.
+        wanted: What the user has written about them.
+        pixels: How pixels are normalised, if the format leaves it open.
+
+    Raises:
+        SensorError: None of the wanted names is a label.
+    """
+
+    def __init__(
+        self, format_: Format, labels: Labels | None, wanted: Wanted, pixels: Pixels
+    ) -> None:
+        self.format = format_
+        self._traits = FORMATS.get(format_)
+        self._labels = labels
+        self.pixels = pixels
+        if self._traits is not None:
+            self.pixels = Pixels(self._traits.mean, self._traits.deviation)
+        self._names = {} if labels is None else labels.fit(None)
+        self.kinds, self.heights_m = wanted.among(self._names)
+        self._told: set[str] = set()
+        """What was logged about the model's results."""
+
+    def fit(self, takes: tuple[int, ...], outputs: Shapes) -> tuple[int, int]:
+        """Check that the loaded model has this format and these classes. Return the height and width of its pictures.
+
+        Args:
+            takes: Shape of the model's input.
+            outputs: Shapes of its outputs, by name.
+
+        Raises:
+            ValueError: It has not. The text says why and what to do, and continues a sentence about the model.
+        """
+        if self.format is Format.RTDETR and len(outputs) == 1 and JOINED not in outputs:
+            self.format = Format.RTDETR_YOLO
+            self._traits = FORMATS[self.format]
+        if self._traits is not None and JOINED in outputs:
+            joined = {JOINED: np.broadcast_to(np.float32(0), outputs[JOINED])}
+            outputs = {name: each.shape for name, each in self._traits.split(joined).items()}
+        size, classes = _fit_shapes(self.format, takes, outputs)
+        if classes is None and min(self._names, default=0) == 1:  # a partial list may begin there
+            logger.warning(
+                "labels have no name for class 0, the first of each model; if the others are off by one, number them "
+                "from 0, without an empty line above"
+            )
+        if self._labels is not None and self._traits is not None:
+            try:
+                self._names = _fit_labels(self._labels, classes, self._traits)
+            except ValueError as problem:
+                others = _fitting(outputs, size, self._labels)
+                advice = f", or set format = {others} if it is one" if others else ""
+                raise ValueError(f"{problem}{advice}") from None
+        return size
+
+    @property
+    def placing(self) -> Placing:
+        """How pictures fill the model's."""
+        return Placing.STRETCHED if self._traits is None else self._traits.placing
+
+    @property
+    def names(self) -> Mapping[int, str]:
+        """Class number to name."""
+        return self._names
+
+    def fill(self, picture: Picture, into: InputArray) -> None:
+        """Write a picture, RGB, into the model's input, whose values are pixels."""
+        room = into[0]
+        if self._traits is not None:
+            room = room.transpose(1, 2, 0)
+            if self._traits.is_bgr:
+                room = room[..., ::-1]
+        place(picture, self.placing, room)
+
+    def read(
+        self,
+        outputs: Mapping[str, FloatArray],
+        takes: tuple[int, ...],
+        frame: Frame,
+        score_min: float,
+    ) -> list[Detection]:
+        """Return the wanted objects in a picture, the best first.
+
+        Args:
+            outputs: The model's outputs, by name.
+            takes: Shape of the model's input.
+            frame: The picture that was placed there.
+            score_min: The lowest score that counts.
+        """
+        if self._traits is None:
+            ((rows,),) = outputs.values()
+        else:
+            room = (takes[2], takes[3])
+            rows = self._traits.decode(self._split(outputs), room, score_min)
+            is_tiny = 0 < rows[:, BOX].max(initial=0) <= 1 / min(room)
+            if self.format is Format.YOLO_END2END and is_tiny:
+                self._tell(
+                    "the model finds objects that are smaller than a pixel, so it is probably an RT-DETR; set format = "
+                    '"rtdetr"'
+                )
+            height, width = frame.picture.shape[:2]
+            take_back(rows, (height, width), frame.aspect, self.placing, room)
+        return detections_of(rows[None], self._names, self.kinds, score_min)
+
+    def _split(self, outputs: Mapping[str, FloatArray]) -> Mapping[str, FloatArray]:
+        """Return the outputs by their own names, without scores of what is no class."""
+        assert self._traits is not None, "the caller checked it"
+        arrays = self._traits.split(outputs)
+        if self._traits.may_name_nothing:
+            scores = self._traits.parts[-1]
+            if arrays[scores].shape[-1] - 1 not in self._names:
+                if self._names and arrays[scores][..., -1].max() > 0:
+                    self._tell(
+                        "the model finds objects of its last class, for which labels have no name, so the others are "
+                        "probably off by one; number them from 1, as in `1 person`"
+                    )
+                return {**arrays, scores: arrays[scores][..., :-1]}
+        return arrays
+
+    def _tell(self, problem: str) -> None:
+        """Log what is odd about the model's results, once."""
+        if problem not in self._told:
+            self._told.add(problem)
+            logger.warning("%s", problem)
+
+
+def _fit_shapes(
+    format_: Format, takes: tuple[int, ...], outputs: Shapes
+) -> tuple[tuple[int, int], int | None]:
+    """Return the height and width of a model's pictures, and the number of its classes if its outputs show it.
+
+    Args:
+        format_: The format that the user has named.
+        takes: Shape of the model's input.
+        outputs: Shapes of its outputs, by name.
+
+    Raises:
+        ValueError: They do not fit. The text says why and what to do, and begins after the model's name.
+    """
+    traits = FORMATS.get(format_)
+    if traits is None:
+        return _fit_ssd(takes, outputs), None
+    if len(takes) != 4 or takes[:2] != (1, 3):
+        raise ValueError(
+            f"takes {takes}, but {format_} takes (1, 3, height, width); export it for one picture, with colours first"
+        )
+    size = (takes[2], takes[3])
+    try:
+        return size, traits.classes_of(outputs, size)
+    except FormatMisfit as problem:
+        others = _fitting(outputs, size)
+        advice = f"set format = {others}" if others else "export it without changes to its outputs"
+        raise ValueError(
+            f"returns {_shown(outputs)}, but {format_} has {problem}; {advice}"
+        ) from None
+
+
+def _fit_labels(labels: Labels, classes: int | None, traits: Traits) -> dict[int, str]:
+    """Return class number to name. Raises ValueError."""
+    return labels.fit(classes, may_name_nothing=traits.may_name_nothing)
+
+
+def _fit_ssd(takes: tuple[int, ...], outputs: Shapes) -> tuple[int, int]:
+    """Return the height and width of the pictures. Raises ValueError."""
+    gives = next(iter(outputs.values()), ())
+    takes_pictures = len(takes) == 4 and takes[0] == 1 and takes[3] == 3
+    if takes_pictures and len(gives) == 3 and gives[2] == COLUMNS:
+        return takes[1], takes[2]
+    raise ValueError(
+        f"takes {takes} and returns {gives}; a detection model takes (1, height, width, 3) and ends with "
+        "TFLite_Detection_PostProcess"
+    )
+
+
+def _fitting(outputs: Shapes, size: tuple[int, int], labels: Labels | None = None) -> str:
+    """Return the formats that have such outputs, and as many classes as there are labels, for people."""
+    fitting = []
+    for name, traits in FORMATS.items():
+        try:
+            classes = traits.classes_of(outputs, size)
+            if labels is not None:
+                _fit_labels(labels, classes, traits)
+        except ValueError:
+            continue
+        fitting.append(f'"{name}"')
+    return " or ".join(fitting)
+
+
+def _shown(outputs: Shapes) -> str:
+    return ", ".join(f"{name} {shape}" for name, shape in list(outputs.items())[:8])
+
+
+def _unknown_name(option: str, name: str, labels: Mapping[int, str]) -> str:
+    """Explain that a name in an option is none of the labels."""
+    known = list(labels.values())
+    near = difflib.get_close_matches(name.casefold(), known, n=1)
+    advice = f'did you mean "{near[0]}"?' if near else f"known are: {', '.join(known[:20])}"
+    if not labels:
+        advice = "set labels to the file with the model's names"
+    return f'{option} in [sensor]: no class is called "{name}"; {advice}'

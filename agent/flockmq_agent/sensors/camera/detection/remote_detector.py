@@ -1,0 +1,212 @@
+"""Lets other devices run the detection model of a camera.
+
+A model that others share is asked for by name, and gets pictures as its own integers. If nobody answers in time, the
+model of this device does, if there is one; otherwise the frame counts as failed, so no street looks empty by mistake.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import numpy as np
+
+from flockmq_agent.contract.errors import NoAnswer, SensorError
+from flockmq_agent.core.interfaces.backend import InvokeFailed, TensorInfo
+from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo, NoModel
+from flockmq_agent.inference.engine.tensors.image_input import PixelConverter, Pixels
+from flockmq_agent.sensors.camera.detection.detections import read_label_file
+from flockmq_agent.sensors.camera.detection.formats import JOINED, Format
+from flockmq_agent.sensors.camera.detection.label_notations import Labels
+from flockmq_agent.sensors.camera.detection.local_detector import Detector
+from flockmq_agent.sensors.camera.detection.model import DetectionModel, Wanted
+from flockmq_broker.base.runtime.tasks import log_failure
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.inference.models.manifest import Manifest
+    from flockmq_agent.inference.offload.fleet_models import SharedModels
+    from flockmq_agent.sensors.camera.detection.local_detector import OwnDetector
+    from flockmq_agent.sensors.camera.options import Options
+
+__all__ = ["SharedDetector"]
+
+M = TypeVar("M")
+
+LOOK_AGAIN_S: Final = 1.0
+"""Interval for looking whether a shared model is published."""
+
+
+class SharedDetector(Detector):
+    """Lets other devices run a model of the fleet.
+
+    Args:
+        name: Its name.
+        options: The keys of `[sensor]`.
+        own: Answers if nobody else does; None if this device has no model.
+
+    Raises:
+        SensorError: The file of `labels` cannot be used.
+    """
+
+    def __init__(self, name: str, options: Options, own: OwnDetector | None) -> None:
+        self.models: SharedModels | None = None
+        """Runs models of the fleet; set it before `start`."""
+        self._name = name
+        self._options = options
+        self._labels = read_label_file(Path(options.labels)) if options.labels else None
+        # Half of the time is for this device's own model, if the others do not answer.
+        self._deadline_ms = options.deadline_ms / (1 if own is None else 2)
+        self._own = own
+        self._starting: asyncio.Task[tuple[int, int]] | None = None
+        """Starts this device's own model."""
+        self._manifest: Manifest | None = None
+        self._size = (0, 0)
+        """Height and width of its pictures."""
+        self._shared = self.model = self._describe(
+            Format(options.format), self._labels, is_published=False
+        )
+        """`_shared` describes the published version."""
+        self._converter: PixelConverter | None = None
+        self._ran_on = ""
+        self._problem = ""
+
+    @property
+    def problem(self) -> str:
+        """See `Detector.problem`."""
+        return self._problem
+
+    async def start(self) -> tuple[int, int]:
+        """See `Detector.start`."""
+        if self.models is None:
+            raise SensorError(
+                f"detector in [sensor]: other devices run {self._name}, so add [ask] to device.toml"
+            )
+        if self._own is not None:
+            # Others can answer while this device lacks a runtime or memory.
+            name = f"the camera's own model beside {self._name}"
+            self._starting = asyncio.create_task(self._own.start(), name=name)
+            while not self._starting.done() and not self._own.problem:
+                await asyncio.wait({self._starting}, timeout=LOOK_AGAIN_S)
+        while True:
+            own = None
+            if self._starting is not None and self._starting.done():
+                own = self._starting.result()
+            try:
+                self._current()
+            except NoModel as error:
+                if own is not None:
+                    assert self._own is not None, "it has started"
+                    self.model = self._own.model
+                    return own
+                self._problem = error.reason
+                await asyncio.sleep(LOOK_AGAIN_S)
+            else:
+                self._problem = ""
+                if self._starting is not None:
+                    self._starting.add_done_callback(log_failure)  # nobody awaits it any more
+                self.model = self._shared
+                return self._size
+
+    async def check(self) -> None:
+        """Check this device's own model, if there is one. Raises SensorError."""
+        if self._own is not None:
+            await self._own.check()
+
+    async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """See `InferenceClient.infer_filled`. Calls `fill` again if this device's own model has to answer."""
+        try:
+            return await self._ask(fill)
+        except (InvokeFailed, NoModel):
+            if self._own is None or self._own.problem:
+                raise
+        self._ran_on = self._own.runs_on()
+        self.model = self._own.model
+        return await self._own.infer_filled(fill)
+
+    async def stop(self) -> None:
+        """Stop this device's own worker, if there is one."""
+        if self._starting is not None:
+            self._starting.cancel()
+            await asyncio.gather(self._starting, return_exceptions=True)
+        if self._own is not None:
+            await self._own.stop()
+
+    def runs_on(self) -> str:
+        """Return who answered last."""
+        return self._ran_on
+
+    async def _ask(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """Raises InvokeFailed, NoModel, and what `fill` raises."""
+        assert self.models is not None, "start() checked it"
+        manifest = self._current()
+        assert self._converter is not None, "it belongs to the manifest"
+        self.model = self._shared
+        picture = np.empty(manifest.inputs[0].shape, np.uint8)
+        filled = fill(picture)
+        values = self._converter.convert(picture)
+        try:
+            output, device = await self.models.infer(
+                self._name, values, deadline_ms=self._deadline_ms
+            )
+        except NoAnswer as error:
+            raise InvokeFailed(str(error)) from None
+        if output.shape != manifest.outputs[0].shape:
+            raise InvokeFailed(f"{device} answered with a tensor of shape {output.shape}")
+        self._ran_on = device
+        return filled, InferenceResult(output, 0, _info(manifest))
+
+    def _current(self) -> Manifest:
+        """Return the manifest of the model's current version.
+
+        Raises:
+            NoModel: There is none, or it is no detection model.
+        """
+        assert self.models is not None, "start() checked it"
+        manifest = self.models.manifest(self._name)
+        if manifest is None:
+            raise NoModel(f"no version of {self._name} is published")
+        if not manifest.plain:
+            raise NoModel(
+                f"{self._name} has several inputs or outputs; pack it again with --format, such as --format detr"
+            )
+        if manifest is not self._manifest:
+            self._shared, self._size = self._fit(manifest)
+            self._manifest = manifest
+            self._converter = PixelConverter(_info(manifest).input, self._shared.pixels)
+        return manifest
+
+    def _fit(self, manifest: Manifest) -> tuple[DetectionModel, tuple[int, int]]:
+        """Return how to use a version, and the height and width of its pictures. Raises NoModel."""
+        published = manifest.detection
+        labels = self._labels
+        if labels is None and published.labels:
+            labels = Labels({number: name for number, name in enumerate(published.labels) if name})
+        try:
+            model = self._describe(Format(published.format or self._options.format), labels)
+            return model, model.fit(manifest.inputs[0].shape, {JOINED: manifest.outputs[0].shape})
+        except ValueError as error:
+            raise NoModel(f"{self._name} {error}") from None
+        except SensorError as error:
+            raise NoModel(str(error)) from None
+
+    def _describe(
+        self, format_: Format, labels: Labels | None, *, is_published: bool = True
+    ) -> DetectionModel:
+        options, wanted = self._options, Wanted()
+        if is_published or labels is not None:  # the names may still come with the model
+            wanted = Wanted(options.kinds, options.heights_m)
+        return DetectionModel(format_, labels, wanted, Pixels(options.mean, options.deviation))
+
+
+def _info(manifest: Manifest) -> ModelInfo:
+    """Describe the published version like a loaded one."""
+    tensor, output = (
+        TensorInfo(each.shape, each.dtype, each.scale, each.zero_point, JOINED)
+        for each in (manifest.inputs[0], manifest.outputs[0])
+    )
+    content = manifest.variants[0].content
+    return ModelInfo(content.sha256, content.size_bytes, tensor, output)

@@ -1,0 +1,65 @@
+"""Resizes pictures as Pillow does with its bilinear filter, to the bit. Pure.
+
+Models notice the difference to other filters: boxes of small objects move by several percent. Since release 13, Pillow
+resizes the height of some pictures first, which changes pixels by one level at most.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+import numpy as np
+
+if TYPE_CHECKING:
+    import numpy.typing as npt
+
+    from flockmq_agent.sensors.camera.detection.letterbox import Picture
+
+    Taps = tuple[npt.NDArray[np.intp], npt.NDArray[np.int32]]
+
+__all__ = ["with_rows"]
+
+WEIGHT_BITS: Final = 22
+"""Weights are whole numbers and sum up to 2 to this power, so 32 bits hold any sum of weighted pixels."""
+ROUNDING: Final = 1 << (WEIGHT_BITS - 1)
+ROWS_AT_ONCE: Final = 64
+"""So few rows stay in the processor's cache until they are done."""
+
+
+def with_rows(picture: Picture, rows: int) -> Picture:
+    """Return a picture with another number of rows.
+
+    For another width, transpose it before and afterwards. Do this first, since the result is rounded to whole pixels.
+    """
+    if len(picture) == rows:
+        return picture
+    sources, weights = _taps(len(picture), rows)
+    before = picture.reshape(len(picture), -1)
+    after = np.empty((rows, before.shape[1]), np.uint8)
+    for start in range(0, rows, ROWS_AT_ONCE):
+        part = slice(start, start + ROWS_AT_ONCE)
+        total = np.full(after[part].shape, ROUNDING, np.int32)
+        for source, weight in zip(sources[:, part], weights[:, part], strict=True):
+            total += before[source] * weight[:, None]
+        after[part] = total >> WEIGHT_BITS
+    return after.reshape(rows, *picture.shape[1:])
+
+
+@lru_cache(maxsize=32)
+def _taps(before: int, after: int) -> Taps:
+    """Return which old rows each new row consists of, and their weights; both have the shape (taps, after).
+
+    The weights fall from the middle of the new row to zero at the next one, or at the next old one if rows are added.
+    """
+    scale = before / after
+    reach = max(1.0, scale)
+    middles = (np.arange(after) + 0.5) * scale
+    first = np.maximum(0, (middles - reach + 0.5).astype(np.intp))
+    end = np.minimum(before, (middles + reach + 0.5).astype(np.intp))
+    sources = first + np.arange((end - first).max())[:, None]
+    shares = np.maximum(0, 1 - np.abs((sources - middles + 0.5) * (1 / reach)))
+    shares[sources >= end] = 0
+    shares /= shares.sum(axis=0)
+    weights = (shares * (1 << WEIGHT_BITS) + 0.5).astype(np.int32)
+    return np.minimum(sources, before - 1), weights

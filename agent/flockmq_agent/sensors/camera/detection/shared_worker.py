@@ -1,0 +1,180 @@
+"""Runs a detection model on this device, in one worker for all cameras that use it."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from typing import TYPE_CHECKING, Final, TypeVar
+from weakref import WeakValueDictionary
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.core.interfaces.backend import InferenceError, ModelRejected, NoTime
+from flockmq_agent.inference.engine.failover_client import FailoverClient
+from flockmq_agent.inference.engine.limits import InferenceLimits
+from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.models.limits import LOCAL_MODEL_BYTES_MAX
+from flockmq_agent.sensors.camera.detection.model_files import read_files
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.inference.engine.failover_client import ModelFile
+    from flockmq_agent.inference.engine.model_kinds import Kind
+    from flockmq_agent.inference.engine.results import InferenceResult, ModelInfo
+    from flockmq_agent.inference.engine.tensors.image_input import Pixels
+    from flockmq_agent.sensors.camera.options import Options
+
+__all__ = ["LocalModel"]
+
+logger = get_logger(__name__)
+
+M = TypeVar("M")
+
+START_AGAIN_S: Final = 30.0
+"""A worker that does not start may lack memory, which can change while the device runs."""
+
+
+class LocalModel:
+    """One model and its worker.
+
+    Each camera calls `start` before its frames, and `stop` after them; the last one ends the worker.
+
+    Args:
+        options: The keys of `[sensor]` of a camera that uses it.
+        files: What its worker loads.
+        pixels: How pixels are normalised.
+    """
+
+    def __init__(self, options: Options, files: dict[Kind, ModelFile], pixels: Pixels) -> None:
+        self._options = options
+        self._files: dict[Kind, ModelFile] = files
+        """Empty while a worker has them."""
+        self._pixels = pixels
+        self.problem = ""
+        """Why it does not run yet; empty if it does."""
+        self._reset()
+
+    def _reset(self) -> None:
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """The event loop that it runs in."""
+        self._client = FailoverClient(
+            InferenceLimits(model_bytes_max=LOCAL_MODEL_BYTES_MAX),
+            num_threads=self._options.threads,
+            edge_tpu=EdgeTpu() if self._options.edge_tpu_model else None,
+            pixels=self._pixels,
+        )
+        self._cameras = 0
+        """Cameras between `start` and `stop`."""
+        self._starting: asyncio.Task[ModelInfo] | None = None
+        """Starts the worker for all of them."""
+        self._stopping = asyncio.Lock()
+        """Is held while the worker is stopped."""
+
+    @classmethod
+    def of_device(cls, options: Options, pixels: Pixels) -> LocalModel:
+        """Return the model of this device's cameras with the same files and settings, or a new one.
+
+        Raises:
+            SensorError: A file cannot be used.
+        """
+        files = read_files(options)
+        digests = tuple(file.sha256 for file in files.values())
+        key = (threading.get_ident(), digests, pixels, options.threads)
+        model = _IN_USE.get(key)
+        if model is None:
+            model = _IN_USE[key] = cls(options, files, pixels)
+        elif model._starting is None:  # the files may have moved since its last start
+            model._options, model._files = options, files
+        return model
+
+    async def start(self) -> ModelInfo:
+        """Wait until the model runs, and return what it takes and gives.
+
+        Raises:
+            SensorError: It can never be used.
+        """
+        loop = asyncio.get_running_loop()
+        if self._loop not in {None, loop}:  # the program's last event loop ended before its cameras
+            self._reset()
+        self._loop = loop
+        self._cameras += 1
+        if self._starting is None:
+            self._starting = asyncio.create_task(self._start(), name="the cameras' model")
+        return await asyncio.shield(self._starting)
+
+    async def _start(self) -> ModelInfo:
+        """Try again until there is a runtime, and memory and time for the model."""
+        async with self._stopping:
+            started, late_tries = False, 0
+        while True:
+            try:
+                if not started:
+                    await self._client.start()
+                    started = True
+                info = await self._load(late_tries)
+            except (InferenceError, OSError) as error:
+                if str(error) != self.problem:
+                    logger.error("camera: no inference for now: %s", error)
+                self.problem = str(error)
+                late_tries += isinstance(error, NoTime)
+                await asyncio.sleep(START_AGAIN_S)
+            else:
+                self.problem = ""
+                return info
+
+    async def check(self) -> ModelInfo | None:
+        """Load the model once, and stop the worker. Return None if no model can run on this machine now.
+
+        Raises:
+            SensorError: It can never be used.
+        """
+        try:  # without `start`, which would take the Edge TPU from a running device
+            return await self._load(0)
+        except (InferenceError, OSError):
+            return None  # `flockmq doctor` reports runtimes itself
+        finally:
+            await self._client.stop()
+
+    async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """See `InferenceClient.infer_filled`."""
+        return await self._client.infer_filled(fill)
+
+    async def stop(self) -> None:
+        """Stop the worker, unless other cameras use it."""
+        self._cameras -= 1
+        if self._cameras:
+            return
+        starting, self._starting = self._starting, None
+        async with self._stopping:
+            if starting is not None:
+                starting.cancel()
+                await asyncio.gather(starting, return_exceptions=True)
+            await self._client.stop()
+
+    def runs_on(self) -> str:
+        """Return the runtime, and why it is not an Edge TPU."""
+        in_use = self._client.in_use
+        if in_use is None:
+            return ""
+        why_not = self._client.reason if self._options.edge_tpu_model else ""
+        return f"{in_use.runtime}, no Edge TPU: {why_not}" if why_not else in_use.runtime
+
+    async def _load(self, late_tries: int) -> ModelInfo:
+        """Load the model. Raises SensorError, InferenceError."""
+        if not self._files:  # the cameras start again
+            self._files = await asyncio.to_thread(read_files, self._options)
+        try:
+            version = await self._client.prepare(self._files, late_tries=late_tries)
+        except ModelRejected as error:
+            raise SensorError(
+                f"the model {self._options.model} cannot be used: {error.reason}"
+            ) from None
+        self._client.use(version)
+        self._files = {}
+        return version.info
+
+
+_IN_USE: Final[WeakValueDictionary[tuple[object, ...], LocalModel]] = WeakValueDictionary()
+"""By thread, files and settings: the models of all cameras."""

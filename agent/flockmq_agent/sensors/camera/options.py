@@ -1,0 +1,132 @@
+"""The options of a camera in device.toml."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+
+import msgspec
+from msgspec import Meta
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.core.config.sensor_options import read_options
+from flockmq_agent.core.config.tables.types import ID_PATTERN, ID_WORDS
+from flockmq_agent.sensors.camera.geometry.polygons import flaw_of
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+__all__ = ["Options", "read_camera_options"]
+
+Part = Annotated[float, Meta(ge=0, le=1)]
+Side = Annotated[int, Meta(ge=32, le=4096)]
+Points = tuple[tuple[float, float], ...]
+
+OBSTACLES: Final = "obstacles"
+"""A counter that all devices have."""
+REGIONS_MAX: Final = 32
+"""Zones, lines or masks of a camera. Each costs some microseconds per object and frame. Guess."""
+
+
+class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The keys in `[sensor]` of a camera."""
+
+    source: Annotated[int, Meta(ge=0, le=255)] | Annotated[str, Meta(min_length=1)]
+    """Number of a camera of this machine, `picamera`, a file, or an address such as `rtsp://...`."""
+    model: str = ""
+    """Path of a detection model; empty: `detector` is used alone."""
+    format: Literal[
+        "ssd",
+        "yolo",
+        "yolo5",
+        "yolo-end2end",
+        "yolox",
+        "detr",
+        "rfdetr",
+        "rtdetr",
+        "rtdetr-yolo",
+        "dfine",
+    ] = "ssd"
+    """What pictures `model` takes, and what it returns. All but `ssd`, which is for TFLite, are for ONNX files."""
+    size: tuple[Side, Side] | None = None
+    """Width and height of the model's pictures, if its file leaves them open."""
+    detector: Annotated[str, Meta(pattern=ID_PATTERN)] | None = None
+    """Name of a detection model that other devices share. `model` answers if none of them does."""
+    edge_tpu_model: str = ""
+    """The same model compiled for an Edge TPU; empty: none is used."""
+    labels: str = ""
+    """Path of the file with the names of the classes; empty: those in `model`, or else `class-0` and so on."""
+    kinds: tuple[str, ...] = ()
+    """Names of the objects that are obstacles; empty: all that the model knows."""
+    score_min: Part = 0.5
+    """The lowest score that counts."""
+    overlap_min: Annotated[float, Meta(gt=0, le=1)] = 0.3
+    """The least overlap of an object with its next detection. As in SORT."""
+    frames_min: Annotated[int, Meta(ge=1, le=100)] = 3
+    """Frames in a row until an object counts. As in SORT."""
+    gone_ms: Annotated[int, Meta(ge=0, le=600_000)] = 2_000
+    """Time without a detection until an object is gone."""
+    frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
+    """The most frames per second that the model processes."""
+    deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
+    """Frames that are older when the model could run are skipped."""
+    approaches: Annotated[
+        tuple[Annotated[str, Meta(min_length=1, max_length=8)], ...],
+        Meta(min_length=1, max_length=8),
+    ] = ("left", "ahead", "right")
+    """Names of the picture's vertical strips, from left to right."""
+    zones: dict[str, Points] = {}
+    """Name to polygon, in shares of the picture: x and y from the top left. Readings count the objects in each."""
+    lines: dict[str, Points] = {}
+    """Name to points. Who crosses a line from the left of the way along it to the right comes in."""
+    masks: tuple[Points, ...] = ()
+    """Polygons that are black for the model and in pictures."""
+    pictures: Literal["off", "device", "fleet"] = "off"
+    """Whether the best picture of each object is kept. `device`: no picture leaves the device; `fleet`: they may."""
+    view_deg: Annotated[float, Meta(gt=0, lt=180)] = 40.0
+    """Vertical angle of view, for distances."""
+    heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = {}
+    """Height of each kind of object; default: 1.5."""
+    mean: Annotated[float, Meta(ge=-1_000, le=1_000)] = 127.5
+    """The input of an `ssd` is (pixel - mean) / deviation, with pixels from 0 to 255."""
+    deviation: Annotated[float, Meta(ge=0.001, le=1_000)] = 127.5
+    """See mean."""
+    threads: Annotated[int, Meta(ge=1, le=8)] = 1
+    """Threads of the runtime."""
+    ttl_ms: Annotated[int, Meta(ge=1_000, le=3_600_000)] = 10_000
+    """How long other devices keep an obstacle that is not reported again."""
+
+
+def read_camera_options(options: Mapping[str, Any]) -> Options:
+    """Return the options of a camera.
+
+    Raises:
+        SensorError: One is invalid.
+    """
+    chosen = read_options(options, Options, "docs/camera.md")
+    if not chosen.model and chosen.detector is None:
+        raise SensorError(
+            "[sensor]: set model to a file, or detector to a model that other devices share; see docs/camera.md"
+        )
+    _check_regions("zones", chosen.zones)
+    _check_regions("lines", chosen.lines)
+    _check_regions("masks", {str(number): each for number, each in enumerate(chosen.masks, 1)})
+    return chosen
+
+
+def _check_regions(option: str, regions: Mapping[str, Points]) -> None:
+    """Raise SensorError if a zone, line or mask cannot be used."""
+    if len(regions) > REGIONS_MAX:
+        raise SensorError(
+            f"{option} in [sensor] has {len(regions)} entries; give at most {REGIONS_MAX}"
+        )
+    for name, points in regions.items():
+        if not is_id(name):
+            raise SensorError(
+                f'{option} in [sensor]: the name "{name}" must be {ID_WORDS}; rename it'
+            )
+        if option == "lines" and name == OBSTACLES:
+            raise SensorError(f'lines in [sensor]: "{name}" counts something else; rename it')
+        flaw = flaw_of(points, is_line=option == "lines")
+        if flaw:
+            raise SensorError(f"{option}.{name} in [sensor] {flaw}; see docs/camera.md")

@@ -1,0 +1,188 @@
+"""Tries a camera's settings on a photo: what its model finds, and in which zones. Needs OpenCV.
+
+The model runs in a worker, with the same preparation of pictures as on a device.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+import cv2
+import numpy as np
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.core.interfaces.backend import InferenceError
+from flockmq_agent.sensors.camera.capture.opencv import prepared
+from flockmq_agent.sensors.camera.capture.reader import Frame
+from flockmq_agent.sensors.camera.detection.letterbox import Masks
+from flockmq_agent.sensors.camera.detection.local_detector import OwnDetector
+from flockmq_agent.sensors.camera.geometry.polygons import closed, has
+from flockmq_agent.sensors.camera.tracking.regions import foot_of
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.files.secret_file import write_file
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+    from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.sensors.camera.capture.reader import Picture
+    from flockmq_agent.sensors.camera.detection.detections import Detection
+    from flockmq_agent.sensors.camera.geometry.polygons import Point
+    from flockmq_agent.sensors.camera.options import Options
+
+__all__ = ["Found", "draw", "find_objects", "read_photo", "write_photo"]
+
+PHOTO_BYTES_MAX: Final = 64 * 1024 * 1024
+"""More than any camera's JPEG."""
+LOOK_AGAIN_S: Final = 0.2
+"""Interval for looking why a model does not start."""
+OBJECT, ZONE, LINE, WHITE = (0, 130, 0), (190, 100, 0), (0, 0, 210), (255, 255, 255)
+"""Colours, blue first, on which white text is readable."""
+FONT: Final = cv2.FONT_HERSHEY_SIMPLEX
+
+
+class Found(NamedTuple):
+    """What a camera's settings find in a photo."""
+
+    objects: list[tuple[Detection, tuple[str, ...]]]
+    """With the zones that each is in."""
+    width: int
+    height: int
+    """Size of the model's pictures."""
+    ms: float
+    """Time of the inference."""
+
+
+def read_photo(path: Path) -> Picture:
+    """Return a photo, blue first.
+
+    Raises:
+        SensorError: It cannot be read, or is no picture.
+    """
+    try:
+        with path.open("rb") as file:
+            data = file.read(PHOTO_BYTES_MAX)
+    except OSError as error:
+        raise SensorError(f"the photo {path} cannot be read: {error.strerror}") from None
+    try:
+        photo = cv2.imdecode(np.frombuffer(data, np.uint8), cv2.IMREAD_COLOR) if data else None
+    except cv2.error:
+        photo = None
+    if photo is None:
+        raise SensorError(f"{path} is no picture that OpenCV reads; give a JPEG or PNG file")
+    return cast("Picture", photo)
+
+
+async def find_objects(options: Options, photo: Picture) -> Found:
+    """Run a camera's own model on a photo.
+
+    Raises:
+        SensorError: The settings cannot be used, or the model does not run.
+    """
+    detector = OwnDetector(options)
+    starting = asyncio.create_task(detector.start())
+    try:
+        while not starting.done():
+            await asyncio.wait({starting}, timeout=LOOK_AGAIN_S)
+            if detector.problem:  # a device would try again
+                raise SensorError(f"the model {options.model} does not run: {detector.problem}")
+        size = starting.result()
+        picture = Masks(options.masks).apply(prepared(photo, size, detector.model.placing))
+
+        def fill(into: InputArray) -> None:
+            detector.model.fill(picture, into)
+
+        _, result = await detector.infer_filled(fill)
+    except InferenceError as error:
+        raise SensorError(f"the model {options.model} has failed: {error.reason}") from None
+    finally:
+        starting.cancel()
+        await detector.stop()
+    takes = result.model.input.shape
+    frame = Frame(picture, captured_ns=0, aspect=photo.shape[1] / photo.shape[0])
+    found = detector.model.read(result.outputs, takes, frame, options.score_min)
+    height, width = size
+    zones = {name: closed(zone) for name, zone in options.zones.items()}
+    objects = [
+        (each, tuple(name for name, zone in zones.items() if has(zone, foot_of(each.box))))
+        for each in found
+    ]
+    return Found(objects, width, height, result.invoke_ns / 1e6)
+
+
+def draw(photo: Picture, options: Options, found: Found) -> Picture:
+    """Return a photo with masks, zones, lines and objects."""
+    drawn = np.ascontiguousarray(Masks(options.masks).apply(photo))
+    height, width = drawn.shape[:2]
+    pen = _Pen(drawn, max(1, round(max(height, width) / 500)))
+    for name, zone in options.zones.items():
+        pen.polyline(zone, ZONE, is_closed=True)
+        pen.write(name, zone[0], ZONE)
+    for name, line in options.lines.items():
+        pen.polyline(line, LINE, is_closed=False)
+        pen.arrow_to_the_right(line, LINE)
+        pen.write(f"{name}: in", line[0], LINE)
+    for (kind, score, (top, left, bottom, right)), _ in reversed(found.objects):  # the best on top
+        pen.polyline(((left, top), (right, top), (right, bottom), (left, bottom)), OBJECT)
+        pen.write(f"{kind} {score:.2f}", (left, top), OBJECT)
+    return drawn
+
+
+def write_photo(photo: Picture, path: Path) -> None:
+    """Write a picture in the format of the path's ending.
+
+    Raises:
+        SensorError: That is impossible.
+    """
+    try:
+        done, data = cv2.imencode(path.suffix or ".jpg", photo)
+    except cv2.error:
+        done = False
+    if not done:
+        raise SensorError(f"{path}: OpenCV writes no {path.suffix} files; choose .jpg or .png")
+    try:
+        write_file(path, data.tobytes())
+    except SecretUnusable as error:
+        raise SensorError(str(error)) from None
+
+
+class _Pen:
+    """Draws on a picture at places in shares of it."""
+
+    def __init__(self, picture: Picture, width: int) -> None:
+        self._picture = picture
+        self._width = width
+
+    def polyline(
+        self, points: Iterable[Point], colour: Sequence[int], *, is_closed: bool = True
+    ) -> None:
+        """Draw the sides of a polygon, or a line."""
+        places = np.array([self._place(point) for point in points], np.int32)
+        cv2.polylines(self._picture, [places], is_closed, colour, self._width, cv2.LINE_AA)
+
+    def arrow_to_the_right(self, line: Sequence[Point], colour: Sequence[int]) -> None:
+        """Draw an arrow from the middle of a line's first part to its right."""
+        (x1, y1), (x2, y2) = map(self._place, line[:2])
+        middle = (x1 + x2) // 2, (y1 + y2) // 2
+        length = 25 * self._width / max(1.0, float(np.hypot(x2 - x1, y2 - y1)))
+        end = round(middle[0] - (y2 - y1) * length), round(middle[1] + (x2 - x1) * length)
+        cv2.arrowedLine(self._picture, middle, end, colour, self._width, cv2.LINE_AA, tipLength=0.4)
+
+    def write(self, text: str, point: Point, colour: Sequence[int]) -> None:
+        """Write white text on a colour, above a place, or below it at the upper edge."""
+        x, y = self._place(point)
+        scale, edge = 0.5 * self._width, 2 * self._width
+        (wide, high), low = cv2.getTextSize(text, FONT, scale, self._width)
+        high += low + 2 * edge
+        x = max(0, min(x, self._picture.shape[1] - wide - 2 * edge))
+        top = y - high if y >= high else y
+        corner = x + wide + 2 * edge, top + high
+        cv2.rectangle(self._picture, (x, top), corner, colour, cv2.FILLED)
+        start = x + edge, top + high - edge - low
+        cv2.putText(self._picture, text, start, FONT, scale, WHITE, self._width, cv2.LINE_AA)
+
+    def _place(self, point: Point) -> tuple[int, int]:
+        height, width = self._picture.shape[:2]
+        return round(point[0] * (width - 1)), round(point[1] * (height - 1))

@@ -1,0 +1,170 @@
+"""Turns what a camera's model detects in a frame into observations.
+
+Detections become objects with an id (`tracking/tracker.py`), and those become sightings with a direction, a distance
+(`tracking/lens.py`) and zones (`tracking/regions.py`). One reading has the number of objects of each kind, in each
+zone, and of those that crossed each line since the start. Another one counts per approach, as sensors of road junctions
+do.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.apps.traffic.features import APPROACHES
+from flockmq_agent.contract.payloads.junction import reading_of_counts
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME, Observation, Sighting
+from flockmq_agent.sensors.camera.tracking.regions import Regions
+from flockmq_agent.sensors.camera.tracking.speeds import SpeedMeter
+from flockmq_agent.sensors.camera.tracking.tracker import Tracker
+from flockmq_broker.base.eviction import Regulars
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from flockmq_agent.contract.payloads.junction import JunctionReading
+    from flockmq_agent.sensors.camera.detection.detections import Box, Detection
+    from flockmq_agent.sensors.camera.options import Options
+    from flockmq_agent.sensors.camera.tracking.lens import Lens
+    from flockmq_agent.sensors.camera.tracking.tracker import Track
+
+__all__ = ["Scene"]
+
+OBJECTS_NAME: Final = "objects"
+"""The name of the reading that counts kinds, of a camera without a name."""
+APPROACHES_NAME: Final = "approaches"
+"""The same for the reading that counts per approach, of a camera with a name."""
+KINDS_MAX: Final = 100
+"""Kinds that a reading counts. COCO has 80. Of models with more, those that are seen no more make room."""
+
+
+class Scene:
+    """What one camera sees.
+
+    Args:
+        options: The keys of `[sensor]`.
+    """
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._tracker = Tracker(
+            options.overlap_min, options.frames_min, options.gone_ms * 1_000_000
+        )
+        self._regions = Regions(options.zones, options.lines)
+        self._speeds = SpeedMeter()
+        self._crossed: Counter[tuple[str, int]] = Counter()
+        """Line and direction to the number since the start."""
+        self._wanted: tuple[str, ...] = ()
+        """Kinds that readings always count."""
+        self._kinds: Regulars = Regulars(KINDS_MAX)
+        """Kinds that readings count, those seen before included."""
+        self._began_ns = time.monotonic_ns()
+        self._frames = 0
+        self.objects: list[Track] = []
+        """Those in sight that count."""
+        self.name = ""
+        """The name of the sensor in device.toml; empty if it has none."""
+
+    def see(
+        self, detections: Sequence[Detection], lens: Lens, captured_ns: int, aspect: float
+    ) -> list[Observation]:
+        """Return the observations of a frame; none in the first ones while objects are in sight that do not count yet.
+
+        Args:
+            detections: What the model has detected, the best first.
+            lens: The camera's geometry.
+            captured_ns: When the frame was captured.
+            aspect: Width of the camera's picture as a share of its height.
+        """
+        tracks = self.objects = self._tracker.see(detections, captured_ns)
+        crossed = self._regions.see(self._tracker.tracks, captured_ns)
+        self._crossed.update(crossed)
+        sightings = tuple(
+            Sighting(
+                track.id,
+                track.kind,
+                lens.approach(track.box),
+                lens.distance_m(track.kind, track.box),
+                zones=self._regions.zones_of(track),
+            )
+            for track in tracks
+        )
+        speeds: tuple[float, ...] = ()
+        if lens.strips == APPROACHES:  # as the shipped forecaster needs them
+            speeds = self._speeds.see(self._tracker.tracks, lens, aspect)
+        self._frames += 1
+        if detections and self._counts_kinds and self._frames < self._options.frames_min:
+            return []
+        readings: dict[str, Any] = {}
+        if self._counts_kinds:
+            readings[SENSOR_NAME if self.name else OBJECTS_NAME] = self._count(tracks, captured_ns)
+        if not self.name or speeds:
+            readings[APPROACHES_NAME if self.name else SENSOR_NAME] = self._junction(
+                lens, detections, tracks, captured_ns, speeds
+            )
+        observations = [
+            Observation(captured_ns, reading, name=name) for name, reading in readings.items()
+        ]
+        observations[0] = observations[0]._replace(sightings=sightings, counts=tuple(crossed))
+        return observations
+
+    @property
+    def _counts_kinds(self) -> bool:
+        """Whether there is a reading with kinds. Settings of earlier releases publish what they did."""
+        options = self._options
+        return bool(self.name or options.zones or options.lines or options.format != "ssd")
+
+    def _count(self, tracks: Iterable[Track], captured_ns: int) -> dict[str, Any]:
+        """Return the reading with the number of objects of each kind."""
+        counts = Counter(track.kind for track in tracks)
+        for kind in (*self._wanted, *counts):
+            self._kinds.use(kind, captured_ns)
+        reading: dict[str, Any] = {kind: counts[kind] for kind in self._kinds}
+        if self._options.zones:
+            reading["zones"] = {
+                zone: {kind: inside[kind] for kind in self._kinds}
+                for zone, inside in self._regions.counts(tracks).items()
+            }
+        if self._options.lines:
+            reading["lines"] = {
+                line: {"in": self._crossed[line, 1], "out": self._crossed[line, -1]}
+                for line in self._options.lines
+            }
+        return reading
+
+    def want(self, kinds: Iterable[str]) -> None:
+        """Count these kinds even if none is in sight."""
+        self._wanted = tuple(sorted(kinds)[:KINDS_MAX])
+
+    def keep_field(self, reading: str, field: str) -> None:
+        """Count the kind in a field such as `dog` or `zones.gate.dog`, as if it had been seen since the start."""
+        kind = field.split(".", 2)[-1] if field.startswith("zones.") else field
+        if reading == (self.name or OBJECTS_NAME) and kind and not kind.startswith("lines."):
+            self._kinds.use(kind, time.monotonic_ns())
+
+    def _junction(
+        self,
+        lens: Lens,
+        detections: Iterable[Detection],
+        tracks: Iterable[Track],
+        captured_ns: int,
+        speeds: Sequence[float],
+    ) -> JunctionReading:
+        """Return the reading of a road junction."""
+        return reading_of_counts(
+            max(0.0, (captured_ns - self._began_ns) / 1e9),
+            standing=_counted(
+                lens, (track.box for track in tracks if track.id not in self._speeds.moving)
+            ),
+            in_view=_counted(lens, (detection.box for detection in detections)),
+            speed_mps=speeds,
+            at_ms=time.time_ns() // 1_000_000,
+        )
+
+
+def _counted(lens: Lens, boxes: Iterable[Box]) -> tuple[int, ...]:
+    counts = [0] * lens.strips
+    for box in boxes:
+        counts[lens.strip(box)] += 1
+    return tuple(counts)

@@ -1,0 +1,260 @@
+"""A camera with a detection model as a sensor: what the model detects becomes obstacles and counts.
+
+Frames (`capture/reader.py`) go through the model in its own worker process: always the newest, and none older than
+`deadline_ms` (`agent.infer.loop`). Its outputs become detections (`detection/model.py`), and those observations
+(`scene.py`).
+
+While a camera or a runtime is away, the sensor waits and yields nothing, so other devices forget its obstacles after
+`ttl_ms`. Frames alone are no sign of health: without decisions of the model it is `away`, too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import time
+from collections import Counter
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from weakref import WeakSet
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.core.interfaces.sensor import Observation, SensorReport
+from flockmq_agent.inference.engine.limits import LoopLimits
+from flockmq_agent.inference.loop import Decision, Filled, InferenceLoop
+from flockmq_agent.sensors.camera.best_images import CameraPictures
+from flockmq_agent.sensors.camera.capture.reader import Capture, Frame
+from flockmq_agent.sensors.camera.capture.source import SourceKind, source_of
+from flockmq_agent.sensors.camera.detection.letterbox import Masks
+from flockmq_agent.sensors.camera.detection.local_detector import OwnDetector
+from flockmq_agent.sensors.camera.detection.remote_detector import SharedDetector
+from flockmq_agent.sensors.camera.options import Options, read_camera_options
+from flockmq_agent.sensors.camera.scene import Scene
+from flockmq_agent.sensors.camera.tracking.lens import Lens
+from flockmq_agent.sensors.images.limits import SIDE_MAX
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Mapping
+
+    from flockmq_agent.core.interfaces.backend import InputArray
+    from flockmq_agent.inference.offload.fleet_models import SharedModels
+    from flockmq_agent.sensors.camera.capture.reader import Opened
+    from flockmq_agent.sensors.camera.detection.local_detector import Detector
+
+    Open = Callable[..., Opened]
+
+__all__ = ["CameraSensor", "Options", "make"]
+
+BLIND_S: Final = 30.0
+"""So long may it take until a model has decided about a frame: one that starts or changes needs some seconds. Guess."""
+
+
+def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
+    """Create the camera of a device.
+
+    Raises:
+        SensorError: An option is invalid, OpenCV or picamera2 is not installed, or a file does not exist.
+    """
+    del device
+    chosen = read_camera_options(options)
+    pi_camera = source_of(chosen.source).kind is SourceKind.PI_CAMERA
+    if chosen.pictures != "off":
+        _opener(OPENCV)  # which also encodes them
+    return CameraSensor(chosen, _opener(PICAMERA2 if pi_camera else OPENCV))
+
+
+class _Library(NamedTuple):
+    """What opens some kinds of source. Only imported if it is used, since it takes tens of MB."""
+
+    name: str
+    module: str
+    opener: str
+    if_missing: str
+    if_broken: str
+
+
+OPENCV: Final = _Library(
+    "OpenCV",
+    "flockmq_agent.sensors.camera.capture.opencv",
+    "OpenCvSource",
+    "pip install 'flockmq[camera]'",
+    "install what it lacks, or opencv-python-headless",
+)
+PICAMERA2: Final = _Library(
+    "picamera2",
+    "flockmq_agent.sensors.camera.capture.picamera",
+    "PiCameraSource",
+    "apt install python3-picamera2, and use an environment made with --system-site-packages",
+    "on Raspberry Pi OS 12 it needs an older numpy: pip install 'numpy<2'",
+)
+
+
+def _opener(library: _Library) -> Open:
+    """Raises SensorError."""
+    try:
+        return cast("Open", getattr(importlib.import_module(library.module), library.opener))
+    except ModuleNotFoundError as error:
+        raise SensorError(
+            f"this camera needs {library.name}, which is not installed ({error}); {library.if_missing}"
+        ) from None
+    except (ImportError, ValueError) as error:  # ValueError: it was built for another numpy
+        raise SensorError(
+            f"{library.name} is installed but cannot be loaded ({error}); {library.if_broken}"
+        ) from None
+
+
+class CameraSensor:
+    """One camera and its model.
+
+    Args:
+        options: The keys of `[sensor]`.
+        open_source: Opens a source, for pictures of a width and a height.
+
+    Raises:
+        SensorError: A file does not exist.
+    """
+
+    def __init__(self, options: Options, open_source: Open) -> None:
+        self.ttl_ms = options.ttl_ms
+        self._options = options
+        self._open_source = open_source
+        self._source = source_of(options.source)
+        self._detector = make_detector(options)
+        self._scene = Scene(options)
+        self._masks = Masks(options.masks)
+        self.pictures: CameraPictures | None = None
+        if options.pictures != "off":
+            self.pictures = CameraPictures(options.pictures, options.masks)
+        self._loop: InferenceLoop[Frame] = InferenceLoop(
+            self._detector,
+            self._fill,
+            self._decided,
+            limits=LoopLimits(deadline_ms=options.deadline_ms),
+        )
+        self._capture: Capture | None = None
+        self._newest: list[Observation] = []
+        """What was observed in the newest frame."""
+        self._counted: Counter[tuple[str, int]] = Counter()
+        """Line and direction to the number of crossings, also in earlier frames, since the last observation."""
+        self._decided_s = time.monotonic()
+        """When the model decided last."""
+        self._decided_or_ended = asyncio.Event()
+        _CAMERAS.add(self)
+
+    async def observations(self) -> AsyncIterator[Observation]:
+        """Yield an observation for each frame that the model has processed, without end."""
+        async with self._running() as deciding:
+            while True:
+                await self._decided_or_ended.wait()
+                self._decided_or_ended.clear()
+                if deciding.done():
+                    deciding.result()
+                observations, self._newest = self._newest, []
+                for observation in observations:
+                    counts, self._counted = self._counted, Counter()
+                    yield observation._replace(
+                        counts=tuple((line, way * number) for (line, way), number in counts.items())
+                    )
+
+    async def check_model(self) -> None:
+        """See `ChecksModel.check_model`."""
+        await self._detector.check()
+
+    def take_name(self, name: str) -> None:
+        """See `KnowsName.take_name`."""
+        self._scene.name = name
+
+    def keep_field(self, reading: str, field: str) -> None:
+        """See `ForgetsFields.keep_field`."""
+        self._scene.keep_field(reading, field)
+
+    def use(self, models: SharedModels) -> None:
+        """Let other devices run the model, if the options say so."""
+        if isinstance(self._detector, SharedDetector):
+            self._detector.models = models
+
+    def report(self) -> SensorReport:
+        """Return the state of camera and model."""
+        loop = self._loop.statistics()
+        counters = {"decided": loop.decided, "late": loop.late, "failed": loop.failed}
+        state, problem = "starting", self._detector.problem or loop.last_failure
+        if self._capture is not None:
+            capture = self._capture.statistics()
+            state = capture.state
+            problem = capture.last_problem if state != "delivering" else problem
+            counters = {
+                "frames": capture.frames,
+                "superseded": capture.superseded + loop.superseded,
+                **counters,
+                "damaged": capture.damaged,
+                "lost": capture.lost,
+                "hung": capture.hung,
+            }
+        if state in {"starting", "delivering"} and time.monotonic() - self._decided_s >= BLIND_S:
+            state, problem = "away", problem or "its model has decided about no frame"
+        return SensorReport(self._source.shown, state, problem, counters, self._detector.runs_on())
+
+    @asynccontextmanager
+    async def _running(self) -> AsyncIterator[asyncio.Task[None]]:
+        """Run worker, loop and thread within the context."""
+        deciding: asyncio.Task[None] | None = None
+        try:
+            height, width = await self._detector.start()
+            open_source = partial(self._open_source, placing=self._detector.model.placing)
+            if self._source.kind is not SourceKind.PI_CAMERA:
+                side = 0 if self.pictures is None else SIDE_MAX
+                open_source = partial(open_source, whole_side=side, cameras=len(_CAMERAS))
+            name, shown = self._scene.name, self._source.shown
+            self._capture = Capture(
+                f"{name} ({shown})" if name else shown,
+                partial(open_source, self._source, width, height),
+                self._options.frames_per_s,
+                self._loop.submit_nowait,
+            )
+            deciding = asyncio.create_task(self._loop.run())
+            deciding.add_done_callback(lambda _: self._decided_or_ended.set())
+            self._capture.start()
+            yield deciding
+        finally:
+            if self._capture is not None:
+                await self._capture.close()
+            if deciding is not None:
+                deciding.cancel()
+                await asyncio.gather(deciding, return_exceptions=True)
+            await self._detector.stop()
+
+    def _fill(self, frame: Frame, into: InputArray) -> Filled:
+        self._detector.model.fill(self._masks.apply(frame.picture), into)
+        return Filled(frame.captured_ns, state_age_ns=0)
+
+    def _decided(self, decision: Decision[Frame]) -> None:
+        self._decided_s = time.monotonic()
+        options, frame, model = self._options, decision.reading, self._detector.model
+        detections = model.read(
+            decision.outputs,
+            decision.model.input.shape,
+            frame,
+            options.score_min,
+        )
+        lens = Lens(options.view_deg, model.heights_m, options.approaches)
+        self._scene.want(model.kinds)
+        self._newest = self._scene.see(detections, lens, frame.captured_ns, frame.aspect)
+        if self.pictures is not None:
+            self.pictures.see(frame, detections, self._scene.objects)
+        for observation in self._newest:
+            self._counted.update(observation.counts)
+        self._decided_or_ended.set()
+
+
+_CAMERAS: Final[WeakSet[CameraSensor]] = WeakSet()
+"""All cameras of this process."""
+
+
+def make_detector(options: Options) -> Detector:
+    """Return what detects objects in pictures. Raises SensorError."""
+    own = OwnDetector(options) if options.model else None
+    if options.detector is not None:
+        return SharedDetector(options.detector, options, own)
+    assert own is not None, "make() has checked the options"
+    return own

@@ -1,0 +1,1 @@
+"""Optional protocols that a sensor implements to get more from its device."""

@@ -1,0 +1,151 @@
+"""Turns a sensor's sightings into obstacle events: present, still present, gone.
+
+An obstacle in sight is published again when it enters or leaves a zone, and at half its lifetime, so that it expires
+only if the device has died. Versions
+of an id increase for as long as an event of it may exist anywhere. They start at `incarnation << BOOT_BITS`, so a
+restarted device never reuses one, even before it has its old events back. Those are passed to `remember`. The next
+`update` publishes these obstacles again, since their lifetime has partly passed, or as gone.
+
+An obstacle must keep its id while it is in sight. Lifetimes use the monotonic clock, so that a corrected wall clock
+does not make obstacles expire.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final, Literal, NamedTuple
+
+from flockmq_agent.contract.messages import Obstacle
+from flockmq_agent.core.interfaces.sensor import Sighting
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+__all__ = ["OBSTACLES_MAX", "ObstacleTracker"]
+
+OBSTACLES_MAX: Final = 512
+"""Obstacles that one device reports at a time; further ones are left out. Enough for sixteen cameras full of cars."""
+BOOT_BITS: Final = 20
+"""A million events per id and incarnation. With 32 bits of incarnation above, versions stay exact in JSON."""
+
+
+class _Reported(NamedTuple):
+    version: int
+    present: bool
+    sighting: Sighting
+    due_ns: int
+    """When to publish it again if it is present, otherwise when to forget it."""
+    before: _Reported | None = None
+    """What was reported before this event."""
+
+
+class ObstacleTracker:
+    """Knows which obstacles of one sensor were published.
+
+    Args:
+        ttl_ms: Lifetime of every event.
+        incarnation: Returns this start's incarnation, which the mesh may raise after a disk was lost.
+        clock: Returns monotonic time in nanoseconds.
+        others: Returns how many obstacles the device's other sensors have in sight.
+    """
+
+    def __init__(
+        self,
+        ttl_ms: int,
+        incarnation: Callable[[], int],
+        clock: Callable[[], int] = time.monotonic_ns,
+        others: Callable[[], int] = int,
+    ) -> None:
+        self._ttl_ms = ttl_ms
+        self._ttl_ns = ttl_ms * 1_000_000
+        self._clock = clock
+        self._incarnation = incarnation
+        self._others = others
+        self.appeared = 0
+        """Number of obstacles that have come into sight."""
+        self.in_sight = 0
+        """Number of obstacles in sight at the last `update`."""
+        self._reported: dict[str, _Reported] = {}
+
+    def remember(self, obstacle: str, event: Obstacle) -> None:
+        """Add an event from before a restart of this device, so that `update` can publish the obstacle as gone."""
+        known = self._reported.get(obstacle)
+        if known is None or known.version < event.version:
+            sighting = Sighting(
+                obstacle,
+                event.kind,
+                event.approach,
+                event.distance_m,
+                event.x_m,
+                event.y_m,
+                event.z_m,
+                event.frame,
+                event.zones,
+            )
+            present = event.state == "present"
+            due_ns = self._clock() + (0 if present else self._ttl_ns)
+            self._reported[obstacle] = _Reported(event.version, present, sighting, due_ns)
+
+    def retry(self, obstacle: str) -> None:
+        """Let the next `update` return an event of an obstacle again, since the last one was not published."""
+        known = self._reported[obstacle]
+        self._reported[obstacle] = known._replace(present=True, due_ns=self._clock())
+
+    def take_back(self, obstacle: str) -> None:
+        """Forget the last event of an obstacle, which was invalid: others still have the one before."""
+        invalid = self._reported.pop(obstacle)
+        before = invalid.before
+        if before is not None:
+            self._reported[obstacle] = before
+        self.appeared -= invalid.present and not (before and before.present)
+
+    def update(self, sightings: Iterable[Sighting], at_ms: int) -> list[tuple[str, Obstacle]]:
+        """Return the events to publish for the obstacles in sight now, with their ids.
+
+        Args:
+            sightings: All obstacles in sight.
+            at_ms: Wall time for the events.
+        """
+        now_ns = self._clock()
+        events: list[tuple[str, Obstacle]] = []
+        seen: set[str] = set()
+        room = OBSTACLES_MAX - self._others()
+        for sighting in sightings:
+            if len(seen) >= room:
+                break
+            seen.add(sighting.id)
+            known = self._reported.get(sighting.id)
+            is_new = known is None or not known.present or known.sighting.zones != sighting.zones
+            if known is None or is_new or now_ns >= known.due_ns:
+                events.append((sighting.id, self._event(sighting, "present", at_ms)))
+        self.in_sight = len(seen)
+        for obstacle, known in list(self._reported.items()):
+            if known.present and obstacle not in seen:
+                events.append((obstacle, self._event(known.sighting, "gone", at_ms)))
+            elif not known.present and now_ns > known.due_ns:
+                del self._reported[obstacle]
+        return events
+
+    def _event(self, sighting: Sighting, state: Literal["present", "gone"], at_ms: int) -> Obstacle:
+        known = self._reported.get(sighting.id)
+        version = max(known.version + 1 if known else 0, (self._incarnation() << BOOT_BITS) + 1)
+        self.appeared += state == "present" and not (known and known.present)
+        due_ns = self._clock() + (self._ttl_ns // 2 if state == "present" else self._ttl_ns)
+        before = known._replace(before=None) if known else None
+        self._reported[sighting.id] = _Reported(
+            version, state == "present", sighting, due_ns, before
+        )
+        return Obstacle(
+            kind=sighting.kind,
+            state=state,
+            approach=sighting.approach,
+            distance_m=sighting.distance_m,
+            x_m=sighting.x_m,
+            y_m=sighting.y_m,
+            z_m=sighting.z_m,
+            frame=sighting.frame,
+            zones=sighting.zones,
+            version=version,
+            at_ms=at_ms,
+            ttl_ms=self._ttl_ms,
+        )

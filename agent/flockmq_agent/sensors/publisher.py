@@ -1,0 +1,242 @@
+"""Publishes what the sensor observes: its readings, and obstacle events."""
+
+from __future__ import annotations
+
+import math
+import time
+from numbers import Real
+from typing import TYPE_CHECKING, Any, Final
+
+from flockmq_agent.contract.messages import PayloadInvalid, encode, encode_reading
+from flockmq_agent.contract.text.names import ID_CHARACTERS_MAX, shortened
+from flockmq_agent.core.interfaces.sensor import SENSOR_NAME
+from flockmq_agent.core.parts.base import Counted, Observed, ObstaclePublished
+from flockmq_agent.fleet.telemetry.counters import OBSTACLES_COUNT
+from flockmq_agent.sensors.obstacle_events import ObstacleTracker
+from flockmq_agent.sensors.runner import SensorRunner
+from flockmq_broker.base.errors import Refused
+from flockmq_broker.mesh.wire.expiry import with_expiry
+from flockmq_broker.topics import topic_names
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_agent.contract.messages import Obstacle
+    from flockmq_agent.core.interfaces.sensor import Observation
+    from flockmq_agent.core.parts.local_device import LocalDevice
+    from flockmq_agent.core.parts.supervisor import Home
+
+__all__ = ["ObservationPublisher", "PublishingSensor"]
+
+EARLIEST_NS: Final = 10_000_000_000
+"""Ten seconds after the machine was switched on, when no sensor runs yet. A smaller time is one in seconds."""
+EARLY_NS: Final = 1_000_000_000
+"""A sensor may give the time for which it had planned a reading, and timers end slightly early."""
+COUNT_AT_ONCE_MAX: Final = 1_000_000
+"""So no sensor reaches the limit of a counter by mistake, after which it could count no more."""
+
+
+class PublishingSensor:
+    """A sensor, what runs it, and the obstacles that it has seen.
+
+    Args:
+        home: Its device.
+        name: Its name; empty if it has none.
+        others: Returns how many obstacles the device's other sensors have in sight.
+        giver_of: Returns which sensor gives a reading if this one does; asked if their names begin alike.
+    """
+
+    def __init__(
+        self, home: Home, name: str, others: Callable[[], int], giver_of: Callable[[str, str], str]
+    ) -> None:
+        self.sensor = sensor = home.sensors[name]
+        self._home = home
+        self._name = name
+        is_alike = any(
+            other.startswith(f"{name}-") or name.startswith(f"{other}-") for other in home.sensors
+        )
+        self._giver_of = giver_of if is_alike else None
+        here = home.here
+        label = f"{here.device} {name}".rstrip()
+        self.runner = SensorRunner(label, sensor, self._take, has_name=bool(name))
+        self.obstacles = ObstacleTracker(
+            sensor.ttl_ms, lambda: here.node.incarnation, others=others
+        )
+        keep_s = next((each.keep_s for each in home.config.sensors if each.name == name), 0)
+        self._observations = ObservationPublisher(
+            here, self.obstacles, self.runner.reject, name, keep_s
+        )
+
+    async def _take(self, observation: Observation) -> None:
+        """Publish an observation."""
+        obstacles = self.obstacles
+        observation = self._observations.with_topic_names(
+            self._observations.on_monotonic_clock(observation)
+        )
+        giver = self._giver_of(str(observation.name), self._name) if self._giver_of else self._name
+        if giver != self._name and observation.reading is not None:
+            self.runner.reject(
+                "reading",
+                f"{observation.name} comes from the sensor {giver} already; give one of them another name",
+            )
+            observation = observation._replace(reading=None)
+        observation = self._observations.with_valid_counts(observation)
+        appeared, rejected = obstacles.appeared, self.runner.readings_rejected
+        published = self._observations.publish(observation)
+        if observation.reading is not None and self.runner.readings_rejected == rejected:
+            self.runner.silence.hear(str(observation.name), time.monotonic())
+        appeared, parts = obstacles.appeared - appeared, self._home.parts
+        if appeared or observation.counts:
+            seen = ((OBSTACLES_COUNT, appeared),) if appeared else ()
+            parts.tell(Counted((*seen, *observation.counts)))
+        parts.tell(Observed(observation))
+        if published and parts.is_heard(ObstaclePublished):
+            await self._home.node.committed()
+            for key, published_ns in published:
+                parts.tell(ObstaclePublished(key, published_ns))
+
+
+class ObservationPublisher:
+    """Publishes the observations of one sensor.
+
+    Args:
+        here: This device.
+        obstacles: Turns sightings into events.
+        reject: Is called with the kind of a value that could not be published, and the reason.
+        sensor: The sensor's name; empty if it has none.
+        keep_s: How long its readings must not get lost; 0: they may.
+    """
+
+    def __init__(
+        self,
+        here: LocalDevice,
+        obstacles: ObstacleTracker,
+        reject: Callable[[str, str], None],
+        sensor: str = "",
+        keep_s: float = 0.0,
+    ) -> None:
+        self._here = here
+        self._obstacles = obstacles
+        self._reject = reject
+        self._sensor = sensor
+        self._qos, self._properties = (1, with_expiry(keep_s)) if keep_s else (0, b"")
+
+    def on_monotonic_clock(self, observation: Observation) -> Observation:
+        """Return an observation with the present as its time if a sensor has used another clock, or seconds."""
+        now_ns = time.monotonic_ns()
+        if not hasattr(observation, "captured_ns"):
+            raise TypeError(
+                f"the sensor yields {observation!r:.60}; yield flockmq.Observation(time.monotonic_ns(), reading)"
+            )
+        captured_ns: Any = observation.captured_ns
+        try:
+            if EARLIEST_NS < captured_ns <= now_ns:
+                return observation
+            is_early = now_ns < captured_ns <= now_ns + EARLY_NS
+        except TypeError:
+            is_early = False
+        if not is_early:
+            self._reject("time", "captured_ns is not from time.monotonic_ns(); the present counts")
+        return observation._replace(captured_ns=now_ns)
+
+    def with_topic_names(self, observation: Observation) -> Observation:
+        """Return an observation with its names as in topics, where they begin with the sensor's name."""
+        sensor, name, sightings = self._sensor, observation.name, observation.sightings
+        if not sensor:
+            return observation
+        if sightings is not None:
+            sightings = tuple(each._replace(id=_joined(sensor, each.id)) for each in sightings)
+        name = sensor if name == SENSOR_NAME else _joined(sensor, name)
+        return observation._replace(name=name, sightings=sightings)
+
+    def with_valid_counts(self, observation: Observation) -> Observation:
+        """Return an observation with those counts that have a valid name and number."""
+        if not observation.counts:
+            return observation
+        numbers = [
+            (name, self._whole(number))
+            for name, number in observation.counts
+            if self._is_id("count", "name", name)
+        ]
+        valid = tuple((name, number) for name, number in numbers if number is not None)
+        return observation._replace(counts=valid)
+
+    def publish(self, observation: Observation) -> list[tuple[str, int]]:
+        """Publish a reading and the obstacle events that follow from the sightings, with names as in topics.
+
+        Returns:
+            For each obstacle event: its key, `device/id/version/state`, and the monotonic time before its publish.
+        """
+        if observation.reading is not None:
+            self._publish_reading(observation.name, observation.reading)
+        if observation.sightings is None:
+            return []
+        here, published = self._here, []
+        sightings = [
+            sighting
+            for sighting in observation.sightings
+            if self._is_id("sighting", "id", sighting.id)
+        ]
+        for obstacle, event in self._obstacles.update(sightings, here.now_ms()):
+            topic = topic_names.obstacle_topic(
+                site=here.site, device=here.device, obstacle=obstacle
+            )
+            published_ns = time.monotonic_ns()
+            try:
+                here.node.publish_nowait(topic, encode(event))
+            except PayloadInvalid as error:
+                self._reject("obstacle", _not_finite(event) or str(error))
+                self._obstacles.take_back(obstacle)
+            except Refused as error:
+                self._reject("obstacle", str(error))
+                self._obstacles.retry(obstacle)
+            else:
+                key = f"{here.device}/{obstacle}/{event.version}/{event.state}"
+                published.append((key, published_ns))
+        return published
+
+    def _publish_reading(self, name: str, reading: object) -> None:
+        if not self._is_id("reading", "name", name):
+            return
+        here = self._here
+        topic = topic_names.sensor_topic(site=here.site, device=here.device, name=name)
+        try:
+            here.node.publish_nowait(
+                topic, encode_reading(reading), qos=self._qos, properties=self._properties
+            )
+        except (Refused, PayloadInvalid) as error:
+            self._reject("reading", f"{name}: {str(error).removeprefix('sensor: ')}")
+
+    def _whole(self, number: Any) -> int | None:
+        """Return a number that a sensor may count at once, also one of numpy; reject it otherwise."""
+        try:
+            if abs(number) <= COUNT_AT_ONCE_MAX and int(number) == number:
+                return int(number)
+        except (TypeError, ValueError):
+            pass
+        self._reject("count", f"{number!r:.80} is no whole number up to {COUNT_AT_ONCE_MAX}")
+        return None
+
+    def _is_id(self, kind: str, what: str, text: object) -> bool:
+        """Return whether a name or id from a sensor, which may be a number, is valid; reject its value otherwise."""
+        if isinstance(text, str) and topic_names.is_id(text):
+            return True
+        self._reject(kind, f"its {what} {text!r} is not text of 1 to 32 of a-z, 0-9 and -")
+        return False
+
+
+def _not_finite(event: Obstacle) -> str:
+    """Return which number of an obstacle is infinity or NaN; empty if none is."""
+    for name in ("distance_m", "x_m", "y_m", "z_m"):
+        number = getattr(event, name)
+        if isinstance(number, Real) and not math.isfinite(number):
+            return f"{name} is {number}; leave out a sighting whose place is not known"
+    return ""
+
+
+def _joined(sensor: str, name: str) -> str:
+    """Return the name in a topic, which begins with the sensor's. One that is no text, or empty, is rejected later."""
+    given: object = name
+    if not given or not isinstance(given, str):
+        return name
+    return f"{sensor}-{shortened(name, ID_CHARACTERS_MAX - len(sensor) - 1)}"

@@ -1,0 +1,342 @@
+"""Runs a device's sensor, and watches it: whether it fails, blocks the event loop, or a reading has stopped.
+
+A sensor that raises an exception is restarted after a pause, so that it continues when a serial port or a camera is
+back. The pause doubles while the sensor gives no observation. After `SensorError` it stays off. An observation whose
+reading is rejected, as with NaN, is no sign of health.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter, deque
+from collections.abc import AsyncGenerator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec import UNSET
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX, REASON_CHARACTERS_MAX
+from flockmq_agent.core.interfaces.sensor import Reporting, SensorReport
+from flockmq_agent.core.reports.fields import SensorState, SilentReading
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.values.redaction import reason_of, traceback_of, without_secrets
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from flockmq_agent.core.interfaces.sensor import Observation, Sensor
+
+__all__ = ["LoopShare", "SensorRunner", "SilenceWatch"]
+
+logger = get_logger(__name__)
+
+PAUSE_S: Final = 1.0
+"""Pause before the first restart; a USB device takes about as long to come back."""
+PAUSE_S_MAX: Final = 60.0
+"""A device that is plugged in again works within a minute."""
+QUIET_S: Final = 60.0
+"""After this time without an observation, the report says so. Many sensors only report changes. Guess."""
+PROBLEMS_REMEMBERED: Final = 32
+"""Several readings may be invalid at once, each for its own reason."""
+
+# Blocking
+HELD_S: Final = 0.05
+"""How long observations may follow each other without a pause: they may belong to one measurement. Guess."""
+HELD_PAUSE_S_MAX: Final = 1.0
+"""Enough to answer all that has waited."""
+
+# Silence
+INTERVALS: Final = 12
+"""So many must be alike. A motion detector that repeats itself while somebody walks by sends fewer. Guess."""
+ALIKE: Final = 3.0
+"""The longest may be so many times the shortest, as one message may be lost, and the next be early."""
+BURST_S: Final = 0.5
+"""Messages that follow each other faster count as one: some boards send each three times."""
+LONGER: Final = 5.0
+"""A silence is so many times longer than the longest interval. Guess."""
+SILENT_S: Final = 60.0
+"""No shorter silence counts: a board may restart, or look for its Wi-Fi. Guess."""
+EXPECTED_S: Final = 86_400.0
+"""A reading that is silent for longer is not expected after a restart: its board was taken away. Guess."""
+
+
+class SensorRunner:
+    """Runs one sensor.
+
+    Args:
+        device: The device's id, and the sensor's name if it has one, for the log.
+        sensor: The sensor.
+        take: Is awaited with each observation.
+        has_name: Whether the sensor has a name. One without is only reported if there is something to say.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        sensor: Sensor,
+        take: Callable[[Observation], Awaitable[None]],
+        *,
+        has_name: bool = False,
+    ) -> None:
+        self._device = device
+        self._sensor = sensor
+        self._take = take
+        self._has_name = has_name
+        self._loop_share = LoopShare(device)
+        self.silence = SilenceWatch()
+        self._state = ""
+        self._heard = False
+        """Whether it has given an observation."""
+        self._heard_s = time.monotonic()
+        """When it gave the last one, or was created."""
+        self._rejected_s = self._heard_s
+        """When it gave the last one whose reading was rejected."""
+        self._last_problem = ""
+        self._logged: deque[str] = deque(maxlen=PROBLEMS_REMEMBERED)
+        """Why values were rejected, as logged."""
+        self._counted: Counter[str] = Counter()
+        self._may_report = True
+        """False once the sensor's `report` has given something else."""
+        self._report_failed = False
+        """Whether it has raised an exception, which is logged once."""
+
+    async def run(self) -> None:
+        """Pass on observations until the sensor ends or raises SensorError."""
+        loop = asyncio.get_running_loop()
+        pause_s = PAUSE_S
+        while True:
+            started_s, heard_s = loop.time(), self._heard_s
+            try:
+                await self._observe()
+            except SensorError as error:
+                self._state, self._last_problem = "failed", without_secrets(str(error))
+                logger.error("%s: the sensor has failed: %s", self._device, self._last_problem)
+                return
+            except Exception as error:  # noqa: BLE001 - a user's sensor may raise anything
+                if self._heard_s != heard_s or loop.time() - started_s > PAUSE_S_MAX:
+                    pause_s = PAUSE_S
+                self._note_failure(error, pause_s)
+            else:
+                self._state = "ended"
+                logger.info("%s: the sensor has ended", self._device)
+                return
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, PAUSE_S_MAX)
+
+    def reject(self, what: str, reason: str) -> None:
+        """Count an observed value that could not be published, and log each new reason."""
+        self._counted[f"{what}s rejected"] += 1
+        problem = without_secrets(f"{what} rejected: {reason}")[:REASON_CHARACTERS_MAX]
+        if problem not in self._logged:
+            logger.warning("%s: %s", self._device, problem)
+            self._logged.append(problem)
+        self._last_problem = problem
+
+    @property
+    def state(self) -> str:
+        """`delivering` if all is well, `starting` before its first observation."""
+        own = None if self._state else self._own_report()
+        return self._state or (own and own.state) or self._default_state
+
+    @property
+    def _default_state(self) -> str:
+        if self._rejected_s - self._heard_s > QUIET_S:
+            return "away"
+        return "delivering" if self._heard else "starting"
+
+    @property
+    def readings_rejected(self) -> int:
+        """How many readings could not be published."""
+        return self._counted["readings rejected"]
+
+    def report(self) -> SensorState | None:
+        """Return the sensor's state for `flockmq status`; None if there is nothing to report."""
+        own, quiet_s = self._own_report(), time.monotonic() - self._heard_s
+        is_quiet = quiet_s >= QUIET_S
+        if not (own or self._state or self._counted or self._has_name or is_quiet):
+            return None
+        said = own or SensorReport(type(self._sensor).__module__, self._default_state, "", {})
+        problem = said.last_problem
+        if self._state or not problem or said.state == "delivering":
+            problem = self._last_problem or problem
+        return SensorState(
+            said.source,
+            self._state or said.state,
+            problem,
+            runs_on=own.runs_on if own else UNSET,
+            counters={**said.counters, **self._counted},
+            quiet_s=round(quiet_s) if is_quiet else UNSET,
+        )
+
+    def _own_report(self) -> SensorReport | None:
+        """Return what the sensor reports of itself; None if its `report` is a method for something else."""
+        sensor: object = self._sensor
+        if not self._may_report or not isinstance(sensor, Reporting):
+            return None
+        text = "%s: the sensor's report() is not used, because it gives no SensorReport: %s"
+        try:
+            found: object = sensor.report()
+            if isinstance(found, SensorReport):
+                return _checked(found)
+        except Exception as error:  # noqa: BLE001 - a user's sensor may raise anything
+            if not self._report_failed:
+                logger.warning(text, self._device, reason_of(error))
+            self._report_failed = True
+            return None
+        self._may_report = False
+        logger.warning(text, self._device, without_secrets(repr(found)))
+        return None
+
+    async def _observe(self) -> None:
+        """Pass on the observations of one run of the sensor."""
+        observations = self._sensor.observations()
+        try:
+            async for observation in observations:
+                before, rejected = (self._heard, self._heard_s), self.readings_rejected
+                self._state, self._heard, self._heard_s = "", True, time.monotonic()
+                await self._take(observation)
+                if self.readings_rejected > rejected:
+                    self._rejected_s, (self._heard, self._heard_s) = self._heard_s, before
+                await self._loop_share.pause()
+        finally:
+            if isinstance(observations, AsyncGenerator):
+                # Close its files and ports now, not at garbage collection.
+                await observations.aclose()
+
+    def _note_failure(self, error: Exception, pause_s: float) -> None:
+        problem = reason_of(error)
+        is_new = problem != self._last_problem  # one traceback per problem
+        logger.warning(
+            "%s: the sensor has failed and restarts in %.0f s: %s",
+            self._device,
+            pause_s,
+            traceback_of(error) if is_new else problem,
+        )
+        self._state, self._last_problem = "failed", problem
+        self._counted["failures"] += 1
+
+
+def _checked(report: SensorReport) -> SensorReport:
+    """Return a report with fields as programs that read the status expect them.
+
+    Raises:
+        TypeError, ValueError: Its counters are no numbers by name.
+    """
+    texts = {
+        name: without_secrets(str(value or ""))
+        for name, value in report._asdict().items()
+        if name != "counters"
+    }
+    counters: Mapping[Any, Any] = report.counters or {}
+    if not isinstance(counters, Mapping):
+        raise TypeError(f"its counters are {counters!r:.80}; give a dict of names and numbers")
+    numbers = {str(name): int(number) for name, number in counters.items()}
+    return SensorReport(**texts, counters=numbers)
+
+
+class LoopShare:
+    """Shares the event loop between a sensor and the rest of its device.
+
+    Without it, a device whose sensor calls `time.sleep` serves no client, and not even Ctrl-C ends it. The sensor is
+    paused for as long as it has held up everything else.
+
+    Args:
+        device: The device's id, for the log.
+    """
+
+    def __init__(self, device: str) -> None:
+        self._device = device
+        self._others_ran = True
+        """Whether the event loop had a turn since `_since_s`."""
+        self._since_s = 0.0
+        """Monotonic time of the first observation after the last turn."""
+        self._has_warned = False
+
+    async def pause(self) -> None:
+        """Let others run if observations have kept them waiting; call it after each."""
+        if not self._others_ran:
+            held_s = time.monotonic() - self._since_s
+            if held_s < HELD_S:
+                return
+            if not self._has_warned:
+                self._has_warned = True
+                logger.warning(
+                    "%s: the sensor held up everything else for %.2f s; wait with `await asyncio.sleep`, not "
+                    "`time.sleep`, and call what blocks with `await asyncio.to_thread`",
+                    self._device,
+                    held_s,
+                )
+            await asyncio.sleep(min(held_s, HELD_PAUSE_S_MAX))
+        self._others_ran = False
+        asyncio.get_running_loop().call_soon(self._note_turn)
+        self._since_s = time.monotonic()
+
+    def _note_turn(self) -> None:
+        self._others_ran = True
+
+
+class _Regular:
+    __slots__ = ("intervals", "is_heard", "last_s")
+
+    def __init__(self, now_s: float) -> None:
+        self.last_s = now_s
+        self.is_heard = False
+        """Whether it has come since the start."""
+        self.intervals: deque[float] = deque(maxlen=INTERVALS)
+
+    @property
+    def is_regular(self) -> bool:
+        intervals = self.intervals
+        return len(intervals) == INTERVALS and max(intervals) <= ALIKE * min(intervals)
+
+
+class SilenceWatch:
+    """Notices that a regular reading has stopped, such as that of one board among several. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._readings: dict[str, _Regular] = {}
+        """The one that was silent for longest first."""
+
+    def hear(self, reading: str, now_s: float) -> None:
+        """Take note of a reading."""
+        known = self._readings.pop(reading, None) or _Regular(now_s)
+        interval_s = now_s - known.last_s
+        if interval_s >= BURST_S and known.is_heard:
+            known.intervals.append(interval_s)
+        known.last_s, known.is_heard = now_s, True
+        if len(self._readings) >= READINGS_PER_DEVICE_MAX:
+            passing = (name for name, each in self._readings.items() if not each.is_regular)
+            del self._readings[next(passing, next(iter(self._readings)))]
+        self._readings[reading] = known
+
+    def expect(self, reading: str, interval_s: float, now_s: float) -> None:
+        """Take note of a reading that was regular before the start; call it before `hear`."""
+        if len(self._readings) < READINGS_PER_DEVICE_MAX:
+            known = self._readings[reading] = _Regular(now_s)
+            known.intervals.extend([interval_s] * INTERVALS)
+
+    def known(self) -> list[str]:
+        """Return all readings that have come, or are expected."""
+        return list(self._readings)
+
+    def regular(self, now_s: float) -> dict[str, float]:
+        """Return the readings to expect after a restart, with the usual interval of each."""
+        return {
+            name: sum(each.intervals) / INTERVALS
+            for name, each in self._readings.items()
+            if each.is_regular and now_s - each.last_s < EXPECTED_S
+        }
+
+    def silent(self, now_s: float) -> dict[str, SilentReading]:
+        """Return the readings that came regularly, and have stopped."""
+        found: dict[str, SilentReading] = {}
+        for name, known in self._readings.items():
+            for_s = now_s - known.last_s
+            if for_s < SILENT_S:
+                break  # the others came later
+            if known.is_regular and for_s > LONGER * max(known.intervals):
+                found[name] = SilentReading(
+                    round(for_s), round(sum(known.intervals) / INTERVALS, 1)
+                )
+        return found

@@ -1,0 +1,1 @@
+"""What a device knows about the fleet, built from the messages that it receives."""

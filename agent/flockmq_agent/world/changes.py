@@ -1,0 +1,172 @@
+"""Changes of the world as async iterators, for programs that would otherwise ask for snapshots again and again.
+
+A stream compares the present snapshot with the one before when the program asks for the next change. So a slow program
+misses only values that have been replaced, and nothing piles up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import deque
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeAlias
+from weakref import WeakSet
+
+from flockmq_agent.world.snapshot import Heard, Seen
+from flockmq_agent.world.values.newest_readings import fields_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from flockmq_agent.world.reducer import World
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["Change", "ChangeKind", "ChangeStream", "WorldChanges"]
+
+ChangeKind: TypeAlias = Literal[
+    "reading", "obstacle", "result", "alert", "status", "model", "count", "task", "setting"
+]
+"""What may change: readings of sensors, obstacles, results of models, alerts of rules, and so on."""
+_FIELDS: Final[dict[ChangeKind, str]] = {
+    "reading": "all_readings",
+    "obstacle": "obstacles",
+    "result": "inferences",
+    "alert": "alerts",
+    "status": "status",
+    "model": "models",
+    "count": "counts",
+    "task": "tasks",
+    "setting": "settings",
+}
+"""The field of `Snapshot` with the values of each kind."""
+EXPIRY_S: Final = 1.0
+"""How soon a stream notices that an obstacle has expired, which no message says."""
+
+
+class Change(NamedTuple):
+    """A part of the world that has changed."""
+
+    kind: ChangeKind
+    key: Any
+    """What it is about, as in `Snapshot`: (device, name) for a reading."""
+    value: Any
+    """Its present value; None if it has gone. That of a reading is a dictionary."""
+
+
+class ChangeStream:
+    """What is known now, and then each change.
+
+    `Device.changes` returns it; read it with `async for`. A slow program gets only the newest value of each thing. The
+    stream ends when it is closed, when its `async with` block ends, or when the device stops.
+
+    Args:
+        world: The world.
+        kinds: What to return.
+    """
+
+    kinds: tuple[ChangeKind, ...]
+
+    def __init__(self, world: World, kinds: tuple[ChangeKind, ...]) -> None:
+        self.kinds = kinds
+        self._world = world
+        self._seen: Snapshot | None = None
+        self._waiting: deque[Change] = deque()
+        self._news = asyncio.Event()
+        self._closed = False
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change:
+        while not self._closed:
+            self._news.clear()
+            if not self._waiting:
+                self._world.expire_until(time.monotonic_ns())
+                before, self._seen = self._seen, self._world.snapshot()
+                self._waiting.extend(_changes(before, self._seen, self.kinds))
+            if self._waiting:
+                return self._waiting.popleft()
+            try:
+                async with asyncio.timeout(EXPIRY_S):
+                    await self._news.wait()
+            except TimeoutError:
+                continue
+        raise StopAsyncIteration
+
+    def close(self) -> None:
+        """End the stream."""
+        self._closed = True
+        self._news.set()
+
+    def notify(self) -> None:
+        """Look at the world again. The device calls this."""
+        self._news.set()
+
+
+class WorldChanges:
+    """The open streams of changes of one world.
+
+    Args:
+        world: The world.
+        subscribe: That of its node. Only called for the first stream: most devices have none.
+    """
+
+    def __init__(self, world: World, subscribe: Callable[[Callable[[Any], None]], None]) -> None:
+        self._world = world
+        self._subscribe = cache(lambda: subscribe(lambda _: self.notify()))
+        self._open: WeakSet[ChangeStream] = WeakSet()
+        self._is_closed = False
+
+    def stream(self, kinds: tuple[ChangeKind, ...]) -> ChangeStream:
+        """Return a new stream; see `Device.changes`."""
+        if unknown := [each for each in kinds if each not in tuple(_FIELDS)]:
+            raise ValueError(
+                f"{unknown[0]!r} is no kind of change; choose from {', '.join(_FIELDS)}"
+            )
+        stream = ChangeStream(self._world, kinds or tuple(_FIELDS))
+        self._subscribe()
+        self._open.add(stream)
+        if self._is_closed:
+            stream.close()
+        return stream
+
+    def notify(self) -> None:
+        """Note that the world has news."""
+        for stream in self._open:
+            stream.notify()
+
+    def close(self) -> None:
+        """End all streams, also later ones."""
+        self._is_closed = True
+        for stream in self._open:
+            stream.close()
+
+
+def _changes(
+    before: Snapshot | None, now: Snapshot, kinds: tuple[ChangeKind, ...]
+) -> Iterator[Change]:
+    for kind in kinds:
+        old = {} if before is None else getattr(before, _FIELDS[kind])
+        new = getattr(now, _FIELDS[kind])
+        if old is new:
+            continue
+        for key in old.keys() - new.keys():
+            yield Change(kind, key, None)
+        for key, value in new.items():
+            if old.get(key) is not value:
+                plain = _plain(value)
+                yield Change(kind, key, fields_of(plain) if kind == "reading" else plain)
+
+
+def _plain(value: object) -> Any:
+    """Return what a device has published, without when it was heard."""
+    if isinstance(value, Heard):
+        return value.message
+    return value.event if isinstance(value, Seen) else value

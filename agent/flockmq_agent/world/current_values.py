@@ -1,0 +1,104 @@
+"""What a client receives when it subscribes, besides retained values: the current obstacles, or the whole world.
+
+Obstacles are not retained, so without this a late subscriber would only learn of one when it is published again. The
+report on WORLD_TOPIC is only built when a client subscribes to exactly that topic.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+import orjson
+
+from flockmq_agent.contract.local_topics import WORLD_TOPIC
+from flockmq_agent.contract.messages import encode
+from flockmq_broker.topics.topic_names import obstacle_topic, topic_matcher
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_agent.world.snapshot import Heard, Snapshot
+
+__all__ = ["current_values", "world_report"]
+
+
+def current_values(world: Snapshot, topic_filter: str, now_ns: int) -> list[tuple[str, bytes, int]]:
+    """Return topic, payload and QoS of all current values that match a filter."""
+    if topic_filter == WORLD_TOPIC:
+        return [(WORLD_TOPIC, orjson.dumps(world_report(world, now_ns)), 1)]
+    if not _may_match(topic_filter, f"flock/v1/{world.site}/obstacle"):
+        return []  # a client may subscribe to thousands of filters, while thousands of obstacles are known
+    matches = topic_matcher(topic_filter)
+    topics = (
+        (obstacle_topic(site=world.site, device=device, obstacle=obstacle), seen)
+        for (device, obstacle), seen in world.obstacles.items()
+    )
+    return [(topic, encode(seen.event), 1) for topic, seen in topics if matches(topic)]
+
+
+def _may_match(topic_filter: str, prefix: str) -> bool:
+    """Return whether a filter can match a topic below a prefix."""
+    for wanted, level in zip(topic_filter.split("/"), prefix.split("/"), strict=False):
+        if wanted == "#":
+            return True
+        if wanted not in {"+", level}:
+            return False
+    return True
+
+
+def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
+    """Return what this device knows as plain values: devices, obstacles, models, counts and tasks."""
+    devices: dict[str, dict[str, Any]] = {
+        name: {"alive": state == "up", "state": state}
+        for name, state in sorted(world.states(now_ns).items())
+    }
+    for name, status in world.status.items():
+        devices[name]["status"] = msgspec.to_builtins(status)
+    for name, resources in world.resources.items():
+        devices.setdefault(name, {"alive": False})["resources"] = _heard(resources, now_ns)
+    fresh: dict[str, Mapping[tuple[str, str], Heard[Any]]] = {
+        "links": world.links,
+        "inferences": world.inferences,
+    }
+    for kind, view in fresh.items():
+        for (name, about), value in view.items():
+            device = devices.setdefault(name, {"alive": False})
+            device.setdefault(kind, {})[about] = _heard(value, now_ns)
+    for (name, about), reading in world.all_readings.items():
+        device = devices.setdefault(name, {"alive": False})
+        fields, age_ms = dict(reading.message), _age_ms(reading, now_ns)
+        if (name, about) in world.readings:
+            device.setdefault("readings", {})[about] = {**fields, "age_ms": age_ms}
+        else:
+            shown = {"values": fields, "age_ms": age_ms}
+            device.setdefault("measurements", {})[about] = shown
+    for (name, model), running in world.model_status.items():
+        device = devices.setdefault(name, {"alive": False})
+        device.setdefault("models", {})[model] = msgspec.to_builtins(running)
+    return {
+        "device": world.device,
+        "site": world.site,
+        "devices": devices,
+        "obstacles": [
+            {"device": device, "id": obstacle, **msgspec.to_builtins(seen.event)}
+            for (device, obstacle), seen in sorted(world.obstacles.items())
+        ],
+        "models": {name: msgspec.to_builtins(model) for name, model in world.models.items()},
+        "counts": dict(world.counts),
+        "hourly": [
+            {"device": device, "name": name, **msgspec.to_builtins(counted)}
+            for (device, name), counted in sorted(world.hourly.items())
+        ],
+        "tasks": {name: sorted(tasks) for name, tasks in world.tasks.items()},
+        "alerts": [_heard(alert, now_ns) for _, alert in sorted(world.alerts.items())],
+    }
+
+
+def _heard(value: Heard[Any], now_ns: int) -> dict[str, Any]:
+    """Return a fresh value with its age."""
+    return {**msgspec.to_builtins(value.message), "age_ms": _age_ms(value, now_ns)}
+
+
+def _age_ms(value: Heard[Any], now_ns: int) -> int:
+    return (now_ns - value.heard_ns) // 1_000_000

@@ -1,0 +1,498 @@
+"""Builds what a device knows from the messages that it receives.
+
+Theory of operation. Every topic has one register, ordered by (rank, clock, origin) like the broker's retained map.
+Obstacles are registers too, ranked by their version. They are kept until the latest expiry among their events, even
+after their removal, since an older event could still arrive and bring them back. Counts and task sets are joined over
+all devices. So the state depends on the set of received messages, not on their order or number.
+`CLASSES` in `messages.py` says how each class is held.
+
+Decides: which messages are applied, stale or invalid. Assumes: the broker has checked who may write where. Clocks are
+hybrid logical, one integer `wall_ms << 16 | logical`, and may be wrong. `now_ns` is monotonic; expiry is counted from
+the publish on this device's monotonic clock. On failure: an invalid payload is counted and its reason remembered. The
+previous value stays until the next valid one. Source: state-based replicated types (Shapiro et al. 2011), one for
+each row of `topics.md`.
+"""
+
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from hashlib import blake2b
+from types import MappingProxyType
+from typing import Any, Final
+
+import msgspec
+
+from flockmq_agent.contract.limits import FRESH_TOPICS_MAX, KEPT_TOPICS_MAX, OBSTACLES_MAX
+from flockmq_agent.contract.messages import (
+    CLASSES,
+    OF_A_DEVICE,
+    Alert,
+    Count,
+    Heartbeat,
+    Inference,
+    JunctionReading,
+    Link,
+    Model,
+    ModelStatus,
+    Obstacle,
+    Payload,
+    PayloadInvalid,
+    Resources,
+    SensorReading,
+    SignedModel,
+    Status,
+    TaskSet,
+    decode,
+)
+from flockmq_agent.world.crdt.counters import PnCounter
+from flockmq_agent.world.crdt.maps import JoinMap, NewestMap
+from flockmq_agent.world.crdt.orset import OrSet
+from flockmq_agent.world.crdt.registers import Register
+from flockmq_agent.world.liveness import Liveness
+from flockmq_agent.world.outcomes import Applied, Invalid, Outcome, Statistics
+from flockmq_agent.world.replicas import counter_of, task_set_of, with_room_for_a_replica
+from flockmq_agent.world.snapshot import Heard, Seen, Snapshot
+from flockmq_agent.world.view import Readings, View
+from flockmq_agent.world.writer_quotas import ROOMS, Room, Writers
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX
+from flockmq_broker.topics.contract import TABLE, classify, parse
+from flockmq_broker.topics.topic_names import sensor_topic
+
+__all__ = ["Applied", "Invalid", "Outcome", "Statistics", "World"]
+
+_DIGEST_BYTES: Final = 16
+"""128 bits, so that two different worlds never have the same digest by accident."""
+_APPLIED: Final = Outcome.APPLIED
+"""Bound here because each access to an enumeration's member costs 70 ns, for every message."""
+_MS: Final = 1_000_000
+_TOTAL_MAX: Final = 2**63 - 1
+"""JSON writers refuse more. Only a program that lies gets there."""
+_PLACES_MAX: Final = 16_384
+"""Topics whose class and view are cached, about 6 MB. The cache is emptied when full; a lookup costs 3 us."""
+_DELETABLE: Final = {row.name for row in TABLE if row.retained}
+
+
+class _Place(msgspec.Struct, gc=False):
+    """The class, key and pool of a topic; the same for every message on it, except for `cost`."""
+
+    name: str
+    """The topic class."""
+    ids: dict[str, str]
+    key: Any
+    """The key in the view of its class: an id, or a tuple of ids."""
+    pool: NewestMap[Payload] | None
+    """None if the world does not read the topic."""
+    counts: dict[Outcome, int]
+    take: Callable[["_Place", Applied, int], Outcome]
+    """Applies a message on the topic."""
+    small_bytes: int
+    small_cost: int
+    """Those of the class (`writer_quotas.py`)."""
+    cost: int = 0
+    """What the newest message takes; 0: that was not noted."""
+
+
+class World:
+    """What one device knows. Not thread-safe, but snapshots are.
+
+    Args:
+        site: The site whose topics it reads.
+        device: This device's id; empty if it is of another site.
+    """
+
+    def __init__(self, site: str, device: str) -> None:
+        self.site = site
+        self.device = device
+        self.liveness = Liveness()
+        """Fed by applied messages; the device adds its own broken links and its event loop's lag."""
+        self.own_labels: dict[str, tuple[int, str]] = {}
+        """By model: when this device's newest result was made, and its label, if other devices may not know it."""
+        self._kept: NewestMap[Payload] = NewestMap(KEPT_TOPICS_MAX)
+        self._fresh: NewestMap[Payload] = NewestMap(FRESH_TOPICS_MAX)
+        self._obstacles: NewestMap[Payload] = NewestMap(OBSTACLES_MAX)
+        self._bounded = self._kept, self._fresh, self._obstacles
+        self._writers = Writers()
+        self._counters: JoinMap[PnCounter] = JoinMap()
+        self._task_sets: JoinMap[OrSet] = JoinMap()
+        self._newest_ns: int | None = None
+        self._expired_until = -1
+        self._evicted = 0
+        self._outcomes: dict[str, dict[Outcome, int]] = {}
+        self._places: dict[str, _Place] = {}
+        self._last_invalid: dict[str, Invalid] = {}
+        self._readings = Readings()
+        self._views: dict[str, View[Any, Any]] = {
+            name: View() for name, row in CLASSES.items() if row.field
+        }
+        """By topic class."""
+        self._views["sensor"] = self._readings.everything
+        self._seen = self._views["obstacle"]
+        self.settings: View[str, Any] = View()
+        """Set by the device, which checks who has signed them."""
+        pools = {"kept": self._kept, "fresh": self._fresh, "expiring": self._obstacles}
+        self._pools = {name: pools[row.held] for name, row in CLASSES.items()}
+
+    def apply(self, message: Applied, now_ns: int) -> Outcome:
+        """Apply one message."""
+        return self.apply_batch((message,), now_ns)[0]
+
+    def apply_batch(self, messages: Iterable[Applied], now_ns: int) -> list[Outcome]:
+        """Apply messages, and return the outcome of each in their order."""
+        places, outcomes = self._places, []
+        for message in messages:
+            place = places.get(message.topic) or self._place(message.topic)
+            outcome = place.take(place, message, now_ns)
+            outcomes.append(outcome)
+            place.counts[outcome] = place.counts.get(outcome, 0) + 1
+            if outcome is _APPLIED and not message.rebuild:
+                self._newest_ns = now_ns
+        for pool in self._bounded:
+            if len(pool) > pool.entries_max:
+                self._evicted += self._forget(pool.pop_excess())
+        return outcomes
+
+    def expire(self, at_clock: int) -> int:
+        """Remove what has expired by a hybrid clock, for programs that have no other, and return how many obstacles.
+
+        A device calls `expire_until`, which does not depend on wall clocks.
+        """
+        entries = [entry for _, entry in self._obstacles.items()]
+        over = [entry.weight[0] for entry in entries if _expiry(entry.register) <= at_clock]
+        return self.expire_until(max(over, default=0))
+
+    def hear_elsewhere(self, topic: str, payload: bytes, now_ns: int) -> None:
+        """Take in a reading of another site. Its device is `north/j-6-1` here.
+
+        It has no part in the digest, and nothing else of other sites enters this world.
+        """
+        ids = parse(topic)
+        if classify(topic).name != "sensor":
+            return
+        try:
+            value = decode("sensor", payload)
+        except PayloadInvalid:
+            return
+        assert isinstance(value, JunctionReading | SensorReading), (
+            "decode() returns these for sensors"
+        )
+        device = f"{ids['site']}/{ids['device']}"
+        self._readings.put((device, ids["name"]), value, payload, now_ns, 0)
+        if self._writers.hold(topic, device, "sensor", ROOMS["sensor"].cost(payload)):
+            for excess in self._writers.excess(device, "sensor", lambda _: (0, 0)):
+                self._writers.release((excess,))
+                self._readings.remove((device, parse(excess)["name"]))
+
+    def expire_until(self, now_ns: int) -> int:
+        """Remove obstacles that have expired by `now_ns`, and return how many."""
+        self._expired_until = max(self._expired_until, now_ns)
+        return self._forget(self._obstacles.pop_until(self._expired_until))
+
+    def obstacle_events(self, now_ns: int) -> Iterator[tuple[str, bytes]]:
+        """Yield topic and newest event of each obstacle until it expires.
+
+        Those that have gone are included, for others who may not have heard of that.
+        """
+        self.expire_until(now_ns)
+        for topic, entry in self._obstacles.items():
+            yield topic, entry.register.payload
+
+    def counter(self, name: str) -> PnCounter:
+        """Return the counter `name`, joined over all devices; writers add to it."""
+        return self._counters.get(name) or PnCounter()
+
+    def reading(self, device: str, name: str) -> Heard[Mapping[str, Any]] | None:
+        """Return the newest reading of a sensor; None if there is none. Cheaper than a snapshot after each message."""
+        return self._readings.everything.get((device, name))
+
+    def result(self, device: str, model: str) -> Heard[Inference] | None:
+        """Return the newest result of a model; None if there is none."""
+        return self._views["inference"].get((device, model))
+
+    def is_deleted(self, topic: str) -> bool:
+        """Return whether somebody has deleted a retained value. One that was left out for lack of room is not."""
+        register = self._kept.get(topic)
+        return register is not None and register.value is None
+
+    def crowd(self) -> str:
+        """Return who has taken all places for readings of this device; empty if some are free."""
+        return self._readings.crowd(self.device)
+
+    def task_set(self, task: str) -> OrSet:
+        """Return the task set `task`, joined over all devices; writers add to it and remove from it."""
+        joined = self._task_sets.get(task) or OrSet()
+        return with_room_for_a_replica(joined, self._task_sets.replicas(task))
+
+    def remove_device(self, device: str) -> None:
+        """Show nothing of a device any more that it has published itself, until it publishes again."""
+        self._views["status"].set(device, None)
+        _remove_keys(self._views["link"], (device,))
+        self.remove_statements((device,))
+        self._remove_device(device)
+
+    def remove_statements(self, devices: Container[str]) -> None:
+        """Show nothing any more by which some devices move others: lessons, reports about models, obstacles."""
+        for name in (*OF_A_DEVICE, "obstacle"):
+            _remove_keys(self._views[name], devices)
+
+    def forget_deleted(self, topic: str) -> None:
+        """Forget that a retained value was deleted, so that one of a lower rank may follow."""
+        register = self._kept.get(topic)
+        if register is not None and not register.payload:
+            self._kept.remove([topic])
+            self._forget([topic])
+
+    def newest(self, topic: str) -> Iterator[tuple[str, bytes, int]]:
+        """Yield topic, payload and QoS of the newest reading or result on a topic, as it arrived."""
+        register = self._fresh.get(topic)
+        name = "" if register is None else classify(topic).name
+        if (
+            register
+            and name in {"sensor", "inference"}
+            and self._views[name].get(_key(parse(topic)))
+        ):
+            yield topic, register.payload, 0
+
+    def snapshot(self) -> Snapshot:
+        """Return the current world; costs what has changed since the last call."""
+        return Snapshot(
+            site=self.site,
+            device=self.device,
+            newest_ns=self._newest_ns,
+            patience_factor=self.liveness.factor,
+            peers=self.liveness.peers.frozen(),
+            readings=self._readings.junctions.frozen(),
+            measurements=self._readings.others.frozen(),
+            settings=self.settings.frozen(),
+            **{CLASSES[name].field: view.frozen() for name, view in self._views.items()},
+        )
+
+    def digest(self, at_clock: int) -> str:
+        """Return 32 hexadecimal digits that are equal on two devices exactly if their worlds agree.
+
+        Covers retained topics with QoS 1, and obstacles that are unexpired at `at_clock` by their observers' clocks.
+        After an invalid value, a device that never received the valid one before it differs until the next valid one.
+        """
+        state = blake2b(digest_size=_DIGEST_BYTES)
+        for topic, entry in self._kept.items():
+            if entry.register.value is not None:
+                _update(state, topic, entry.register.canonical())
+        for topic, entry in self._obstacles.items():
+            event = entry.register.value
+            present = isinstance(event, Obstacle) and event.state == "present"
+            if present and _expiry(entry.register) > at_clock:
+                _update(state, topic, entry.register.canonical())
+        return state.hexdigest()
+
+    def statistics(self) -> Statistics:
+        """Return the counts since the start; immutable."""
+        return Statistics(
+            outcomes=MappingProxyType(
+                {name: MappingProxyType(dict(counts)) for name, counts in self._outcomes.items()}
+            ),
+            last_invalid=MappingProxyType(dict(self._last_invalid)),
+            evicted=self._evicted,
+            kept_topics=len(self._kept),
+            fresh_topics=len(self._fresh),
+            obstacles=len(self._obstacles),
+            left_out=MappingProxyType(dict(self._writers.left_out)),
+        )
+
+    def _place(self, topic: str) -> _Place:
+        """Look up a topic for the first time."""
+        name, ids = classify(topic).name, parse(topic)
+        pool = self._pools.get(name)
+        if pool is not None and ids["site"] != self.site:
+            pool = None
+        counts = self._outcomes.setdefault(name, {})
+        take = self._apply_obstacle if pool is self._obstacles else self._apply
+        key, room = _key(ids) if pool is not None else "", ROOMS.get(name, Room(0))
+        place = _Place(name, ids, key, pool, counts, take, room.small_bytes, room.small_cost)
+        if len(self._places) >= _PLACES_MAX:
+            self._places.clear()
+        if pool is not None or len(topic) <= CACHED_CHARACTERS_MAX:
+            self._places[topic] = place
+        return place
+
+    def _apply_obstacle(self, place: _Place, message: Applied, now_ns: int) -> Outcome:
+        """Do what `_apply` does, faster: most messages are about obstacles."""
+        payload, clock = message.payload, message.clock
+        try:
+            event = decode("obstacle", payload)
+        except PayloadInvalid as error:
+            return self._refuse(place, message, error)
+        assert isinstance(event, Obstacle)
+        until = (getattr(message, "made_ns", 0) or now_ns) + event.ttl_ms * _MS
+        if until <= self._expired_until:
+            return Outcome.EXPIRED
+        pool, origin = self._obstacles, message.origin
+        register: Register[Payload] = Register((event.version, clock, origin), payload, event)
+        if not pool.put(message.topic, register, (until, clock, origin)):
+            return Outcome.STALE
+        device, obstacle = place.key
+        seen = Seen(device, obstacle, event, clock) if event.state == "present" else None
+        self._seen.set(place.key, seen)
+        if place.cost != place.small_cost or len(payload) > place.small_bytes:
+            self._note_cost(place, message, pool)
+        return _APPLIED
+
+    def _apply(self, place: _Place, message: Applied, now_ns: int) -> Outcome:
+        pool = place.pool
+        if pool is None:
+            return Outcome.IGNORED
+        try:
+            value = _read(place.name, place.ids, message.payload)
+        except PayloadInvalid as error:
+            return self._refuse(place, message, error)
+        stamp = weight = (message.rank, message.clock, message.origin)
+        payload, held = message.payload, value
+        if pool is self._fresh:
+            held = None  # the views have it
+            # After a device has lost its disk its clock may be older, but its incarnation never is.
+            stamp = (getattr(message, "incarnation", 0), message.clock, message.origin)
+            # Incarnations of several devices are not comparable.
+            weight = (message.clock, 0, message.origin)
+        if not pool.put(message.topic, Register(stamp, payload, held), weight):
+            return Outcome.STALE
+        self._show(place, value, message, now_ns)
+        if place.cost != place.small_cost or len(payload) > place.small_bytes:
+            self._note_cost(place, message, pool)
+        return _APPLIED
+
+    def _note_cost(self, place: _Place, message: Applied, pool: NewestMap[Payload]) -> None:
+        """Note what a message takes, and forget the oldest ones of its device if they take too much."""
+        place.cost = ROOMS[place.name].cost(message.payload)
+        origin, writers = message.origin, self._writers
+        if writers.hold(message.topic, origin, place.name, place.cost):
+            excess = writers.excess(origin, place.name, lambda topic: _worth(pool.get(topic)))
+            pool.remove(excess)
+            self._evicted += self._forget(excess)
+
+    def _refuse(self, place: _Place, message: Applied, error: PayloadInvalid) -> Outcome:
+        self._last_invalid[place.name] = Invalid(message.topic, message.origin, str(error))
+        return Outcome.INVALID
+
+    def _show(self, place: _Place, value: Payload | None, message: Applied, now_ns: int) -> None:
+        """Update the views with a newer value; None if its topic was deleted."""
+        name, ids = place.name, place.ids
+        match value:
+            case Heartbeat():
+                if not message.rebuild and ids["device"] != self.device:
+                    self.liveness.heartbeat(ids["device"], value.incarnation, now_ns)
+            case Count():
+                self._join_count(ids, counter_of(ids["device"], value))
+            case TaskSet():
+                self._join_tasks(ids, task_set_of(value))
+            case JunctionReading() | SensorReading():
+                gone = self._readings.put(place.key, value, message.payload, now_ns, message.clock)
+                if gone is not None:  # or passing phones would push out others by their memory
+                    topics = [sensor_topic(site=self.site, device=ids["device"], name=gone)]
+                    self._fresh.remove(topics)
+                    self._forget(topics)
+            case Inference() | Resources() | Link() | Alert():
+                if isinstance(value, Inference) and ids["device"] == self.device:
+                    value = self._with_own_label(value)
+                self._views[name].set(place.key, Heard(value, now_ns, message.clock))
+                if isinstance(value, Link) and value.state == "down":
+                    self.liveness.link_lost(ids["neighbour"])
+            case SignedModel():
+                self._views["model"].set(place.key, value.manifest)
+            case None:
+                self._hide(name, ids)
+                if name == "status":
+                    self._remove_device(ids["device"])
+            case _:
+                self._views[name].set(place.key, value)
+                if isinstance(value, Status) and value.state == "down":
+                    self.liveness.left(ids["device"], value.incarnation)
+
+    def _with_own_label(self, result: Inference) -> Inference:
+        """Return a result of this device with its label."""
+        at_ms, label = self.own_labels.get(result.name, (0, ""))
+        return msgspec.structs.replace(result, label=label) if at_ms == result.at_ms else result
+
+    def _hide(self, name: str, ids: dict[str, str]) -> None:
+        if name == "count":
+            self._join_count(ids, None)
+        elif name == "task":
+            self._join_tasks(ids, None)
+        elif name == "sensor":
+            self._readings.remove((ids["device"], ids["name"]))
+        elif name in self._views:
+            self._views[name].set(_key(ids), None)
+
+    def _remove_device(self, device: str) -> None:
+        """Remove what is not retained of a device whose status was deleted, since it will not return."""
+        self.liveness.forget(device)
+        self._views["resources"].set(device, None)
+        self._readings.remove_device(device)
+        _remove_keys(self._views["inference"], (device,))
+
+    def _join_count(self, ids: dict[str, str], replica: PnCounter | None) -> None:
+        name = ids["name"]
+        self._counters.put(name, ids["device"], replica)
+        joined = self._counters.get(name)
+        total = None if joined is None else max(-_TOTAL_MAX, min(joined.value, _TOTAL_MAX))
+        self._views["count"].set(name, total)
+
+    def _join_tasks(self, ids: dict[str, str], replica: OrSet | None) -> None:
+        task = ids["id"]
+        self._task_sets.put(task, ids["device"], replica)
+        joined = self._task_sets.get(task)
+        self._views["task"].set(task, None if joined is None else joined.value)
+
+    def _forget(self, topics: Iterable[str]) -> int:
+        count = 0
+        for topic in topics:
+            self._writers.release((topic,))
+            self._places.pop(topic, None)
+            self._hide(classify(topic).name, parse(topic))
+            count += 1
+        return count
+
+
+def _remove_keys(view: View[tuple[str, str], Any], devices: Container[str]) -> None:
+    for key in view.frozen():
+        if key[0] in devices:
+            view.set(key, None)
+
+
+def _read(name: str, ids: dict[str, str], payload: bytes) -> Payload | None:
+    """Decode a payload; None for the deletion of a retained topic."""
+    if not payload and name in _DELETABLE:
+        return None
+    value = decode(name, payload)
+    named = value.manifest if isinstance(value, SignedModel) else value
+    if isinstance(named, Model | ModelStatus | Inference) and named.name != ids["name"]:
+        raise PayloadInvalid(f"{name}: name is {named.name}, but {ids['name']} in its topic")
+    if isinstance(named, Alert) and (named.rule, named.device, named.name) != _key(ids):
+        raise PayloadInvalid(f"{name}: its rule, device or name is not that of its topic")
+    if isinstance(named, Model) and named.site != ids["site"]:
+        raise PayloadInvalid(f"{name}: site is {named.site}, but {ids['site']} in its topic")
+    return value
+
+
+def _key(ids: dict[str, str]) -> str | tuple[str, ...]:
+    """Return the key in a view for the ids after the site: a single id, or a tuple."""
+    _, *rest = ids.values()
+    return rest[0] if len(rest) == 1 else tuple(rest)
+
+
+def _worth(register: Register[Payload] | None) -> tuple[int, int]:
+    """Return what orders messages if some have to go: deletions first, alerts that are on last, else by age."""
+    if register is None:
+        return 0, 0
+    is_on = isinstance(register.value, Alert) and register.value.state == "on"
+    return bool(register.payload) + is_on, register.stamp[1]
+
+
+def _expiry(register: Register[Payload]) -> int:
+    """Return when an obstacle's newest event expires, by its observer's clock."""
+    assert isinstance(register.value, Obstacle)
+    return register.stamp[1] + (register.value.ttl_ms << LOGICAL_BITS)
+
+
+def _update(state: blake2b, topic: str, payload: bytes) -> None:
+    """Add one topic to a digest; the lengths separate the fields."""
+    name = topic.encode()
+    state.update(b"%d %d " % (len(name), len(payload)))
+    state.update(name)
+    state.update(payload)

@@ -1,0 +1,78 @@
+"""Converts counters and task sets between messages and replicated types.
+
+A replica is named `device:incarnation`, so a device that lost its disk never reuses a name.
+"""
+
+from collections.abc import Iterable
+
+from flockmq_agent.contract.limits import REPLICAS_MAX
+from flockmq_agent.contract.messages import Count, TaskSet
+from flockmq_agent.world.crdt.counters import PnCounter
+from flockmq_agent.world.crdt.orset import OrSet
+
+__all__ = [
+    "counter_of",
+    "replica_name",
+    "task_set_of",
+    "to_count",
+    "with_room_for_a_replica",
+]
+
+
+def replica_name(device: str, incarnation: int) -> str:
+    """Return the name of the replica that `device` writes in this incarnation."""
+    return f"{device}:{incarnation}"
+
+
+def counter_of(device: str, message: Count) -> PnCounter:
+    """Return the counter that `device` published."""
+    return PnCounter.of(
+        {f"{device}:{incarnation}": pair for incarnation, pair in message.replicas.items()}
+    )
+
+
+def to_count(device: str, counter: PnCounter) -> Count:
+    """Return the message for a counter: this device's own replicas.
+
+    Those of earlier incarnations are added together, since every device joins all replicas with each message. A
+    device's newest message replaces its earlier ones, so the total stays right.
+    """
+    own = sorted(
+        (int(replica.removeprefix(device + ":")), pair)
+        for replica, pair in counter.replicas()
+        if replica.startswith(device + ":")
+    )
+    earlier, newest = own[:-1], own[-1:]
+    if earlier:
+        ups, downs = zip(*(pair for _, pair in earlier), strict=True)
+        newest.insert(0, (earlier[-1][0], (sum(ups), sum(downs))))
+    return Count(replicas={str(incarnation): pair for incarnation, pair in newest})
+
+
+def task_set_of(message: TaskSet) -> OrSet:
+    """Return the set that a device published."""
+    return OrSet(
+        {element: frozenset(dots) for element, dots in message.elements.items()}, message.context
+    )
+
+
+def with_room_for_a_replica(tasks: OrSet, published: Iterable[OrSet]) -> OrSet:
+    """Return a set whose context leaves room for another replica in its message.
+
+    Names are dropped only if there are too many: those of the earliest incarnations, but never a device's latest, which
+    may still count. A name that some device's published set needs stays, or removed tasks would return.
+
+    Args:
+        tasks: The join of all devices' sets.
+        published: These sets.
+    """
+    excess = len(tasks.context) + 1 - REPLICAS_MAX
+    if excess <= 0:
+        return tasks
+    oldest_first = sorted(tasks.context, key=lambda name: int(name.partition(":")[2]))
+    latest = {name.partition(":")[0]: name for name in oldest_first}
+    stay = {name for each in published for dots in each.elements.values() for name, _ in dots}
+    stay.update(latest.values())
+    dropped = frozenset([name for name in oldest_first if name not in stay][:excess])
+    context = {name: seen for name, seen in tasks.context.items() if name not in dropped}
+    return OrSet(tasks.elements, context)

@@ -1,0 +1,1 @@
+"""Addressing single values of the world: paths, units, and the newest readings."""

@@ -1,0 +1,47 @@
+"""The newest reading of each sensor, as programs look it up."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from flockmq_broker.base.values.json_text import to_builtins
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = ["NewestReadings", "fields_of"]
+
+
+class NewestReadings(Mapping[tuple[str, str], dict[str, Any]]):
+    """The fields of the newest reading of each sensor, by (device, name). A missing one is explained.
+
+    Args:
+        world: What a device knows.
+    """
+
+    def __init__(self, world: Snapshot) -> None:
+        self._heard = world.all_readings
+
+    def __getitem__(self, key: tuple[str, str]) -> dict[str, Any]:
+        if key not in self._heard:
+            known = ", ".join(map(repr, sorted(self))) or "none"
+            raise KeyError(f"no reading {key!r}; there are: {known}")
+        return fields_of(self._heard[key].message)
+
+    def __iter__(self) -> Iterator[tuple[str, str]]:
+        return iter(self._heard)
+
+    def __len__(self) -> int:
+        return len(self._heard)
+
+    def __repr__(self) -> str:
+        return repr(dict(self))
+
+
+def fields_of(reading: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of a reading that a program may change, and that `json` and pandas take."""
+    fields: dict[str, Any] = to_builtins(reading)
+    return fields

@@ -1,0 +1,311 @@
+"""Paths of values in the fleet, as rules, model inputs, the history and the page use them.
+
+A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested ones:
+
+    sensor/pump/motor/rms                 a field of one reading
+    sensor/+/+/zones.till.person          `+` matches any device or name
+    status/+/state                        the state of each device
+    inference/+/vibration/forecast.0      a number after a dot is a place in an array, from 0
+    hourly/shop/visitors/count            what a device has counted in its last hour, with noise
+    count/entry                           the total of the fleet, without device and field
+
+Decides: which values of a `Snapshot` a path means. Does no I/O and keeps no state. On failure: `PathInvalid`, one
+sentence with the remedy. Missing values and null are not found.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from flockmq_agent.contract.messages import CLASSES
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from flockmq_agent.contract.messages import Inference
+    from flockmq_agent.world.snapshot import Snapshot
+
+__all__ = [
+    "FLEET",
+    "LEAVES_MAX",
+    "RESULTS_MAX",
+    "Entry",
+    "Found",
+    "PathInvalid",
+    "Steps",
+    "ValuePath",
+    "entries",
+    "entry",
+    "fields_in",
+    "holding",
+    "lacking",
+    "leaves",
+    "near",
+    "parse_path",
+    "results_of",
+    "value_at",
+    "walk",
+]
+
+FLEET: Final = "fleet"
+"""Stands for the device of a value that belongs to none: the total of a count."""
+PATH_CHARACTERS_MAX: Final = 256
+"""Ids take at most 80 of them. Guess."""
+LEAVES_MAX: Final = 256
+"""Fields that are listed of one message. A reading of 64 KB could have 10,000."""
+ITEMS_MAX: Final = 16
+"""Items of an array that are values of their own. Longer ones are a series, such as a spectrum. Guess."""
+SHOWN_MAX: Final = 6
+"""Fields that a problem lists."""
+
+RESULTS_MAX: Final = 8
+"""Values in the results of a model that are listed one by one. More are a series or features. Guess."""
+
+_KINDS: Final = [name for name, row in CLASSES.items() if row.path]
+_NAMED: Final = {name for name in _KINDS if "DEVICE/NAME" in CLASSES[name].path}
+"""Kinds with a device and a name."""
+Steps: TypeAlias = tuple[str | int, ...]
+"""The way to a value: names of fields, and places in arrays."""
+
+
+class PathInvalid(ValueError):
+    """A text is no path of a value; the message is one sentence with the remedy."""
+
+
+class Found(NamedTuple):
+    """A value of the fleet at one moment."""
+
+    device: str
+    """`FLEET` for a total."""
+    name: str
+    """That of the reading, model, neighbour or count; for status and resources the same word."""
+    value: Any
+    """As in JSON: number, text, boolean, array or object."""
+    age_ns: int | None
+    """Since its message arrived; None if it is retained, and holds until it is replaced."""
+
+
+class Entry(NamedTuple):
+    """A message that has values."""
+
+    device: str
+    name: str
+    message: Any
+    heard_ns: int | None
+    """When it arrived; None if it is retained."""
+
+    def value(self, field: str) -> Any:
+        """Return the value of a field; None if there is none."""
+        return value_at(self.message, field)
+
+
+class ValuePath(NamedTuple):
+    """A path, as `parse_path` returns it. `str(path)` is its text."""
+
+    kind: str
+    """The topic's class, such as `sensor`."""
+    device: str
+    """`+` for any."""
+    name: str
+    """`+` for any."""
+    field: str
+    """Empty for a count."""
+
+    def __str__(self) -> str:
+        """Return the text that `parse_path` reads."""
+        if self.kind == "count":
+            return f"count/{self.name}"
+        name = f"{self.name}/" if self.kind in _NAMED else ""
+        return f"{self.kind}/{self.device}/{name}{self.field}"
+
+    @property
+    def is_regular(self) -> bool:
+        """Whether such values are published again and again, not only when they change."""
+        return CLASSES[self.kind].is_regular
+
+    def topic_filter(self, site: str) -> str:
+        """Return the filter of the topics whose messages have the values."""
+        device = "+" if self.kind == "count" else self.device
+        name = f"/{self.name}" if self.kind in {*_NAMED, "count"} else ""
+        return f"flock/v1/{site}/{self.kind}/{device}{name}"
+
+    def matches(self, device: str, name: str) -> bool:
+        """Return whether the path means values of this device under this name."""
+        return self.device in {"+", device} and self.name in {"+", name}
+
+    def find(self, world: Snapshot, now_ns: int) -> Iterator[Found]:
+        """Yield the values that the path means now, in the order in which they first appeared."""
+        for device, name, message, heard_ns in self._entries(world):
+            value = value_at(message, self.field)
+            if value is not None:
+                yield Found(device, name, value, None if heard_ns is None else now_ns - heard_ns)
+
+    def _entries(self, world: Snapshot) -> Iterable[Entry]:
+        """Return the matching messages; a path without `+` looks at one only."""
+        if self.kind in _NAMED and "+" not in {self.device, self.name}:
+            held = holding(world, self.kind).get((self.device, self.name))
+            return () if held is None else (entry(self.kind, (self.device, self.name), held),)
+        return (each for each in entries(world, self.kind) if self.matches(each[0], each[1]))
+
+
+def parse_path(text: str) -> ValuePath:
+    """Return the path that a text means.
+
+    Raises:
+        PathInvalid: It means none.
+    """
+    text = text.strip()
+    shown = text if len(text) <= 64 else f"{text[:64]}..."
+    if len(text) > PATH_CHARACTERS_MAX:
+        raise PathInvalid(f"{shown} is longer than {PATH_CHARACTERS_MAX} characters; shorten it")
+    kind = text.partition("/")[0]
+    if kind == "flock":
+        raise PathInvalid(f"{shown} is a whole topic; write only what follows flock/v1/SITE/")
+    if kind not in _KINDS:
+        raise PathInvalid(
+            f'{shown} begins with "{kind[:32]}"; begin with one of {", ".join(_KINDS)}'
+        )
+    form = f"{kind}/{CLASSES[kind].path}"
+    slashes = (
+        -1 if kind == "count" else form.count("/")
+    )  # further ones belong to a field such as l/min
+    levels = text.split("/", slashes)[1:]
+    if "#" in levels:
+        raise PathInvalid(f"{shown} has a #; write + for any device or name, and then the field")
+    if len(levels) != form.count("/"):
+        raise PathInvalid(f"{shown} has {len(levels) + 1} levels; write {form}")
+    field = "" if kind == "count" else levels.pop()
+    for level in levels:
+        if level != "+" and not is_id(level):
+            raise PathInvalid(
+                f'{shown}: "{level}" is no name; write 1 to 32 characters of a-z, 0-9 and -, or + for any'
+            )
+    if kind != "count" and ("+" in field.split(".") or "" in field.split(".")):
+        raise PathInvalid(
+            f"{shown} does not name a field; write {form}, with dots for nested fields"
+        )
+    if kind == "count":
+        return ValuePath(kind, FLEET, levels[0], "")
+    return ValuePath(kind, levels[0], levels[1] if kind in _NAMED else kind, field)
+
+
+def entries(world: Snapshot, kind: str) -> Iterator[Entry]:
+    """Yield all messages of a kind that have values."""
+    for key, held in holding(world, kind).items():
+        yield entry(kind, key, held)
+
+
+def holding(world: Snapshot, kind: str) -> Mapping[Any, Any]:
+    """Return the part of a world with the messages of a kind, by keys that only `entry` reads.
+
+    Between two snapshots, unchanged messages are the same objects, and so is a part in which nothing has changed.
+    """
+    found: Mapping[Any, Any] = getattr(world, CLASSES[kind].field)
+    return found
+
+
+def entry(kind: str, key: Any, held: Any) -> Entry:
+    """Return one item of `holding` as an entry."""
+    if kind == "count":
+        return Entry(FLEET, key, held, None)
+    device, name = key if kind in _NAMED else (key, kind)
+    heard_ns: int | None = getattr(held, "heard_ns", None)
+    return Entry(device, name, held if heard_ns is None else held.message, heard_ns)
+
+
+def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:
+    """Yield the fields of a message that are no objects, with dots for nested ones; at most `LEAVES_MAX`.
+
+    Of `{"a.b": 1, "a": {"b": 2}}` only the first is listed, since that is what the path `a.b` finds.
+
+    Args:
+        message: The message.
+        items: Whether the items of an array are fields, too, if it has at most `ITEMS_MAX`.
+    """
+    left = LEAVES_MAX
+    for steps, value in walk(message, ITEMS_MAX if items else -1):
+        field = ".".join(map(str, steps))
+        if value is not None and (len(steps) < 2 or value_at(message, field) is value):
+            yield field, value
+            if not (left := left - 1):
+                return
+
+
+def walk(value: Any, items_max: int = -1, steps: Steps = ()) -> Iterator[tuple[Steps, Any]]:
+    """Yield the way to each value that is no object, and the value. Arrays of up to `items_max` items are entered."""
+    inner: Iterable[tuple[Any, Any]]
+    if isinstance(value, Mapping):
+        inner = value.items()
+    elif isinstance(value, msgspec.Struct):
+        inner = msgspec.structs.asdict(value).items()
+    elif isinstance(value, list | tuple) and len(value) <= items_max:
+        inner = enumerate(value)
+    else:
+        yield steps, value
+        return
+    for step, each in inner:
+        yield from walk(each, items_max, (*steps, step))
+
+
+def near(path: ValuePath, world: Snapshot) -> Iterator[str]:
+    """Yield paths of values that exist, instead of one that leads to none: in its message, of its device, or any."""
+    found = list(entries(world, path.kind))
+    same_device = [each for each in found if each.device == path.device]
+    same_message = [each for each in same_device if each.name == path.name]
+    for device, name, message, _ in same_message or same_device or found:
+        for field, _value in leaves(message):
+            yield str(path._replace(device=device, name=name, field=field))
+
+
+def lacking(field: str, message: Any) -> str:
+    """Return that a message has no such field, and which ones it has."""
+    return f"has no {field}; it has {fields_in(message)}"
+
+
+def fields_in(message: Any) -> str:
+    """Return the first fields of a message, for people."""
+    return ", ".join(name for name, _ in islice(leaves(message), SHOWN_MAX)) or "nothing"
+
+
+def results_of(inference: Inference) -> list[tuple[str, Any]]:
+    """Return the values in a model's results, as `leaves` does; none if there are more than `RESULTS_MAX`."""
+    found = list(islice(leaves(inference.outputs, items=True), RESULTS_MAX + 1))
+    if len(found) > RESULTS_MAX:
+        return []
+    return [
+        (f"outputs.{field}", value) for field, value in found if not isinstance(value, list | tuple)
+    ]
+
+
+def value_at(value: Any, place: str, missing: Any = None) -> Any:
+    """Return the value at a place, with dots between levels. Names may have dots themselves, such as `PM2.5`.
+
+    Args:
+        value: An object, an array, or a struct.
+        place: Such as `zones.till` or `forecast.0`.
+        missing: Is returned if nothing is there.
+    """
+    if not place:
+        return value
+    if isinstance(value, Mapping):
+        end = len(place)
+        while end > 0:
+            if place[:end] in value:
+                found = value_at(value[place[:end]], place[end + 1 :], missing)
+                if found is not missing:
+                    return found
+            end = place.rfind(".", 0, end)
+        return missing
+    name, _, rest = place.partition(".")
+    if isinstance(value, msgspec.Struct):
+        is_there = name in value.__struct_fields__
+        return value_at(getattr(value, name), rest, missing) if is_there else missing
+    if isinstance(value, Sequence) and not isinstance(value, str):
+        is_there = name.isdecimal() and len(name) < 5 and int(name) < len(value)
+        return value_at(value[int(name)], rest, missing) if is_there else missing
+    return missing

@@ -1,0 +1,152 @@
+"""The parts of the world that snapshots show: written value by value, read as a whole.
+
+The frozen copy is made when it is first read after a change. Frequent readers share it, and frequent writes copy
+nothing.
+"""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any, Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from flockmq_agent.contract.limits import READINGS_PER_DEVICE_MAX
+from flockmq_agent.contract.messages import (
+    JunctionReading,
+    PayloadInvalid,
+    SensorReading,
+    read_fields,
+)
+from flockmq_broker.base.eviction import Regulars, crowd_of
+
+__all__ = ["Heard", "Readings", "View"]
+
+KeyT = TypeVar("KeyT")
+ValueT = TypeVar("ValueT")
+Key = tuple[str, str]
+"""(device, name)."""
+
+
+class Heard(NamedTuple, Generic[ValueT]):
+    """A fresh value and the time of its arrival."""
+
+    message: ValueT
+    heard_ns: int
+    """Monotonic time of arrival on this device."""
+    clock: int
+    """The writer's hybrid logical clock."""
+
+
+class View(Generic[KeyT, ValueT]):
+    """A mutable mapping with a shared, immutable copy."""
+
+    __slots__ = ("_frozen", "_values")
+
+    def __init__(self) -> None:
+        self._values: dict[KeyT, ValueT] = {}
+        self._frozen: Mapping[KeyT, ValueT] | None = None
+
+    def __len__(self) -> int:
+        return len(self._values)
+
+    def set(self, key: KeyT, value: ValueT | None) -> None:
+        """Set the value of `key`, or remove it if `value` is None."""
+        if value is None:
+            if self._values.pop(key, None) is None:
+                return
+        else:
+            self._values[key] = value
+        self._frozen = None
+
+    def get(self, key: KeyT) -> ValueT | None:
+        """Return the value of `key`, or None."""
+        return self._values.get(key)
+
+    def frozen(self) -> Mapping[KeyT, ValueT]:
+        """Return an immutable copy of the current values."""
+        if self._frozen is None:
+            self._frozen = MappingProxyType(self._values.copy())
+        return self._frozen
+
+
+class Readings:
+    """The newest reading of each sensor. Those of junctions and the others are also there apart.
+
+    Each device has at most `READINGS_PER_DEVICE_MAX`. Another name beyond that replaces one of the same device that is
+    used no more (`flockmq_broker/base/eviction.py`).
+    """
+
+    def __init__(self) -> None:
+        self.everything: View[Key, Heard[Mapping[str, Any]]] = View()
+        self.junctions: View[Key, Heard[JunctionReading]] = View()
+        self.others: View[Key, Heard[Mapping[str, Any]]] = View()
+        self._names: dict[str, Regulars] = {}
+        """By device: the names of its readings."""
+
+    def put(
+        self,
+        key: Key,
+        reading: JunctionReading | SensorReading,
+        payload: bytes,
+        now_ns: int,
+        clock: int,
+    ) -> str | None:
+        """Replace a reading. Return the name of the one that has made room for it; None if none has.
+
+        Args:
+            key: Its device and name.
+            reading: The new one.
+            payload: The same as it arrived, with fields that a `JunctionReading` does not have.
+            now_ns: When it arrived.
+            clock: Its writer's clock.
+        """
+        device, name = key
+        names = self._names.get(device)
+        if names is None:
+            names = self._names[device] = Regulars(READINGS_PER_DEVICE_MAX)
+        gone = names.use(name, now_ns)
+        if gone is not None:
+            self._hide((device, gone))
+        if isinstance(reading, SensorReading):
+            heard = Heard(reading.values, now_ns, clock)
+            self.junctions.set(key, None)
+            self.others.set(key, heard)
+            self.everything.set(key, heard)
+        else:
+            self.others.set(key, None)
+            self.junctions.set(key, Heard(reading, now_ns, clock))
+            self.everything.set(key, Heard(_all_fields(reading, payload), now_ns, clock))
+        return gone
+
+    def remove(self, key: Key) -> None:
+        """Remove a reading. Harmless if there is none."""
+        device, name = key
+        names = self._names.get(device)
+        if names is not None:
+            names.remove(name)
+            if not names:
+                del self._names[device]
+        self._hide(key)
+
+    def remove_device(self, device: str) -> None:
+        """Remove all readings of a device."""
+        for name in self._names.pop(device, ()):
+            self._hide((device, name))
+
+    def crowd(self, device: str) -> str:
+        """Return who has taken all places for readings of a device; empty if some are free."""
+        names = self._names.get(device, ())
+        return crowd_of(names) if len(names) >= READINGS_PER_DEVICE_MAX else ""
+
+    def _hide(self, key: Key) -> None:
+        for view in (self.everything, self.junctions, self.others):
+            view.set(key, None)
+
+
+def _all_fields(reading: JunctionReading, payload: bytes) -> Mapping[str, Any]:
+    """Return the fields of a junction's reading, with further ones unless they are invalid or nested too deep."""
+    try:
+        values = read_fields(payload)
+    except PayloadInvalid:
+        values = None
+    return MappingProxyType(values or msgspec.to_builtins(reading))

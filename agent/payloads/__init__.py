@@ -1,1 +1,0 @@
-"""The payloads that have a module of their own; `agent/messages.py` has the others, and reads and writes all."""

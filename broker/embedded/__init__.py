@@ -1,4 +1,0 @@
-"""The MQTT broker inside a device. The node calls `broker.py`, which calls the node back through `ingress.py`.
-
-This is the only folder that imports amqtt.
-"""

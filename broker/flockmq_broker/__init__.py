@@ -1,0 +1,1 @@
+"""The mesh: topics, links between devices, and the embedded broker. Knows nothing of agents."""

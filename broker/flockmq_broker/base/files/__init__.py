@@ -1,0 +1,1 @@
+"""File handling: journals, state files, secrets, text encodings and disk errors."""

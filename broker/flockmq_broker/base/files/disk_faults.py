@@ -1,0 +1,67 @@
+"""Tells apart why a state file cannot be used: the disk takes nothing now, the file is damaged, or neither.
+
+A device also starts on a disk that is full, read-only or broken. It replaces damaged files. Anything else, such as a
+missing permission, is a mistake that somebody has to correct.
+"""
+
+from __future__ import annotations
+
+import errno
+import sqlite3
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.files.os_errors import why_unwritable
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["is_damage", "is_disk_fault", "reason_of"]
+
+PROBE_BYTES: Final = 64 * 1024
+"""SQLite needs about as much for a transaction."""
+_ERRNOS: Final = frozenset((errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO))
+_DISK_CODES: Final = frozenset(
+    (
+        sqlite3.SQLITE_FULL,
+        sqlite3.SQLITE_IOERR,
+        sqlite3.SQLITE_READONLY,
+        sqlite3.SQLITE_CANTOPEN,
+    )
+)
+_BUSY_CODES: Final = frozenset(
+    (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_NOMEM, sqlite3.SQLITE_PROTOCOL)
+)
+
+
+def is_disk_fault(error: Exception) -> bool:
+    """Return whether the disk cannot be written now."""
+    if isinstance(error, OSError):
+        return error.errno in _ERRNOS
+    return _code(error) in _DISK_CODES
+
+
+def is_damage(error: Exception) -> bool:
+    """Return whether what a database returns shows that it is damaged."""
+    if isinstance(error, OSError):
+        return error.errno == errno.EISDIR
+    return _code(error) not in _DISK_CODES | _BUSY_CODES
+
+
+def reason_of(error: Exception, folder: Path) -> str:
+    """Return why a file in a folder cannot be used, such as "No space left on device"."""
+    if isinstance(error, sqlite3.Error) and is_disk_fault(error):
+        import tempfile  # noqa: PLC0415 - few devices need it
+
+        try:  # the system's reason says more than SQLite's
+            with tempfile.TemporaryFile(dir=folder) as probe:
+                probe.write(bytes(PROBE_BYTES))
+        except OSError as found:
+            error = found
+    if isinstance(error, OSError):
+        return why_unwritable(folder / "file", error)
+    return str(error)
+
+
+def _code(error: Exception) -> int:
+    """Return SQLite's primary result code; 0 if the error is none of SQLite's."""
+    return int(getattr(error, "sqlite_errorcode", 0)) & 0xFF

@@ -1,0 +1,67 @@
+"""Decodes text files in the encodings that people's editors use.
+
+Accepts UTF-8, with or without a byte-order mark, and UTF-16 with one, as written by Windows. Line ends become those of
+Linux. Code pages are not guessed. Raises `TextUnusable` with the cause and the fix.
+"""
+
+from __future__ import annotations
+
+import codecs
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.errors import TextUnusable
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["decode_characters", "decode_text", "read_text"]
+
+_UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+
+
+def read_text(path: Path, what: str, *, bytes_max: int) -> str:
+    """Read a text file.
+
+    Args:
+        path: The file.
+        what: What the file is, for error messages.
+        bytes_max: A longer file is rejected.
+
+    Raises:
+        OSError: The file cannot be read.
+        TextUnusable: It is not text, or too long.
+    """
+    with path.open("rb") as file:
+        data = file.read(bytes_max + 1)
+    if len(data) > bytes_max:
+        raise TextUnusable(f"{what} {path} has more than {bytes_max} bytes; is it another file?")
+    return decode_text(data, f"{what} {path}")
+
+
+def decode_text(data: bytes, where: str) -> str:
+    """Decode the content of a text file, with the line ends of Linux.
+
+    Raises:
+        TextUnusable: It is not text.
+    """
+    return decode_characters(data, where).replace("\r\n", "\n").replace("\r", "\n")
+
+
+def decode_characters(data: bytes, where: str) -> str:
+    """Decode text without a byte-order mark, and leave line ends as they are.
+
+    Raises:
+        TextUnusable: It is not text.
+    """
+    try:
+        text = data.decode("utf-16" if data.startswith(_UTF_16) else "utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise TextUnusable(f"{where} is not UTF-8 text (line {line}); save it as UTF-8") from None
+    if data and not text:
+        raise TextUnusable(f"{where} is empty except for a byte-order mark")
+    if "\0" in text:
+        raise TextUnusable(
+            f"{where} contains zero bytes, so it is not text, or UTF-16 without a byte-order mark; save it as UTF-8"
+        )
+    return text

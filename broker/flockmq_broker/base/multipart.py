@@ -1,0 +1,133 @@
+"""Divides binary requests and answers into messages, and joins them again; no I/O.
+
+Each message is one part:
+
+    1 byte    version, 1; JSON never begins with it
+    2 bytes   index of the part, big-endian
+    2 bytes   number of parts, big-endian
+    the rest  the part
+
+Parts arrive in any order, each once. Those of a body that never becomes complete are dropped after a while.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from struct import Struct
+from typing import Final
+
+from flockmq_broker.services.rpc.limits import (
+    BODY_BYTES_MAX,
+    JOINING_BYTES_MAX,
+    JOINING_S_MAX,
+    PART_BYTES,
+    PARTS_MAX,
+)
+
+__all__ = ["BodyInvalid", "Joiner", "divide", "is_binary", "is_first"]
+
+VERSION: Final = 1
+HEAD: Final = Struct(">BHH")
+BODY_OBJECTS_BYTES: Final = 1_000
+"""Memory of an incomplete body besides its parts, and 8 bytes for each of them: so empty parts have a bound, too."""
+
+
+class BodyInvalid(ValueError):
+    """A body cannot be sent, or a message is no part of one."""
+
+
+def is_binary(payload: bytes) -> bool:
+    """Return whether a message is a part of a binary body rather than JSON."""
+    return payload[:1] == b"\x01"
+
+
+def is_first(part: bytes) -> bool:
+    """Return whether a part begins its body."""
+    return part[1:3] == b"\0\0"
+
+
+def divide(body: bytes) -> list[bytes]:
+    """Return the messages that carry a body.
+
+    Raises:
+        BodyInvalid: It is too large.
+    """
+    if len(body) > BODY_BYTES_MAX:
+        raise BodyInvalid(f"{len(body)} bytes; a request or answer has at most {BODY_BYTES_MAX}")
+    count = max(1, -(-len(body) // PART_BYTES))
+    return [
+        HEAD.pack(VERSION, index, count) + body[index * PART_BYTES : (index + 1) * PART_BYTES]
+        for index in range(count)
+    ]
+
+
+class _Body:
+    """An incomplete body."""
+
+    def __init__(self, count: int) -> None:
+        self.parts: list[bytes | None] = [None] * count
+        self.missing = count
+        self.size_bytes = BODY_OBJECTS_BYTES + 8 * count
+        self.changed_s = 0.0
+
+
+class Joiner:
+    """Joins the parts of bodies. A body is identified by its sender and the topic of its parts."""
+
+    def __init__(self) -> None:
+        self._bodies: OrderedDict[tuple[str, str], _Body] = OrderedDict()
+        """Incomplete, the one that has waited longest for a part first."""
+        self._size_bytes = 0
+        self._held_bytes: Counter[str] = Counter()
+        """The same by sender."""
+
+    def add(self, sender: str, topic: str, payload: bytes, now_s: float) -> bytes | None:
+        """Add a part. Return the body if it is complete.
+
+        Raises:
+            BodyInvalid: The message is no valid part.
+        """
+        if len(payload) < HEAD.size:
+            raise BodyInvalid(f"a part of {len(payload)} bytes")
+        version, index, count = HEAD.unpack_from(payload)
+        if version != VERSION or not index < count <= PARTS_MAX:
+            raise BodyInvalid(f"part {index} of {count}, version {version}")
+        data = payload[HEAD.size :]
+        if count == 1:
+            return data
+        key = (sender, topic)
+        body = self._bodies.get(key) or _Body(count)
+        if len(body.parts) != count or len(data) > PART_BYTES or body.parts[index] is not None:
+            raise BodyInvalid(f"part {index} of {count} contradicts the parts before it")
+        if key in self._bodies:
+            self._drop(key)
+        body.parts[index] = data
+        body.missing -= 1
+        if not body.missing:
+            return b"".join(part for part in body.parts if part is not None)
+        body.size_bytes += len(data)
+        body.changed_s = now_s
+        self._bodies[key] = body
+        self._size_bytes += body.size_bytes
+        self._held_bytes[sender] += body.size_bytes
+        self.drop_old(now_s)
+        while self._size_bytes > JOINING_BYTES_MAX:
+            most = max(self._held_bytes, key=self._held_bytes.__getitem__)
+            self._drop(next(key for key in self._bodies if key[0] == most))
+        return None
+
+    def drop_old(self, now_s: float) -> bool:
+        """Drop the bodies that wait for too long. Return whether others are left."""
+        while self._bodies:
+            key, oldest = next(iter(self._bodies.items()))
+            if now_s - oldest.changed_s < JOINING_S_MAX:
+                return True
+            self._drop(key)
+        return False
+
+    def _drop(self, key: tuple[str, str]) -> None:
+        size_bytes = self._bodies.pop(key).size_bytes
+        self._size_bytes -= size_bytes
+        self._held_bytes[key[0]] -= size_bytes
+        if not self._held_bytes[key[0]]:
+            del self._held_bytes[key[0]]

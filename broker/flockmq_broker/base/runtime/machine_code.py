@@ -1,0 +1,14 @@
+"""Detects whether this device's message path is compiled to machine code (`tools/compiled.py`)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flockmq_broker.mesh import state_machine
+
+__all__ = ["is_compiled"]
+
+
+def is_compiled() -> bool:
+    """Return whether a module of the message path was loaded from compiled code."""
+    return Path(state_machine.__file__).suffix != ".py"

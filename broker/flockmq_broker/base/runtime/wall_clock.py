@@ -1,0 +1,78 @@
+"""Reads the wall clock, and whether the system keeps it synchronised.
+
+A device whose clock may lag also follows the latest clock among its neighbours (`flockmq_broker/mesh/clock.py`), until
+its own is synchronised. The kernel is asked (`adjtimex`), since NTP daemons report to it. If it cannot be asked, the
+clock counts as not synchronised, which is the safe answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import time
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.runtime.libc import libc
+from flockmq_broker.mesh.limits import CLOCK_SET_MS, CLOCK_STEP_MS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_broker.mesh.state_machine import Mesh
+
+__all__ = ["is_synchronised", "keep_wall_clock", "set_wall_clock", "wall_ms"]
+
+_READ_INTERVAL_S = 1.0
+"""How often the wall clock is read; for hybrid clocks only milliseconds matter."""
+
+_TIMEX_BYTES = 256
+"""struct timex is 208 bytes on 64-bit Linux; all zeros means: only read."""
+_TIME_ERROR = 5
+"""adjtimex(2): the clock is not synchronised."""
+
+
+def wall_ms() -> int:
+    """Return milliseconds since 1970 by this device's clock."""
+    return time.time_ns() // 1_000_000
+
+
+def is_synchronised() -> bool:
+    """Return whether the kernel reports a synchronised clock that shows a plausible time."""
+    if wall_ms() < CLOCK_SET_MS:
+        return False
+    try:
+        state: int = libc().adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES))
+    except (OSError, AttributeError):
+        return False
+    return 0 <= state < _TIME_ERROR
+
+
+def _suspended_ms() -> int:
+    """Return how long the machine was suspended since it booted."""
+    since_boot = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    return (time.clock_gettime_ns(since_boot) - time.monotonic_ns()) // 1_000_000
+
+
+def set_wall_clock(mesh: Mesh, slept_ms: int = 0) -> None:
+    """Pass the wall clock to a mesh, and how long the machine was suspended since the last call."""
+    mesh.set_wall_clock(
+        wall_ms(), time.monotonic_ns(), synchronised=is_synchronised(), slept_ms=slept_ms
+    )
+
+
+async def keep_wall_clock(mesh: Mesh, on_set: Callable[[], None] = lambda: None) -> None:
+    """Pass the wall clock to a mesh regularly, until cancelled. `on_set` is called after the clock was set."""
+    before_ms, offset_ms = _suspended_ms(), _offset_ms()
+    while True:
+        await asyncio.sleep(_READ_INTERVAL_S)
+        suspended_ms, last_ms, offset_ms = _suspended_ms(), offset_ms, _offset_ms()
+        slept_ms = max(0, suspended_ms - before_ms)
+        set_wall_clock(mesh, slept_ms)
+        before_ms = suspended_ms
+        if abs(offset_ms - last_ms - slept_ms) > CLOCK_STEP_MS:
+            on_set()
+
+
+def _offset_ms() -> int:
+    """Return the wall clock minus the monotonic one, which only changes when one of them is set or stands still."""
+    return (time.time_ns() - time.monotonic_ns()) // 1_000_000

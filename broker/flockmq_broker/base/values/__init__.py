@@ -1,0 +1,1 @@
+"""Conversions of plain values: durations, JSON payloads, histograms and redacted secrets."""

@@ -1,0 +1,1 @@
+"""Connections to third-party brokers: bridges, whose clients join the mesh, and hubs, through which devices link."""

@@ -1,0 +1,387 @@
+"""An MQTT client for third-party brokers, which hubs and bridges use. CONNECT decides whether it uses MQTT 3.1.1 or 5.
+
+Assumes: a broker answers CONNECT within CONNECT_TIMEOUT_S, and pings within SILENCE_S, unless it is still receiving
+what was sent before them. On failure: a broker that does not, or that sends anything but MQTT, is disconnected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import struct
+import termios
+from collections import deque
+from ssl import SSLError
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+
+from flockmq_broker.base.errors import MalformedPacket
+from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
+from flockmq_broker.bridge.client.tls import explain
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.broker_packets import Connack, read_connack, read_disconnect
+from flockmq_broker.mqtt.limits import PACKET_BYTES_MAX, PROPERTIES_BYTES_MAX
+from flockmq_broker.mqtt.packet_connection import PacketConnection
+from flockmq_broker.mqtt.reason_codes import (
+    ADMINISTRATIVE_ACTION,
+    KEEP_ALIVE_TIMEOUT,
+    NOT_AUTHORIZED,
+    SERVER_BUSY,
+    SERVER_SHUTTING_DOWN,
+    SESSION_TAKEN_OVER,
+    WRONG_CREDENTIALS,
+)
+from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from random import Random
+    from ssl import SSLContext
+
+    from flockmq_broker.base.runtime.host_lookup import Lookup
+
+__all__ = ["Backoff", "BrokerAddress", "BrokerRefuses", "Client", "Handler", "connect"]
+
+CONNECT_TIMEOUT_S: Final = 5.0
+"""From dialling to CONNACK. Third-party brokers are often far away, behind a mobile network. Guess."""
+PING_S: Final = 2.0
+"""Interval of PINGREQ, which detects a broker that vanished without a FIN."""
+SILENCE_S: Final = 5.0
+"""A broker counts as lost this long after a ping that it has not answered. At the usual interval, it has then missed
+three."""
+RARE_PING_S: Final = 25.0
+"""The same for a connection that nobody waits for: within the keep-alive time, and 0.1 MB a month."""
+SUSPENDED_S: Final = 1.0
+"""A ping that is late by this much shows that this device was suspended, like a paused container or a sleeping
+laptop."""
+BACKOFF_S_MIN: Final = 0.1
+BACKOFF_S_MAX: Final = 3.0
+"""A broker that returns is found within this time. One that is away costs one SYN in it."""
+TLS_ALERT: Final = b"\x15\x03"
+"""What a TLS port answers to plain MQTT, if anything."""
+MQTT5_START: Final = b"\x00\x04MQTT\x05"
+"""Protocol name and level in a CONNECT of MQTT 5, which follow the packet's length."""
+UNSUPPORTED_VERSION: Final = frozenset({0x01, 0x84})
+"""Codes in CONNACK by which a broker rejects the protocol level, in MQTT 3.1.1 and 5."""
+LOGIN_REFUSED: Final = frozenset({4, 5, WRONG_CREDENTIALS, NOT_AUTHORIZED})
+"""Codes in CONNACK after a wrong password. Mosquitto sends 5, or NOT_AUTHORIZED."""
+NOT_FOR_A_MESSAGE: Final = frozenset(
+    {
+        ADMINISTRATIVE_ACTION,
+        KEEP_ALIVE_TIMEOUT,
+        SERVER_BUSY,
+        SERVER_SHUTTING_DOWN,
+        SESSION_TAKEN_OVER,
+    }
+)
+"""Reason codes in DISCONNECT that do not depend on what the broker was sent."""
+
+
+class BrokerAddress(NamedTuple):
+    """Where a broker listens, and the login for it."""
+
+    host: str
+    port: int
+    username: str | None = None
+    password: bytes | None = None
+    tls: SSLContext | None = None
+    """None for plain MQTT."""
+    other_passwords: tuple[bytes | None, ...] = ()
+    """Alternatives to try if the password is refused."""
+
+    def after(self, error: Exception) -> BrokerAddress:
+        """Return the address for the next attempt: with another password if this one was refused."""
+        refused = isinstance(error, BrokerRefuses) and error.code in LOGIN_REFUSED
+        if not refused or not self.other_passwords:
+            return self
+        password, *others = self.other_passwords
+        return self._replace(password=password, other_passwords=(*others, self.password))
+
+
+class BrokerRefuses(ConnectionError):
+    """The broker answered CONNECT with another code than 0: see table 3.1 of MQTT 3.1.1, and from 0x80 on MQTT 5."""
+
+    def __init__(self, code: int, reason: str = "") -> None:
+        text = {
+            1: "it does not support this protocol level",
+            2: "it does not accept the client id",
+            3: "it is not available",
+            4: "wrong user name or password",
+            5: "it does not accept this device",
+        }.get(code, "for an unknown reason")
+        text = reason_text(code, reason) if code >= FAILURE else f"{text} (CONNACK {code})"
+        super().__init__(f"the broker refuses the connection: {text}")
+        self.code = code
+
+    @property
+    def is_for_version(self) -> bool:
+        """Whether the broker does not support the protocol level."""
+        return self.code in UNSUPPORTED_VERSION
+
+
+class Handler(Protocol):
+    """Handles the packets of a `Client`."""
+
+    def packet(self, kind: int, flags: int, body: bytes) -> None:
+        """Handle a packet other than CONNACK and PINGRESP. `MalformedPacket` closes the connection.
+
+        A PUBLISH that is too long for the mesh has the type `OVERSIZED`, and only its topic and packet id.
+        """
+
+    def writable(self) -> None:
+        """Continue to send, since the connection has room again."""
+
+    def lost(self) -> None:
+        """Called once when an accepted connection has closed."""
+
+
+class Client(PacketConnection):
+    """One connection to a broker. Use `connect` to make it."""
+
+    def __init__(self, connect_packet: bytes, handler: Handler) -> None:
+        super().__init__()
+        self.mqtt5 = MQTT5_START in connect_packet[2:12]
+        """Whether the connection uses MQTT 5."""
+        self._parser.allow(PACKET_BYTES_MAX + (PROPERTIES_BYTES_MAX if self.mqtt5 else 0))
+        self.on_received: Callable[[], None] = lambda: None
+        """Called after the packets that have arrived together, so that one write can answer them."""
+        self._connect_packet = connect_packet
+        self._handler = handler
+        self._loop = asyncio.get_running_loop()
+        self._last_received_s = self._loop.time()
+        self._ping: asyncio.TimerHandle | None = None
+        self._ping_s = PING_S
+        self._ping_due_s = self._last_received_s
+        self._pings: deque[asyncio.Future[None] | None] = deque()
+        """An entry for each unanswered PINGREQ, with a future if `wait_for_replies` sent it."""
+        self._unsent_bytes = 0
+        self._paused = False
+        self._accepted = False
+        self._descriptor = -1
+        self.failure = ""
+        """Why the connection was closed."""
+        self.closed_by_broker = False
+        """Whether the broker, or something on the way, closed the connection, perhaps because of what it was sent."""
+        self.connack = Connack()
+        """The broker's answer to CONNECT, with its limits."""
+        self._disconnected_for: int | None = None
+        """The reason code of the broker's DISCONNECT."""
+
+    @property
+    def session_present(self) -> bool:
+        """Whether the broker has kept the session."""
+        return self.connack.session_present
+
+    @property
+    def is_taken_over(self) -> bool:
+        """Whether the broker has closed it because of another connection with the same client id. Needs MQTT 5."""
+        return self._disconnected_for == SESSION_TAKEN_OVER
+
+    def certificate(self) -> dict[str, Any] | None:
+        """Return the fields of the broker's certificate; None without one."""
+        transport = self._transport
+        return None if transport is None else transport.get_extra_info("peercert") or None
+
+    def close(self, reason: str = "") -> None:
+        """Close at once; `Handler.lost` follows."""
+        self.failure = self.failure or reason
+        self.abort()
+
+    def disconnect(self) -> None:
+        """Send DISCONNECT, and close once it is written."""
+        self.write(packets.DISCONNECT_PACKET)
+        if self._transport is not None:
+            self._transport.close()
+
+    async def wait_for_replies(self) -> None:
+        """Return when the broker has handled everything that was sent before.
+
+        Raises:
+            ConnectionError: The connection has closed.
+        """
+        answer = self._loop.create_future()
+        self._send_ping(answer)
+        await asyncio.wait([answer, self.closed], return_when=asyncio.FIRST_COMPLETED)
+        if not answer.done():
+            raise ConnectionError(self.failure)
+
+    def ping_rarely(self, *, rarely: bool) -> None:
+        """Save traffic while nobody waits for messages, or notice a lost connection early again."""
+        ping_s = RARE_PING_S if rarely else PING_S
+        if ping_s == self._ping_s:
+            return
+        self._ping_s = ping_s
+        if not rarely and self._ping is not None:
+            self._ping.cancel()
+            self._last_received_s = self._ping_due_s = self._loop.time()
+            self._keep_alive()
+
+    def pause(self, *, paused: bool) -> None:
+        """Stop or resume reading. The broker's silence does not count meanwhile."""
+        if paused is not self._paused:
+            self._paused = paused
+            self._last_received_s = self._loop.time()
+            super().pause(paused=paused)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Send CONNECT."""
+        super().connection_made(transport)
+        self._descriptor = descriptor_of(transport)
+        self.write(self._connect_packet)
+
+    def data_received(self, data: bytes) -> None:
+        """Handle bytes from the broker."""
+        self._last_received_s = self._loop.time()
+        if not self._accepted and data.startswith(TLS_ALERT):
+            self.fail(ConnectionRefusedError("that port is for TLS; write tls = true"))
+            return
+        super().data_received(data)
+        self.on_received()
+        acknowledge_now(self._descriptor)
+
+    def packet(self, kind: int, flags: int, body: bytes) -> None:
+        """Handle CONNACK and PINGRESP, and pass other packets to the handler."""
+        if self._accepted:
+            if kind == packets.DISCONNECT and self.mqtt5:
+                self._on_disconnect(body)
+            elif kind != packets.PINGRESP:
+                self._handler.packet(kind, flags, body)
+            elif self._pings and (answer := self._pings.popleft()) is not None:
+                answer.set_result(None)
+        elif kind != packets.CONNACK or len(body) < 2:
+            raise MalformedPacket("another packet before CONNACK")
+        else:
+            self._on_connack(body)
+
+    def _on_connack(self, body: bytes) -> None:
+        if not self.mqtt5:
+            self.connack = Connack(body[1], bool(body[0] & 1))
+        elif len(body) == 2:
+            # A CONNACK of MQTT 3.1.1. Even if it accepts the connection, the broker does not support MQTT 5.
+            self.connack = Connack(body[1] or 1)
+        else:
+            self.connack = read_connack(body)
+        if self.connack.reason_code:
+            self.fail(BrokerRefuses(self.connack.reason_code, self.connack.reason))
+            return
+        self._accepted = True
+        self._keep_alive()
+        if not self.ready.done():
+            self.ready.set_result(None)
+
+    def _on_disconnect(self, body: bytes) -> None:
+        """Close the connection, as the broker is about to do."""
+        code, reason = read_disconnect(body)
+        self._disconnected_for = code
+        self.close(f"the broker disconnects: {reason_text(code, reason)}")
+
+    def fail(self, error: ConnectionError) -> None:
+        """Close at once with this reason."""
+        self.failure = self.failure or str(error)
+        super().fail(error)
+
+    def _keep_alive(self) -> None:
+        now_s, unsent_bytes = self._loop.time(), self._all_unsent_bytes()
+        was_suspended = now_s - self._ping_due_s > SUSPENDED_S
+        if self._paused or was_suspended or unsent_bytes < self._unsent_bytes:
+            # The broker is still receiving a large message over a slow link, and answers after it. Or this device was
+            # suspended, and the answer waits in the socket.
+            self._last_received_s = now_s
+        self._unsent_bytes = unsent_bytes
+        silent_s = now_s - self._last_received_s
+        if silent_s > self._ping_s + SILENCE_S:
+            self.close(f"the broker has been silent for {silent_s:.0f} s")
+            return
+        self._send_ping(None)
+        self._ping_due_s = now_s + self._ping_s
+        self._ping = self._loop.call_later(self._ping_s, self._keep_alive)
+
+    def _send_ping(self, answer: asyncio.Future[None] | None) -> None:
+        self._pings.append(answer)
+        self.write(packets.PINGREQ_PACKET)
+
+    def _all_unsent_bytes(self) -> int:
+        """Return how many bytes the broker's machine has not acknowledged, those in the kernel included."""
+        sock = self._transport.get_extra_info("socket") if self._transport is not None else None
+        if sock is None:
+            return 0
+        try:
+            (queued,) = struct.unpack("i", fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)))
+        except (OSError, ValueError):  # the socket is closed, or the system does not support it
+            queued = 0
+        return self.unsent_bytes + int(queued)
+
+    def resume_writing(self) -> None:
+        """Notify the handler that there is room again."""
+        if self._accepted:
+            self._handler.writable()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Notify the handler, and complete the futures with the reason."""
+        self.closed_by_broker = (
+            not self.failure
+            if self._disconnected_for is None
+            else self._disconnected_for not in NOT_FOR_A_MESSAGE
+        )
+        reason = explain(exc) if exc is not None else "the broker has closed the connection"
+        if not self._accepted and not isinstance(exc, SSLError):
+            reason += " without an answer; if that port is for TLS, write tls = true"
+        elif exc is None:
+            reason += "; its log may say why"
+        self.failure = self.failure or reason
+        if self._ping is not None:
+            self._ping.cancel()
+        if self._accepted:
+            self._handler.lost()
+        self.lost(ConnectionError(self.failure))
+
+
+async def connect(
+    lookup: Lookup, tls: SSLContext | None, connect_packet: bytes, handler: Handler
+) -> Client:
+    """Return a connection that the broker has accepted.
+
+    Args:
+        lookup: Where it listens.
+        tls: What its certificate must satisfy; None for plain MQTT.
+        connect_packet: CONNECT of MQTT 3.1.1 or 5, with a keep-alive of KEEP_ALIVE_S.
+        handler: Handles the packets.
+
+    Raises:
+        BrokerRefuses: It answered with a return code other than 0.
+        OSError: It cannot be reached, or closes the connection.
+        TimeoutError: It did not answer within CONNECT_TIMEOUT_S.
+    """
+    client = Client(connect_packet, handler)
+    try:
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            try:
+                await lookup.connect(lambda: client, tls, named=True)
+            except OSError as error:
+                if tls is None:
+                    raise
+                raise OSError(explain(error, handshake=True)) from None
+            await client.ready
+    except BaseException:
+        client.abandon()
+        raise
+    return client
+
+
+class Backoff:
+    """Calculates the pauses between attempts by decorrelated jitter, so that a fleet does not reconnect all at once.
+
+    Source: M. Brooker, "Exponential Backoff And Jitter", 2015.
+    """
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self._last_s = BACKOFF_S_MIN
+
+    def next_s(self) -> float:
+        """Return the seconds until the next attempt, BACKOFF_S_MIN to BACKOFF_S_MAX."""
+        self._last_s = min(BACKOFF_S_MAX, self._random.uniform(BACKOFF_S_MIN, self._last_s * 3))
+        return self._last_s
+
+    def reset(self) -> None:
+        """Start again with the shortest pause, after a connection that lasted."""
+        self._last_s = BACKOFF_S_MIN

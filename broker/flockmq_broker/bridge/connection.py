@@ -1,0 +1,545 @@
+"""A bridge: joins the clients of a foreign broker to the mesh.
+
+Messages on topics that match `in` enter the mesh, and those on topics that match `out` leave it.
+
+This device is a client of the foreign broker, with MQTT 5 if the broker supports it (flockmq_broker/bridge/dialler.py).
+It then subscribes with No Local and Retain As Published: the broker does not return the bridge's own messages, and
+keeps the RETAIN flag of others. With MQTT 3.1.1, the bridge bit (protocol level 0x84) has the same effect. If a broker
+supports neither, such as nats-server, the device recognises its messages (flockmq_broker/bridge/echo.py). A message on
+a topic with a retained value then counts as retained, since these brokers do not pass RETAIN to existing subscribers.
+
+There are no loops: what enters carries the bridge's mark through the mesh, and no device with a bridge of the same name
+sends it out again. Of these devices, one is active (flockmq_broker/bridge/election/claims.py); the others stay
+connected and wait.
+
+A message that enters at QoS 1 is acknowledged once it is stored on this device, and not while the mesh accepts no more.
+One that leaves at QoS 1 is kept on disk until its PUBACK (flockmq_broker/bridge/outbound/backlog.py). So delivery over
+a bridge is at least once; a message is repeated if the connection breaks before its acknowledgement, or another gateway
+takes over. The session at the foreign broker is persistent, so messages are queued there while this device is
+disconnected.
+
+Retained values are compared at the start of each connection (flockmq_broker/bridge/retained/sync.py).
+
+Assumes: all bridges of one name lead to the same foreign broker. On failure: a broker that cannot be reached, or
+rejects the connection, is retried with jitter, and the reason is logged. A message that the mesh cannot carry is
+counted, acknowledged and dropped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+
+from flockmq_broker.base.errors import Refused, Unreachable
+from flockmq_broker.base.files.os_errors import error_text
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.bridge.client.mqtt_client import Backoff
+from flockmq_broker.bridge.dialler import BridgeDialler, MqttVersion, end_session
+from flockmq_broker.bridge.election.claim_topics import ClaimTopics
+from flockmq_broker.bridge.election.claims import CLAIM_MS, Claims
+from flockmq_broker.bridge.filters import BridgeFilters, Filter
+from flockmq_broker.bridge.inbound.receiver import Inward, InwardOwner
+from flockmq_broker.bridge.outbound.backlog import Backlog
+from flockmq_broker.bridge.outbound.gaps import CALL_S, Gaps
+from flockmq_broker.bridge.outbound.progress import Progress
+from flockmq_broker.bridge.outbound.sender import Outward, OutwardOwner
+from flockmq_broker.bridge.retained.query import RetainedQuery
+from flockmq_broker.bridge.retained.sync import RetainedSync
+from flockmq_broker.bridge.state_files import pending_retained, sent_ranges
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.broker_packets import read_puback, read_suback
+from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+from flockmq_broker.security.acl.permissions import client_may_publish
+from flockmq_broker.storage.delivery_log.continuity import Runs
+from flockmq_broker.storage.delivery_log.readings_call import SERVICE
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from pathlib import Path
+    from random import Random
+
+    from flockmq_broker.bridge.client.mqtt_client import BrokerAddress, Client
+    from flockmq_broker.mesh.events import Event
+    from flockmq_broker.server.clients.broker import EmbeddedBroker
+    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["Bridge", "BridgeAt", "BridgeStatistics", "Filter"]
+
+logger = get_logger(__name__)
+
+ROLE_S: Final = 0.1
+"""Interval at which the device checks whether it is active; a takeover may wait for it."""
+LASTING_S_MIN: Final = 5.0
+"""A connection that ends sooner counts as a failure."""
+STORE_S: Final = 1.0
+"""Interval at which unsent retained values are noted; a power cut may lose younger changes."""
+STORE_SENT_S: Final = 600.0
+"""The same for what this gateway has sent, which changes all the time and only spares repetitions. Guess."""
+REJECTED_S: Final = 3600.0
+"""When messages are sent again that are like those that the broker has rejected. Guess."""
+
+
+class BridgeAt(NamedTuple):
+    """A foreign broker, and what is exchanged with it."""
+
+    name: str
+    """The same on all devices that are attached to this broker."""
+    site: str
+    address: BrokerAddress
+    inward: tuple[Filter, ...]
+    outward: tuple[Filter, ...]
+    memory: Path | None = None
+    """Where the files of `state_files.py` are; None: nothing is stored."""
+
+
+class BridgeStatistics(NamedTuple):
+    """The state of a bridge, for `flockmq status`."""
+
+    name: str
+    address: str
+    state: str
+    """`active`; `standby` if another device is, or none yet; `away` if disconnected."""
+    last_failure: str
+    """Why it is disconnected; otherwise a gateway with other filters, or the last message that the broker rejected."""
+    knows_bridges: bool
+    """Whether the broker returns none of this device's messages: with MQTT 5, or if it supports the bridge bit."""
+    waiting: int
+    """Messages that the broker has not acknowledged."""
+    counters: dict[str, int]
+    mqtt: str = ""
+    """The version of MQTT in use; empty while disconnected."""
+
+
+class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
+    """What a bridge needs of the node."""
+
+    old_values: set[int] | None
+    """See `Node.old_values`."""
+    callers: dict[str, Callable[..., Awaitable[Any]]]
+    """See `Node.callers`."""
+
+    @property
+    def clients(self) -> EmbeddedBroker:
+        """The broker, which has the delivery log."""
+
+    @property
+    def incarnation(self) -> int:
+        """A number that is higher after each boot."""
+
+    def subscribe(
+        self, callback: Callable[[list[Delivered]], None], *, prefixes: tuple[str, ...] = ()
+    ) -> None:
+        """See `Node.subscribe`."""
+
+    def watch_events(self, callback: Callable[[Event], None]) -> None:
+        """Call back with each event of the mesh before it is routed."""
+
+
+class Bridge:
+    """This device's attachment to one foreign broker.
+
+    Args:
+        device: This device's id.
+        at: Which broker, and what crosses.
+        owner: The node.
+        random: Source of jitter.
+        secured: Whether the device belongs to a fleet with identities.
+    """
+
+    def __init__(
+        self, device: str, at: BridgeAt, owner: BridgeOwner, random: Random, *, secured: bool
+    ) -> None:
+        self._device = device
+        self._at = at
+        self._owner = owner
+        self._random = random
+        via = _mark(at.name)
+        self._lookup = Lookup(at.address.host, at.address.port)
+        self._claims = Claims(device, time.monotonic_ns())
+        self._claim_topics = ClaimTopics(at.site, device, at.name)
+        self._counters: Counter[str] = Counter()
+        # Clients of the foreign broker may publish what a program on this device may.
+        may_publish = partial(client_may_publish, device=device, client=None, secured=secured)
+        filters = BridgeFilters(at.inward, at.outward, self._claim_topics.include)
+        self._filters = filters
+        self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
+        self._progress = Progress(self._sent.value)
+        self._log = log = owner.clients.log
+        if log.runs is None:  # one for all bridges
+            log.runs = Runs(device, lambda: owner.incarnation)
+            owner.watch_events(log.on_event)
+        plain, kept = _readers(at.name, filters, via, owner.clients)
+        self._gaps = Gaps(log, kept, self._call_source, self._keeps_readings)
+        owner.watch_events(self._gaps.on_event)
+        self._backlogs = [
+            Backlog(log, plain, self._progress),
+            Backlog(log, kept, self._progress, self._gaps),
+        ]
+        self._backlogs[0].follows_kept_to = _when_keep_was_removed(filters, plain, kept)
+        self._outward = Outward(
+            filters, owner, via, self._on_sent, self._counters, self._pending.value, self._backlogs
+        )
+        self._moved: tuple[list[int], int] = [], 0
+        """The positions of the backlogs, and since when they are these."""
+        self._inward = Inward(filters, owner, self._outward, via, may_publish, self._note_old)
+        self._dialler = BridgeDialler(f"flockmq-{device}-{at.name}", self._lookup, at.address)
+        query_packet = partial(self._dialler.connect_packet, "-ask")
+        query = RetainedQuery(self._lookup, at.address.tls, query_packet)
+        self._sync = RetainedSync(filters, owner, self._inward, self._outward, query)
+        self._syncing: asyncio.Task[None] | None = None
+        """Runs while this device is active and connected."""
+        self._client: Client | None = None
+        """None while disconnected."""
+        self._subscribed: MqttVersion | None = None
+        """With which version the broker has accepted all subscriptions of its session; None: it has not."""
+        self._was_replaced = True
+        """Whether another device may have been active since this one was."""
+        self._last_failure = "not tried yet"
+        owner.subscribe(self._on_claims, prefixes=(self._claim_topics.prefix,))
+        owner.subscribe(self._outward.on_delivered)
+
+    async def run(self) -> None:
+        """Stay attached until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._update_role_forever(), name=f"{self._device} bridge's role")
+            group.create_task(self._store_forever(), name=f"{self._device} bridge's store")
+            group.create_task(self._gaps.watch_sources(), name=f"{self._device} bridge's gaps")
+            for backlog in self._backlogs:
+                group.create_task(
+                    backlog.run(self._outward.flush), name=f"{self._device} bridge's backlog"
+                )
+            await self._connect_forever()
+
+    def leave(self) -> None:
+        """Let another device take over, and disconnect. Call it before the node's last flush."""
+        self._outward.settle()
+        self._publish_claim(self._claims.resign(self._progress.tell(everything=False)))
+        self._pending.value = self._outward.unsent_topics()
+        self._sent.value = self._progress.ranges()
+        self._pending.write()
+        self._sent.write()
+        self._deactivate()
+        if self._client is not None:
+            self._client.disconnect()
+            self._client = None
+
+    def _keeps_readings(self, device: str) -> bool:
+        return self._filters.keeps_some(f"flock/v1/{self._at.site}/sensor/{device}/+")
+
+    async def _call_source(self, device: str, request: bytes) -> bytes:
+        if (call := self._owner.callers.get(self._at.site)) is None:
+            raise Unreachable(device, SERVICE, f"{self._device} makes no calls at {self._at.site}")
+        answer = await call(device, SERVICE, request, timeout=CALL_S, binary=True, repeatable=True)
+        return bytes(answer)
+
+    def _note_old(self, clock: int) -> None:
+        if self._owner.old_values is not None:
+            self._owner.old_values.add(clock)
+
+    def statistics(self) -> BridgeStatistics:
+        """Return the bridge's state and counters."""
+        state = "active" if self._claims.active and self._inward.is_subscribed else "standby"
+        self._outward.settle()
+        queue = self._outward.queue
+        counters = self._counters + self._inward.counters
+        counters.update(
+            out=queue.acknowledged,
+            out_dropped=sum(backlog.reader.lost for backlog in self._backlogs),
+            out_expired=queue.expired,
+            out_refused=queue.rejected,
+            claims_invalid=self._claims.invalid,
+        )
+        counters.update({f"out_by_{name}": n for name, n in self._progress.left_to.items()})
+        return BridgeStatistics(
+            name=self._at.name,
+            address=str(self._lookup),
+            state=state if self._client is not None else "away",
+            last_failure=self._last_failure or self._warning or self._outward.last_rejected,
+            knows_bridges=self._dialler.version is not MqttVersion.MQTT311,
+            waiting=self._outward.waiting,
+            counters={name: count for name, count in sorted(counters.items()) if count},
+            mqtt=self._dialler.version.value if self._client is not None else "",
+        )
+
+    def obstacle(self, topic: str) -> str:
+        """Return why the foreign broker gets no messages on a topic; empty if it gets them."""
+        if self._filters.outward_qos(topic) is None:
+            if self._filters.enters(topic):
+                return "messages on this topic only come from there: no filter in `out` matches"
+            return "no filter in `in` or `out` matches"
+        if self._client is None:
+            return f"it is not connected: {self._last_failure}"
+        return ""
+
+    # Connection.
+
+    async def _connect_forever(self) -> None:
+        backoff = Backoff(self._random)
+        loop = asyncio.get_running_loop()
+        await asyncio.sleep(self._claims.listen_s)
+        while True:
+            started_s = loop.time()
+            try:
+                client = await self._connect_session()
+                self._on_connected(client)
+                await client.closed
+                self._log_failure(client.failure)
+            except (OSError, ValueError, OverflowError) as error:
+                self._dialler.on_failure(error)
+                self._log_failure(error_text(error))
+            if loop.time() - started_s >= LASTING_S_MIN:
+                backoff.reset()
+            await asyncio.sleep(backoff.next_s())
+
+    async def _connect_session(self) -> Client:
+        """Connect with this device's session, and first clear it if another device may have been active.
+
+        That one has exchanged the messages that the broker has queued for this one.
+        """
+        if self._was_replaced and self._claims.others(time.monotonic_ns()):
+            await end_session(await self._dialler.connect(self, clean=True))
+            self._subscribed = None
+        return await self._dialler.connect(self, clean=False)
+
+    def _on_connected(self, client: Client) -> None:
+        if client.closed.done():
+            return
+        self._client, client.on_received = client, self._on_received
+        client.pause(paused=self._inward.is_full)
+        self._last_failure = ""
+        version = self._dialler.version
+        if not client.session_present or self._subscribed is not version:
+            self._subscribed = None
+        text = "%s: bridge %s is connected to %s with MQTT %s"
+        logger.info(text, self._device, self._at.name, self._lookup, version.value)
+        self._claim()
+
+    def _log_failure(self, reason: str) -> None:
+        if reason != self._last_failure:
+            self._last_failure = reason
+            text = "%s: bridge %s is not connected to %s: %s"
+            logger.info(text, self._device, self._at.name, self._lookup, reason)
+
+    # Called by the connection (`Handler`).
+
+    def packet(self, kind: int, flags: int, body: bytes) -> None:
+        """Handle a packet from the foreign broker."""
+        if kind == packets.PUBACK:
+            if len(body) > 2 and self._mqtt5:  # it has a reason code
+                self._outward.on_acknowledged(*read_puback(body))
+            else:
+                self._outward.on_acknowledged(packets.parse_packet_id(body))
+        elif kind in {packets.PUBLISH, packets.OVERSIZED}:
+            oversized = kind == packets.OVERSIZED
+            self._inward.on_publish(flags, body, mqtt5=self._mqtt5, oversized=oversized)
+            if self._inward.is_full and self._client is not None:
+                self._client.pause(paused=True)
+        elif kind == packets.SUBACK:
+            codes = read_suback(body, mqtt5=self._mqtt5)
+            failures = [code for code in codes if code >= FAILURE]
+            if not failures:
+                self._inward.on_subscribed()
+            self._subscribed = self._dialler.version if self._inward.is_subscribed else None
+            if failures and self._client is not None:
+                reason = f": {reason_text(failures[0])}" if self._mqtt5 else ""
+                text = f"the broker rejects a subscription{reason}; see its access rules"
+                self._client.close(text)
+
+    @property
+    def _mqtt5(self) -> bool:
+        """Whether the present connection uses MQTT 5."""
+        return self._dialler.version is MqttVersion.MQTT5
+
+    def _on_received(self) -> None:
+        """Send the next messages, for which PUBACKs have made room."""
+        if not self._outward.queue.is_nearly_full:
+            self._outward.send()
+        if self._progress.is_due:
+            self._claim()
+
+    def writable(self) -> None:
+        """Continue to send, since the connection has room again."""
+        self._outward.flush()
+
+    def lost(self) -> None:
+        """Stop exchanging messages, since the connection has closed."""
+        if self._client is not None:
+            self._sync.on_lost(self._client)
+        self._deactivate(by_broker=self._client is not None and self._client.closed_by_broker)
+        self._client = None
+        self._update_role()
+
+    # Role: active or standby.
+
+    async def _update_role_forever(self) -> None:
+        while True:
+            self._update_role()
+            self._outward.flush()
+            now_ns = time.monotonic_ns()
+            asks = self._is_stuck(now_ns) or len(self._outward.queue) > 0 or self._warning != ""
+            if self._claims.is_due(now_ns, asks=asks):
+                self._claim()
+            await asyncio.sleep(ROLE_S)
+
+    def _is_stuck(self, now_ns: int) -> bool:
+        """Return whether the oldest message of a backlog has been the same for a claim's lifetime."""
+        positions = [backlog.reader.position for backlog in self._backlogs if backlog.waiting]
+        if not set(positions) & set(self._moved[0]):
+            self._moved = positions, now_ns
+        return now_ns - self._moved[1] > CLAIM_MS * MS
+
+    def _claim(self) -> None:
+        has_all = bool(self._claims.others(time.monotonic_ns()))
+        claim = self._claims.claim(
+            connected=self._client is not None,
+            behind_ms=self._outward.behind_ms(),
+            sent=self._progress.tell(everything=has_all),
+            has_all=has_all,
+            filters=self._filters.both if has_all else None,
+        )
+        self._publish_claim(claim)
+
+    def _update_role(self) -> None:
+        """Start or stop exchanging messages, depending on the claims."""
+        now_ns = time.monotonic_ns()
+        client = self._client
+        has_changed = self._claims.update(now_ns, connected=client is not None)
+        others = () if self._claims.active else self._claims.others(now_ns).values()
+        active = next((claim for claim in others if claim.state == "active"), None)
+        if active is None and self._syncing is None:
+            self._outward.close()  # it may have sent what the active device had passed over
+        self._outward.update_role(active)
+        if active is not None:
+            self._was_replaced = True
+            self._sync.on_other_active()
+            if client is not None and not self._outward.is_open:
+                self._outward.open(client)
+        if not has_changed or client is None:
+            return
+        if self._claims.active:
+            self._activate(client)
+        else:
+            self._deactivate()
+            client.close("another device is active for this bridge")
+
+    def _activate(self, client: Client) -> None:
+        """Start exchanging messages."""
+        self._was_replaced = False
+        logger.info("%s: active for bridge %s", self._device, self._at.name)
+        version = self._dialler.version
+        self._inward.open(
+            client,
+            omits_own=version is not MqttVersion.MQTT311,
+            # Subscribing again takes the place of a query.
+            is_subscribed=self._subscribed is not None and self._sync.may_query,
+        )
+        name = f"{self._device} bridge {self._at.name}'s retained values"
+        self._syncing = start_task(self._sync.run(client), name)
+
+    def _deactivate(self, *, by_broker: bool = False) -> None:
+        """Stop exchanging messages. `by_broker`: because the broker has disconnected."""
+        if self._syncing is not None:
+            self._syncing.cancel()
+            self._syncing = None
+        self._inward.close()
+        self._outward.close(by_broker=by_broker)
+
+    def _publish_claim(self, claim: bytes) -> None:
+        try:
+            self._owner.publish_nowait(self._claim_topics.own, claim)
+        except Refused:
+            self._counters["claims_refused"] += 1
+
+    # Messages.
+
+    async def _store_forever(self) -> None:
+        """Store what is sent and what is not, and retry rejected messages every REJECTED_S."""
+        loop = asyncio.get_running_loop()
+        retry_s, store_sent_s = loop.time() + REJECTED_S, loop.time() + STORE_SENT_S
+        while True:
+            await asyncio.sleep(STORE_S)
+            self._pending.value = self._outward.unsent_topics()
+            if loop.time() >= store_sent_s:
+                self._sent.value, store_sent_s = self._progress.ranges(), loop.time() + STORE_SENT_S
+            for memory in (self._pending, self._sent):
+                if memory.is_due:
+                    with suppress(RuntimeError):  # no thread can be started now
+                        await asyncio.to_thread(memory.write)
+            if loop.time() >= retry_s:
+                self._outward.forget_rejected()
+                retry_s = loop.time() + REJECTED_S
+
+    def _on_claims(self, batch: list[Delivered]) -> None:
+        for message in batch:
+            is_live = self._claim_topics.include(message.topic) and not message.rebuild
+            if is_live and message.origin == message.topic.split("/")[4]:
+                self._on_claim(message.origin, message.payload)
+
+    def _on_claim(self, device: str, payload: bytes) -> None:
+        claim = self._claims.on_claim(device, payload, time.monotonic_ns())
+        if claim is not None:
+            self._progress.on_claim(device, claim.sent, self._log.entries.end)
+            if claim.filters is not None:
+                differ = claim.filters != self._filters.both
+                self._progress.on_filters(device, claim.filters[1], differ=differ)
+        self._update_role()
+        self._outward.flush()
+
+    @property
+    def _warning(self) -> str:
+        """Names a gateway with other filters. Both go on claiming then, so both can say it."""
+        for device, claim in self._claims.others(time.monotonic_ns()).items():
+            if claim.filters is not None and claim.filters != self._filters.both:
+                return f"{device} has other filters for this bridge, so messages may be late or lost; give all the same"
+        return ""
+
+    def _on_sent(self, topic: str, payload: bytes) -> None:
+        self._inward.on_sent(topic, payload)
+
+
+def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker) -> list[Reader]:
+    """Return the reader for the filters without `keep`, and that for the others, so that a week of those delays none.
+
+    Both are always there, in this order, since messages may wait from before the filters were changed.
+    """
+
+    def open_reader(reader_name: str, *, is_kept: bool) -> Reader:
+        def wants(topic: str, qos: int, via: int) -> bool:
+            return via != mark and filters.is_logged_in(topic, qos, is_kept=is_kept)
+
+        own = [each for each in filters.outward if (each.keep_s > 0) is is_kept]
+        keep_s = max((each.keep_s for each in own), default=0.0)
+        reader = broker.log_reader(reader_name, [each.topic_filter for each in own], keep_s)
+        reader.wants, reader.takes_groups = wants, True
+        return reader
+
+    return [open_reader(name, is_kept=False), open_reader(f"{name} (keep)", is_kept=True)]
+
+
+def _when_keep_was_removed(filters: BridgeFilters, plain: Reader, kept: Reader) -> int:
+    """Return where the log ended when a filter last lost its `keep`; 0 if nothing waits from before.
+
+    The filters with `keep` are stored for that, in the notes of the other reader.
+    """
+    before, position = plain.read_notes(tuple[list[str], int]) or ([], 0)
+    now = [each.topic_filter for each in filters.outward if each.keep_s]
+    if not set(before) <= set(now):
+        position = kept.end
+    if not kept.waiting or kept.position >= position:
+        position = 0
+    plain.store_notes((now, position) if now or position else None)
+    return position
+
+
+def _mark(name: str) -> int:
+    """Return the bridge's mark in messages of the mesh: 28 bits, never 0."""
+    return int.from_bytes(blake2b(name.encode(), digest_size=4).digest(), "big") >> 4 | 1

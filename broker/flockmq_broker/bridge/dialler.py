@@ -1,0 +1,135 @@
+"""Connects a bridge to its broker with the newest version of MQTT that the broker supports.
+
+MQTT 5 is tried first, then MQTT 3.1.1 with the bridge bit (protocol level 0x84), then plain MQTT 3.1.1. A broker
+rejects a version by a code in CONNACK, or by closing the connection without one. Since a broker that is starting may do
+the latter too, or a proxy in front of it, the newer versions are then tried once more when it accepts an older one.
+
+The result is remembered until a connection fails: the broker may have been replaced by a newer one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from enum import Enum
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.bridge.client.mqtt_client import BrokerRefuses, Client, connect
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.client_packets import NEVER_S
+from flockmq_broker.mqtt.packet_connection import KEEP_ALIVE_S
+
+if TYPE_CHECKING:
+    from flockmq_broker.base.runtime.host_lookup import Lookup
+    from flockmq_broker.bridge.client.mqtt_client import BrokerAddress, Handler
+
+__all__ = ["BridgeDialler", "MqttVersion", "end_session"]
+
+DISCONNECT_S: Final = 1.0
+"""How long DISCONNECT may take before the connection is closed anyway. Guess."""
+QUERY_SESSION_S: Final = 60
+"""How long a broker keeps the session of a query. It may be that of the bridge, which connects again sooner. Guess."""
+
+
+class MqttVersion(Enum):
+    """The versions of MQTT that a bridge supports, the newest first."""
+
+    MQTT5 = "5"
+    BRIDGE_BIT = "3.1.1 with the bridge bit"
+    MQTT311 = "3.1.1"
+
+
+_OLDER: Final = {
+    MqttVersion.MQTT5: MqttVersion.BRIDGE_BIT,
+    MqttVersion.BRIDGE_BIT: MqttVersion.MQTT311,
+}
+
+
+class BridgeDialler:
+    """Connects to one broker.
+
+    Args:
+        client_id: The client id of the bridge.
+        lookup: Where the broker listens.
+        address: The login, and what the broker's certificate must satisfy.
+    """
+
+    def __init__(self, client_id: str, lookup: Lookup, address: BrokerAddress) -> None:
+        self.version = MqttVersion.MQTT5
+        """What the broker supports, as far as it is known."""
+        self._client_id = client_id
+        self._lookup = lookup
+        self._address = address
+        self._has_made_session = False
+        """Whether a connection that was only a trial has made the session, which is then not one from before."""
+
+    async def connect(self, handler: Handler, *, clean: bool) -> Client:
+        """Return a connection that the broker has accepted.
+
+        Args:
+            handler: Handles its packets.
+            clean: Whether to start a session that ends with the connection.
+
+        Raises:
+            OSError: The broker cannot be reached, or rejects the connection.
+        """
+        client, closed = await self._connect(handler, clean=clean)
+        if closed and self.version is not MqttVersion.MQTT5:
+            self._has_made_session |= not client.session_present
+            await end_session(client)
+            self.version = MqttVersion.MQTT5
+            client, _ = await self._connect(handler, clean=clean)
+        if self._has_made_session:
+            self._has_made_session = False
+            client.connack = client.connack._replace(session_present=False)
+        return client
+
+    def on_failure(self, error: Exception) -> None:
+        """Prepare for the next attempt: with another password if this one was refused."""
+        self._address = self._address.after(error)
+
+    def connect_packet(self, suffix: str = "", *, clean: bool = True) -> bytes:
+        """Encode a CONNECT.
+
+        Args:
+            suffix: Appended to the client id. The bridge bit is only set without one.
+            clean: Whether to start a session that ends with the connection.
+        """
+        client_id, address = self._client_id + suffix, self._address
+        mqtt5 = self.version is MqttVersion.MQTT5
+        # By default, Mosquitto allows sessions that never expire. Other brokers keep them for as long as they allow.
+        expiry_s = 0 if clean else NEVER_S
+        if mqtt5 and suffix:  # see `RetainedQuery`
+            clean, expiry_s = False, QUERY_SESSION_S
+        return packets.encode_connect(
+            client_id,
+            KEEP_ALIVE_S,
+            mqtt5=mqtt5,
+            clean_session=clean,
+            session_expiry_s=expiry_s,
+            bridge=self.version is MqttVersion.BRIDGE_BIT and not suffix,
+            username=address.username,
+            password=address.password,
+        )
+
+    async def _connect(self, handler: Handler, *, clean: bool) -> tuple[Client, bool]:
+        """Try the versions in order. Returns whether the broker closed a connection without an answer."""
+        closed = False
+        while True:
+            try:
+                packet = self.connect_packet(clean=clean)
+                return await connect(self._lookup, self._address.tls, packet, handler), closed
+            except ConnectionError as error:
+                has_closed = type(error) is ConnectionError
+                is_rejected = isinstance(error, BrokerRefuses) and error.is_for_version
+                if self.version not in _OLDER or not (has_closed or is_rejected):
+                    self.version = MqttVersion.MQTT5
+                    raise
+                closed = closed or has_closed
+                self.version = _OLDER[self.version]
+
+
+async def end_session(client: Client) -> None:
+    """Send DISCONNECT, and return when the connection has closed."""
+    client.disconnect()
+    await asyncio.wait([client.closed], timeout=DISCONNECT_S)
+    client.close()

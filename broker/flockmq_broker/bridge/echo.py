@@ -1,0 +1,78 @@
+"""Recognises a bridge's own messages at brokers that send them back; no I/O.
+
+An MQTT 3.1.1 client cannot ask for others' messages only. Brokers that support the bridge bit leave out its own anyway.
+From the others, each message on a topic to which the bridge also subscribes returns once, in the order of publishing.
+So each is noted when it is sent, and the next message with the same topic and payload counts as its echo. Notes are
+counted, so a payload that others repeat enters the mesh as often as they send it.
+
+Known limits: if the broker drops an echo, the next equal message within ECHO_MS of the publish is mistaken for it. If
+others publish an equal message before the echo arrives, theirs is mistaken for it and the echo enters in its place; the
+number is right, and the two cannot be distinguished.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from hashlib import blake2b
+from typing import Final
+
+from flockmq_broker.mesh.limits import MS
+
+__all__ = ["Echoes"]
+
+ECHO_MS: Final = 10_000
+"""Longest time from a publish to its echo, also from a slow broker. Guess."""
+ECHOES_MAX: Final = 10_000
+"""Publishes that are noted at once: as many as may wait for the broker."""
+
+
+class Echoes:
+    """The bridge's own messages that have not come back yet."""
+
+    def __init__(self) -> None:
+        self._counts: dict[tuple[str, bytes], int] = {}
+        """How often each message is still expected."""
+        self._order: deque[tuple[int, tuple[str, bytes]]] = deque()
+        """When each message was published, the oldest first."""
+        self._returned: dict[tuple[str, bytes], int] = {}
+        """How many entries of `_order` have come back already, by message."""
+
+    def note(self, topic: str, payload: bytes, now_ns: int) -> None:
+        """Expect the echo of a message that is being published."""
+        self._expire(now_ns)
+        key = _key(topic, payload)
+        self._counts[key] = self._counts.get(key, 0) + 1
+        self._order.append((now_ns, key))
+        if len(self._order) > ECHOES_MAX:
+            self._remove_oldest()
+
+    def is_echo(self, topic: str, payload: bytes, now_ns: int) -> bool:
+        """Return whether a message from the broker is an expected echo, which is then no longer expected."""
+        self._expire(now_ns)
+        key = _key(topic, payload)
+        if key not in self._counts:
+            return False
+        _decrement(self._counts, key)
+        self._returned[key] = self._returned.get(key, 0) + 1
+        return True
+
+    def _expire(self, now_ns: int) -> None:
+        while self._order and now_ns - self._order[0][0] >= ECHO_MS * MS:
+            self._remove_oldest()
+
+    def _remove_oldest(self) -> None:
+        _, key = self._order.popleft()
+        # If one has come back, it was the oldest.
+        _decrement(self._returned if key in self._returned else self._counts, key)
+
+
+def _decrement(counts: dict[tuple[str, bytes], int], key: tuple[str, bytes]) -> None:
+    """Decrease a count, and remove it at 0."""
+    counts[key] -= 1
+    if not counts[key]:
+        del counts[key]
+
+
+def _key(topic: str, payload: bytes) -> tuple[str, bytes]:
+    """Return a key for a message, with a digest in place of a large payload."""
+    return (topic, payload if len(payload) <= 64 else blake2b(payload).digest())

@@ -1,0 +1,1 @@
+"""Leader election among the devices that bridge to the same third-party broker."""

@@ -1,0 +1,167 @@
+"""Decides which topics cross a bridge, and in which direction.
+
+The answer for each topic is cached, since every message of the mesh is checked. Topics that belong to devices or
+brokers never cross, nor do those with control characters: brokers may disconnect on them (MQTT 3.1.1, 1.5.3), and
+Mosquitto does.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+
+from flockmq_broker.mesh.limits import RETAINED_ENTRIES_MAX
+from flockmq_broker.mqtt.topic_filters import overlap
+from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.topics.topic_names import topic_matcher, unfit_character
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+__all__ = ["BridgeFilters", "Filter", "Filters", "never_crosses", "without_covered"]
+
+TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
+"""Topics in the cache. While the broker is away, all retained ones are looked up each second, and a topic that is not
+in the cache takes 20 us."""
+
+
+class Filter(NamedTuple):
+    """Messages that cross a bridge in one direction."""
+
+    topic_filter: str
+    qos: int
+    """Highest QoS at which they cross: 0 or 1."""
+    retain: bool = False
+    """Whether the foreign broker keeps the newest one on each topic, though the mesh does not."""
+    keep_s: float = 0.0
+    """How long messages of any QoS wait for the foreign broker; 0: only those of QoS 1 do, as long as there is room."""
+
+
+Filters: TypeAlias = tuple[frozenset[Filter], frozenset[Filter]]
+"""Those of `in`, and of `out`."""
+
+
+class _Crossing(NamedTuple):
+    """How a topic crosses."""
+
+    qos: int | None
+    """The QoS at which it is sent out; None if it is not."""
+    retain: bool
+    """See `Filter.retain`."""
+    enters: bool
+    """Whether it enters the mesh."""
+    keep_s: float = 0.0
+    """See `Filter.keep_s`."""
+
+
+class BridgeFilters:
+    """The filters of one bridge.
+
+    Args:
+        inward: What enters the mesh.
+        outward: What is sent to the foreign broker.
+        is_internal: Returns whether the bridge itself uses a topic, which then never crosses.
+    """
+
+    def __init__(
+        self,
+        inward: tuple[Filter, ...],
+        outward: tuple[Filter, ...],
+        is_internal: Callable[[str], bool] = lambda _: False,
+    ) -> None:
+        self.inward = inward
+        self.outward = outward
+        self.both: Filters = frozenset(inward), frozenset(outward)
+        """For comparing with those of another gateway."""
+        self._is_internal = is_internal
+        self._enters = [topic_matcher(matched_filter(each.topic_filter)) for each in inward]
+        self._leaves = [(topic_matcher(each.topic_filter), each) for each in outward]
+        self._look_up = lru_cache(TOPICS_MAX)(self._match)
+
+    def outward_qos(self, topic: str) -> int | None:
+        """Return the highest QoS at which a topic is sent to the broker, or None if it is not sent."""
+        return self._look_up(topic).qos
+
+    def is_retained_there(self, topic: str) -> bool:
+        """Return whether the broker keeps the newest message on a topic, though the mesh does not."""
+        return self._look_up(topic).retain
+
+    def keep_s(self, topic: str) -> float:
+        """Return how long messages of any QoS on a topic wait for the broker; 0 if no filter says so."""
+        return self._look_up(topic).keep_s
+
+    def keeps_some(self, topic_filter: str) -> bool:
+        """Return whether a filter with `keep` matches any topic that this one does."""
+        return any(
+            each.keep_s and overlap(each.topic_filter, topic_filter) for each in self.outward
+        )
+
+    def is_logged(self, topic: str, qos: int) -> bool:
+        """Return whether a message waits in the delivery log until the broker has it."""
+        crossing = self._look_up(topic)
+        return bool(crossing.keep_s or (qos and crossing.qos))
+
+    def is_logged_in(self, topic: str, qos: int, *, is_kept: bool) -> bool:
+        """Return whether a message waits in the backlog with `keep`, or else in the one without."""
+        crossing = self._look_up(topic)
+        return is_kept if crossing.keep_s else bool(qos and crossing.qos and not is_kept)
+
+    def is_two_way(self, topic: str) -> bool:
+        """Return whether a topic crosses in both directions."""
+        crossing = self._look_up(topic)
+        return crossing.enters and crossing.qos is not None
+
+    def enters(self, topic: str) -> bool:
+        """Return whether messages of the broker on a topic enter the mesh."""
+        return self._look_up(topic).enters
+
+    def _match(self, topic: str) -> _Crossing:
+        if never_crosses(topic) or self._is_internal(topic):
+            return _Crossing(None, retain=False, enters=False)
+        found = [each for matches, each in self._leaves if matches(topic)]
+        enters = any(matches(topic) for matches in self._enters)
+        # One that enters, too, would come back as a retained value of the mesh.
+        retain = not enters and any(each.retain for each in found)
+        keep_s = max((each.keep_s for each in found), default=0.0)
+        return _Crossing(max((each.qos for each in found), default=None), retain, enters, keep_s)
+
+
+def without_covered(filters: Iterable[Filter]) -> list[Filter]:
+    """Return filters without those that another one covers, whose QoS is then at least theirs.
+
+    Brokers send a message once for each subscription that matches it.
+    """
+    kept: list[Filter] = []
+    for one in sorted(filters, key=lambda each: each.topic_filter.count("/")):
+        for at, other in enumerate(kept):
+            if _covers(other.topic_filter, one.topic_filter):
+                kept[at] = other._replace(qos=max(one.qos, other.qos))
+                break
+        else:
+            covered = [other for other in kept if _covers(one.topic_filter, other.topic_filter)]
+            kept = [other for other in kept if other not in covered]
+            kept.append(one._replace(qos=max(each.qos for each in (one, *covered))))
+    return kept
+
+
+def _covers(wide: str, narrow: str) -> bool:
+    """Return whether each topic that matches the second filter also matches the first."""
+    if wide.startswith("$") or narrow.startswith("$"):
+        return wide == narrow  # a shared subscription gets messages of its own
+    left = iter(narrow.split("/"))
+    for level in wide.split("/"):
+        if level == "#":
+            return True
+        other = next(left, "#")
+        if other == "#" or level not in {"+", other}:
+            return False
+    return next(left, None) is None
+
+
+def never_crosses(topic: str) -> bool:
+    """Return whether a topic stays on its side, whatever the filters are."""
+    return (
+        topic.startswith("$")
+        or topic.partition("/")[0] in {"local", "mesh"}
+        or unfit_character(topic) != ""
+    )

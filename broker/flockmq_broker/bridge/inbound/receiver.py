@@ -1,0 +1,468 @@
+"""The inward half of a bridge: publishes messages of a foreign broker in the mesh.
+
+Messages enter in order, and each is acknowledged once it is stored. While the mesh accepts no more, they wait without
+an acknowledgement; if many wait, the connection is not read. These are counted and dropped: messages that the mesh
+cannot carry, those on devices' or brokers' own topics, those that a program on this device could not publish (other
+devices would reject them), the bridge's own echoes, and copies (`duplicates.py`). So are those that match no filter:
+the broker's session keeps the subscriptions of filters that were configured before.
+
+Retained values on topics that cross in both directions: if the mesh has changed a value that the broker has not
+received yet, the mesh's is newer, and on its way. Otherwise the broker's is newer. Live messages report changes. Since
+the broker may have dropped some, `on_retained_value` takes the results of queries (`retained/query.py`). On topics that
+only enter, a value that arrived before is no change: the mesh may have replaced it since, and the broker is not
+informed of that.
+
+MQTT 5 properties enter with their message; the time that it waits here counts towards its expiry.
+
+Known limit: a broker with neither MQTT 5 nor the bridge bit does not mark live messages as retained. On a topic with a
+retained value they count as such. Other topics are queried, so their first value enters twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter, deque
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from flockmq_broker.base.errors import MalformedPacket, Refused, StoreFailed, TooLong
+from flockmq_broker.bridge.echo import Echoes
+from flockmq_broker.bridge.filters import without_covered
+from flockmq_broker.bridge.inbound.duplicates import Copies, identifier_of, without_identifiers
+from flockmq_broker.bridge.retained.properties import are_equal, without_times
+from flockmq_broker.mesh.limits import MS
+from flockmq_broker.mesh.wire.expiry import reduce_expiry
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.topic_aliases import NO_ALIASES
+from flockmq_broker.mqtt.topic_filters import overlap
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_broker.bridge.client.mqtt_client import Client
+    from flockmq_broker.bridge.filters import BridgeFilters
+    from flockmq_broker.bridge.outbound.sender import Outward
+
+__all__ = ["Inward", "InwardOwner"]
+
+RETRY_S: Final = 0.05
+"""Time until a message that the mesh has refused is published again."""
+STORE_RETRY_S: Final = 1.0
+"""Time until the device is asked again whether it could store messages. Guess."""
+INCOMING_MAX: Final = 2_000
+INCOMING_BYTES_MAX: Final = 8 * 1024 * 1024
+"""If more messages wait for the mesh, the connection is not read until half of them are left. By default, Mosquitto
+sends 20 messages before it needs a PUBACK, and nats-server 1,024; both can be set to send all they have. Up to 256 KB
+that were read already are added. Guesses."""
+QUERIES_MAX: Final = 500
+"""Topics that wait for a query. Guess."""
+HASHES_MAX: Final = 20_000
+"""Topics whose last retained value is remembered, with 100 bytes each: as many as the mesh retains. Beyond that, the
+one that changed longest ago is forgotten."""
+
+
+class InwardOwner(Protocol):
+    """What the inward half needs of the node."""
+
+    def publish_nowait(
+        self,
+        topic: str,
+        payload: bytes,
+        *,
+        qos: int = 0,
+        retained: bool = False,
+        via: int = 0,
+        properties: bytes = b"",
+    ) -> int:
+        """Publish a message. Raises Refused if the mesh accepts no more."""
+
+    async def committed(self) -> None:
+        """Return when everything published so far is stored. Raises StoreFailed."""
+
+    def retained_value(self, topic: str) -> bytes | None:
+        """Return the retained payload, empty if it was deleted, or None if there never was one."""
+
+    def retained_properties(self, topic: str) -> bytes:
+        """Return the MQTT 5 properties of a retained value; empty if there are none."""
+
+
+class _Incoming(NamedTuple):
+    """A message that waits for the mesh."""
+
+    topic: str
+    """Empty if the mesh cannot carry the message, or it is a copy."""
+    payload: bytes
+    qos: int
+    retained: bool
+    packet_id: int
+    """0 if the message needs no PUBACK."""
+    properties: bytes
+    """Its MQTT 5 properties for subscribers."""
+    received_ns: int
+    """When it arrived, on the monotonic clock."""
+    is_too_long: bool = False
+    """Whether the mesh cannot carry its payload, which is left out. A retained value that it replaces is deleted."""
+    is_found: bool = False
+    """Whether a query has found it."""
+    is_late: bool = False
+    """Whether it is the repetition of a message from before the retained values were compared."""
+
+
+class Inward:
+    """Publishes the messages that arrive on one connection.
+
+    Args:
+        filters: What to subscribe to, and which topics cross in both directions.
+        owner: The node.
+        outward: The outward half.
+        via: The bridge's mark in messages of the mesh.
+        may_publish: Returns whether a program on this device may publish on a topic.
+        note_old: Is called with the clock of each retained value that was there before, and may be old.
+    """
+
+    def __init__(
+        self,
+        filters: BridgeFilters,
+        owner: InwardOwner,
+        outward: Outward,
+        via: int,
+        may_publish: Callable[[str], bool],
+        note_old: Callable[[int], None] = lambda _: None,
+    ) -> None:
+        self.counters: Counter[str] = Counter()
+        self.is_subscribed = False
+        """Whether the broker has accepted the subscriptions, or there are none."""
+        self.received = 0
+        """Number of messages so far."""
+        self.to_query: dict[str, None] = {}
+        """Topics whose retained value must be queried."""
+        self.may_repeat = False
+        """Whether the broker may be sending old retained values, as it does after SUBSCRIBE."""
+        self.may_resend = True
+        """Whether a repeated message is as new as the retained values, since these are not compared yet."""
+        self._filters = filters
+        self._owner = owner
+        self._outward = outward
+        self._via = via
+        self._may_publish = may_publish
+        self._note_old = note_old
+        self._echoes = Echoes()
+        self._copies = Copies()
+        self._subscribing = 0
+        """SUBSCRIBE packets that the broker has not accepted."""
+        self._last_hashes: dict[str, int] = {}
+        """Hash of the last retained value from the broker, by topic that only enters."""
+        self._client: Client | None = None
+        """None unless this device is active and connected."""
+        self._omits_own = True
+        self._received_topics: set[str] | None = None
+        """Topics of messages since `remember_received`; None: disabled."""
+        self._incoming: deque[_Incoming] = deque()
+        self._incoming_bytes = 0
+        self._unacknowledged: list[int] = []
+        """Packet ids of messages that were published and may not be stored yet."""
+        self._acknowledging: asyncio.Task[None] | None = None
+        self._retry: asyncio.TimerHandle | None = None
+
+    def open(self, client: Client, *, omits_own: bool, is_subscribed: bool) -> None:
+        """Start publishing what arrives: this device is active.
+
+        Args:
+            client: The connection.
+            omits_own: Whether the broker returns none of this device's messages, and marks retained ones: with MQTT 5
+                or the bridge bit.
+            is_subscribed: Whether the broker has kept the subscriptions.
+        """
+        self._client = client
+        self.may_resend = True
+        self._omits_own = omits_own
+        self.is_subscribed = is_subscribed or not self._filters.inward
+        self.may_repeat = not self.is_subscribed
+        if not self.is_subscribed:
+            self._subscribe(client)
+        self._publish_waiting()
+
+    def _subscribe(self, client: Client) -> None:
+        """Subscribe with one packet, and with one more for each filter that needs an identifier."""
+        kept, connack = without_covered(self._filters.inward), client.connack
+        by_identifier: dict[int, list[tuple[str, int]]] = {}
+        for entry in kept:
+            name, qos, identifier = entry.topic_filter, entry.qos, 0
+            if client.mqtt5 and connack.has_identifiers and not name.startswith("$"):
+                alike = [each.qos for each in kept if overlap(name, each.topic_filter)]
+                if len(alike) > 1:  # any copy may come first, so all need the highest QoS
+                    qos, identifier = max(alike), identifier_of(name)
+            by_identifier.setdefault(identifier, []).append((name, min(qos, connack.maximum_qos)))
+        self._subscribing = len(by_identifier)
+        for packet_id, (identifier, filters) in enumerate(by_identifier.items(), start=1):
+            client.write(
+                packets.encode_subscribe(
+                    packet_id,
+                    filters,
+                    mqtt5=client.mqtt5,
+                    no_local=True,
+                    retain_as_published=True,
+                    identifier=identifier,
+                )
+            )
+        names = {entry.topic_filter for entry in kept}
+        covered = [f.topic_filter for f in self._filters.inward if f.topic_filter not in names]
+        if covered and connack.session_present:  # earlier releases have subscribed to them
+            packet_id = len(by_identifier) + 1
+            client.write(packets.encode_unsubscribe(packet_id, covered, mqtt5=client.mqtt5))
+
+    def on_subscribed(self) -> None:
+        """Note that the broker has accepted all filters of a SUBSCRIBE."""
+        self._subscribing -= 1
+        self.is_subscribed = self._subscribing <= 0
+
+    def close(self) -> None:
+        """Drop what waits: the connection has closed, or another device is active.
+
+        The broker sends again what was not acknowledged.
+        """
+        self._client = None
+        for message in self._incoming:
+            if message.retained:
+                self._last_hashes.pop(message.topic, None)  # the mesh does not have this value
+        self._copies = Copies()
+        self._incoming.clear()
+        self._incoming_bytes = 0
+        self._unacknowledged.clear()
+        self.to_query.clear()
+        self._received_topics = None
+        if self._retry is not None:
+            self._retry.cancel()
+        if self._acknowledging is not None:
+            self._acknowledging.cancel()
+
+    def on_sent(self, topic: str, payload: bytes) -> None:
+        """Expect an echo of a message that is sent to the broker, if it returns them."""
+        if not self._omits_own and self._filters.is_two_way(topic):
+            self._echoes.note(topic, payload, time.monotonic_ns())
+
+    @property
+    def is_full(self) -> bool:
+        """Whether so many messages wait that the connection must not be read."""
+        return self._exceeds(1)
+
+    def on_publish(
+        self, flags: int, body: bytes, *, mqtt5: bool = False, oversized: bool = False
+    ) -> None:
+        """Handle a PUBLISH, which waits until `open`.
+
+        Args:
+            flags: Of its fixed header.
+            body: The rest of the packet; topic and packet id only if it is `oversized`.
+            mqtt5: Whether it is a packet of MQTT 5.
+            oversized: Whether it is too long for the mesh.
+
+        Raises:
+            MalformedPacket: It is invalid, or its QoS is above the subscription's.
+        """
+        is_too_long = oversized
+        body, identifiers = (
+            without_identifiers(flags, body) if mqtt5 and not oversized else (body, [])
+        )
+        try:
+            # The topic of an oversized packet is found in the same way in both versions.
+            topic, payload, packet_id, properties = _parse(
+                flags, body, mqtt5=mqtt5 and not oversized
+            )
+        except packets.UnfitPublish as unfit:
+            topic, packet_id, is_too_long = unfit.topic, unfit.packet_id, True
+        if is_too_long:
+            payload = properties = b""
+        self.received += 1
+        if self._received_topics is not None:
+            self._received_topics.add(topic)
+        retained = bool(flags & packets.FLAG_RETAIN)
+        received_ns, qos = time.monotonic_ns(), int(packet_id > 0)
+        message = _Incoming(
+            topic, payload, qos, retained, packet_id, properties, received_ns, is_too_long
+        )
+        is_late = flags & packets.FLAG_DUP > 0 and not self.may_resend
+        if identifiers and self._copies.is_copy(topic, payload, identifiers):
+            message = message._replace(topic="", payload=b"", retained=False)
+        self._enqueue(message._replace(is_late=is_late))
+
+    def remember_received(self, *, enabled: bool) -> None:
+        """Remember topics during a query: messages that arrive meanwhile are newer than its result."""
+        self._received_topics = set() if enabled else None
+
+    def on_retained_value(self, topic: str, payload: bytes, properties: bytes = b"") -> None:
+        """Publish a value that a query has found, if it is news; an empty payload means that there is none."""
+        if self._client is None:
+            return
+        if self._received_topics is not None and topic in self._received_topics:
+            return
+        is_known = self._remember_value(topic, payload, properties)
+        if is_known or self._is_present(topic, payload, properties):
+            return
+        if self._outward.check_expired(topic, payload):
+            return
+        received_ns = time.monotonic_ns()
+        self._enqueue(
+            _Incoming(topic, payload, 1, True, 0, properties, received_ns, is_found=True)  # noqa: FBT003 - a record
+        )
+
+    def _enqueue(self, message: _Incoming) -> None:
+        self._incoming.append(message)
+        self._incoming_bytes += len(message.payload) + len(message.properties)
+        self._publish_waiting()
+
+    def _exceeds(self, divisor: int) -> bool:
+        """Return whether more waits than the limits, divided by this number, allow."""
+        return (
+            len(self._incoming) * divisor > INCOMING_MAX
+            or self._incoming_bytes * divisor > INCOMING_BYTES_MAX
+        )
+
+    def _publish_waiting(self) -> None:
+        """Publish what waits, until the mesh refuses a QoS 1 message, which is tried again."""
+        loop = asyncio.get_running_loop()
+        while self._incoming and self._client is not None:
+            message = self._incoming[0]
+            try:
+                self._publish(message)
+            except TooLong:
+                self.counters["in_ignored"] += 1
+            except Refused:
+                self.counters["in_refused"] += 1
+                if message.qos:
+                    if self._retry is not None:
+                        self._retry.cancel()
+                    self._retry = loop.call_later(RETRY_S, self._publish_waiting)
+                    break
+            self._incoming.popleft()
+            self._incoming_bytes -= len(message.payload) + len(message.properties)
+            if message.packet_id:
+                self._unacknowledged.append(message.packet_id)
+        if self._client is not None and not self._exceeds(2):
+            self._client.pause(paused=False)
+        if self._unacknowledged and (self._acknowledging is None or self._acknowledging.done()):
+            self._acknowledging = loop.create_task(self._acknowledge())
+
+    def _publish(self, message: _Incoming) -> None:
+        """Publish a message in the mesh, or count why not. Raises Refused."""
+        (
+            topic,
+            payload,
+            qos,
+            retained,
+            _,
+            properties,
+            received_ns,
+            is_too_long,
+            is_found,
+            is_late,
+        ) = message
+        may_be_old = retained and (is_found or self.may_repeat)
+        if not topic or not self._filters.enters(topic):
+            self.counters["in_ignored"] += 1
+            return
+        if not self._may_publish(topic):
+            self.counters["in_forbidden"] += 1
+            return
+        if not self._omits_own and not retained:
+            if self._echoes.is_echo(topic, payload, time.monotonic_ns()):
+                self.counters["echoes"] += 1
+                return
+            retained = bool(self._owner.retained_value(topic))
+            if not retained and payload and len(self.to_query) < QUERIES_MAX:
+                self.to_query[topic] = None
+        if is_late and retained:
+            # nats-server repeats a message after 30 s. The broker's value may be newer, or the mesh's by now.
+            self.counters["in_outdated"] += 1
+            if len(self.to_query) < QUERIES_MAX:
+                self.to_query[topic] = None
+            return
+        if is_too_long:
+            self.counters["in_ignored"] += 1
+            if not retained or not self._owner.retained_value(topic):
+                return
+        if retained:
+            self._remember_value(topic, payload, properties)
+            if self._is_outdated(topic, payload, properties):
+                return
+        if properties:
+            properties = reduce_expiry(properties, (time.monotonic_ns() - received_ns) // MS)
+        clock = self._owner.publish_nowait(
+            topic, payload, qos=qos, retained=retained, via=self._via, properties=properties
+        )
+        if may_be_old:
+            self._note_old(clock)
+        self.counters["in"] += 1
+
+    def _is_present(self, topic: str, payload: bytes, properties: bytes) -> bool:
+        """Return whether the mesh has the same retained value."""
+        if self._owner.retained_value(topic) != payload:
+            return False
+        if self._client is None or not self._client.mqtt5:
+            return True  # the broker has no properties
+        return are_equal(self._owner.retained_properties(topic), properties)
+
+    def _is_outdated(self, topic: str, payload: bytes, properties: bytes) -> bool:
+        """Return whether the mesh has the same retained value already, or a newer one."""
+        if self.may_repeat and (
+            self._is_present(topic, payload, properties)
+            or self._outward.check_expired(topic, payload)
+        ):
+            return True
+        if self._filters.is_two_way(topic) and self._outward.check_conflict(topic):
+            self.counters["in_outdated"] += 1
+            return True
+        return False
+
+    def _remember_value(self, topic: str, payload: bytes, properties: bytes) -> bool:
+        """Remember the broker's value of a topic that only enters, and return whether it was the same before."""
+        if self._filters.is_two_way(topic):
+            return False
+        before = self._last_hashes.pop(topic, None)
+        if len(self._last_hashes) >= HASHES_MAX:
+            del self._last_hashes[next(iter(self._last_hashes))]
+        self._last_hashes[topic] = hash((payload, without_times(properties)))
+        return before == self._last_hashes[topic]
+
+    async def _until_committed(self) -> None:
+        while True:
+            try:
+                await self._owner.committed()
+            except StoreFailed:
+                await asyncio.sleep(STORE_RETRY_S)
+            else:
+                return
+
+    async def _acknowledge(self) -> None:
+        """Send PUBACKs once the messages are stored. On a full disk they wait, or the broker would repeat them."""
+        while self._unacknowledged:
+            client, packet_ids = self._client, self._unacknowledged
+            self._unacknowledged = []
+            await self._until_committed()
+            if client is not None and client is self._client:
+                client.write(b"".join(packets.encode_ack(packets.PUBACK, n) for n in packet_ids))
+
+
+def _parse(flags: int, body: bytes, *, mqtt5: bool) -> tuple[str, bytes, int, bytes]:
+    """Return topic, payload, packet id and properties of a PUBLISH. The topic is empty if the mesh cannot carry it.
+
+    Raises:
+        UnfitPublish: The topic or the message is too long.
+        MalformedPacket: It is invalid, or its QoS is above the subscription's.
+    """
+    if flags >> 1 & 3 > 1:
+        raise MalformedPacket("a message with a higher QoS than subscribed")
+    try:
+        return packets.read_publish(flags, body, NO_ALIASES.resolve if mqtt5 else None)
+    except packets.UnfitPublish:
+        raise
+    except MalformedPacket:
+        # If the bridge disconnected because of a topic or length, the broker would send the message again for ever. So
+        # it is acknowledged and dropped.
+        if not flags & 0x06:
+            return "", b"", 0, b""
+        end = 2 + int.from_bytes(body[:2], "big")
+        packet_id = int.from_bytes(body[end : end + 2], "big")
+        if not packet_id:
+            raise
+        return "", b"", packet_id, b""

@@ -1,0 +1,1 @@
+"""The direction of a bridge from the mesh to a third-party broker."""

@@ -1,0 +1,380 @@
+"""The QoS 1 messages that a bridge sends to the foreign broker, in order and until they are acknowledged; no I/O.
+
+At most IN_FLIGHT_MAX messages are in flight. The caller adds more only when there is room: a backlog stays in the
+delivery log (`backlog.py`). After a reconnect, the messages in flight are sent again, in order and marked as
+duplicates, before any new one.
+
+With MQTT 5, a broker can reject a message in its PUBACK, and names the longest packet that it accepts. Longer ones are
+not sent. A broker without QoS 1 gets all messages at QoS 0; the caller then finds out when they have arrived. A message
+with an expiry interval that has passed before it is sent is dropped; a retained one is sent as a deletion, since it had
+replaced the value before it.
+
+MQTT 3.1.1 brokers cannot reject a message: they disconnect. If one does so SUSPECT_HANG_UPS times with the same message
+in flight, messages are sent one at a time. The message on which the broker has disconnected REJECTED_HANG_UPS times in
+all is the one that it rejects. It is removed, and so are all others on its topic that are at least as large, those that
+wait and later ones. A broker that restarts disconnects once, and not because of any message, so nothing is lost then.
+
+If a retained value is rejected, the one that the broker has in its place is outdated, and is deleted there.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from itertools import chain, takewhile
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.broker_packets import Connack
+from flockmq_broker.mqtt.properties import with_length
+
+if TYPE_CHECKING:
+    from collections.abc import KeysView
+
+    from flockmq_broker.bridge.outbound.gaps import Fetch
+    from flockmq_broker.storage.delivery_log.entry import Entry
+
+__all__ = [
+    "ANY_BYTES",
+    "IN_FLIGHT_MAX",
+    "REJECTED_HANG_UPS",
+    "Outgoing",
+    "PublishEncoder",
+    "SendQueue",
+    "Ticket",
+]
+
+IN_FLIGHT_MAX: Final = 20
+"""Messages without a PUBACK: by default, Mosquitto accepts no more from a client."""
+GROUP_MIN: Final = 5
+"""PUBACKs that are worth a write. With fewer the writes cost more, and with more the broker waits (measured)."""
+ANY_BYTES: Final = 1 << 30
+"""More than any payload."""
+SUSPECT_HANG_UPS: Final = 2
+"""Disconnections with a message in flight before messages are sent one at a time; the first may be a restart."""
+REJECTED_HANG_UPS: Final = 5
+"""Disconnections until a message counts as rejected; in the last three nothing else is in flight. Guess."""
+TOO_LONG_BYTES: Final = 1024
+"""If a broker disconnects on a shorter payload, it rejects the topic, and has no value there. A deletion would only
+make it disconnect again. Guess."""
+REJECTED_TOPICS_MAX: Final = 1_000
+"""Topics on which the broker has rejected a message; beyond that, the oldest is forgotten. Guess."""
+
+
+class Ticket(msgspec.Struct, gc=False):
+    """A message of the delivery log on its way to the broker.
+
+    Its times are on the monotonic clock, so it gets no older when the wall clock is set.
+    """
+
+    entry: Entry
+    logged_ms: int
+    read_ms: int
+    fetch: Fetch | None = None
+    """The gap that it is from; None if this device has logged it."""
+    is_done: bool = False
+    """Whether it needs nothing more."""
+    is_sent: bool = False
+    """Nor from other gateways, as the broker has or refuses it."""
+
+
+class Outgoing(msgspec.Struct, frozen=True, gc=False):
+    """A message for the foreign broker."""
+
+    topic: str
+    payload: bytes
+    retained: bool
+    properties: bytes = b""
+    """Its MQTT 5 properties."""
+    expires_ms: int = 0
+    """When it expires, on the monotonic clock; 0 if it does not."""
+    is_retained_there: bool = False
+    """Whether the broker retains it although the mesh does not."""
+    ticket: Ticket | None = None
+    """Is finished when the message leaves the queue; None if it is not from the log."""
+
+
+class PublishEncoder(NamedTuple):
+    """Encodes messages for one connection.
+
+    Args:
+        mqtt5: Whether it uses MQTT 5.
+        limits: The broker's answer to CONNECT.
+    """
+
+    mqtt5: bool = False
+    limits: Connack = Connack()
+
+    def encode(
+        self, message: Outgoing, now_ms: int, packet_id: int = 0, *, duplicate: bool = False
+    ) -> bytes | None:
+        """Return a PUBLISH, or None if the broker does not accept its length.
+
+        It has QoS 1 if there is a packet id and the broker supports that.
+        """
+        if not self.limits.maximum_qos:
+            packet_id, duplicate = 0, False
+        flags = bool(packet_id) << 1 | duplicate << 3
+        flags |= (message.retained or message.is_retained_there) and self.limits.retain_available
+        topic_field = packets.string_field(message.topic)
+        if not self.mqtt5:
+            return packets.publish_frame(flags, topic_field, message.payload, packet_id)
+        properties = message.properties
+        if message.expires_ms:
+            left_ms = max(1, message.expires_ms - now_ms)  # Mosquitto takes 0 s for no expiry
+            properties = reduce_expiry(properties, expiry_ms(properties) - left_ms)
+        block = with_length(properties) if properties else b"\0"
+        packet = packets.publish_frame(flags, topic_field, message.payload, packet_id, block)
+        return packet if len(packet) <= self.limits.packet_bytes_max else None
+
+
+class SendQueue:
+    """The QoS 1 messages for one broker."""
+
+    def __init__(self) -> None:
+        self.acknowledged = 0
+        self.rejected = 0
+        """Messages that were removed because the broker rejects them, or disconnects on them."""
+        self.expired = 0
+        """Messages that were removed because they had expired."""
+        self._encoder = PublishEncoder()
+        self._waiting: deque[Outgoing] = deque()
+        self.waiting_bytes = 0
+        """Payloads of the messages that are not in flight yet."""
+        self._in_flight: dict[int, Outgoing] = {}
+        """Messages that were sent and not acknowledged, by packet id."""
+        self._sent_ids: dict[int, None] = {}
+        """Which of them were sent on the present connection."""
+        self._hang_ups: Counter[int] = Counter()
+        """How often the broker disconnected with a message in flight, by packet id."""
+        self._rejected_bytes: dict[str, int] = {}
+        """Payload size of the last rejected message, by topic. ANY_BYTES if the broker rejected it without
+        disconnecting, so that later ones may be sent."""
+        self._retained: Counter[str] = Counter()
+        """Number of retained values that wait or are in flight, by topic."""
+        self._last_id = 0
+
+    def __len__(self) -> int:
+        return len(self._waiting) + len(self._in_flight)
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether a message was not sent on this connection yet."""
+        return bool(self._waiting) or len(self._sent_ids) < len(self._in_flight)
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether so many PUBACKs are still to come that more messages should be sent only after these."""
+        return len(self._sent_ids) > IN_FLIGHT_MAX - GROUP_MIN
+
+    @property
+    def sends_singly(self) -> bool:
+        """Whether messages are sent one at a time, to find the one that the broker rejects."""
+        return bool(self._hang_ups) and max(self._hang_ups.values()) >= SUSPECT_HANG_UPS
+
+    @property
+    def retained_topics(self) -> KeysView[str]:
+        """Topics with a retained value that the broker has not acknowledged."""
+        return self._retained.keys()
+
+    def count_without_ticket(self) -> int:
+        """Return how many of its messages are not from the log."""
+        return sum(m.ticket is None for m in chain(self._waiting, self._in_flight.values()))
+
+    def sent_ids(self) -> list[int]:
+        """Return the packet ids of the messages that were sent on this connection and not acknowledged."""
+        return list(self._sent_ids)
+
+    def is_rejected(self, topic: str, size_bytes: int = ANY_BYTES) -> bool:
+        """Return whether the broker has rejected a payload of this size, or a smaller one, on this topic."""
+        return size_bytes >= self._rejected_bytes.get(topic, ANY_BYTES + 1)
+
+    def add(self, message: Outgoing) -> None:
+        """Queue a message."""
+        if self._rejected_bytes and self.is_rejected(message.topic, len(message.payload)):
+            self.rejected += 1
+            _finish(message)
+            if not message.retained or self._rejected_bytes[message.topic] < TOO_LONG_BYTES:
+                return
+            message = Outgoing(message.topic, b"", retained=True)
+        self._waiting.append(message)
+        self.waiting_bytes += len(message.payload)
+        if message.retained:
+            self._retained[message.topic] += 1
+
+    def on_connected(self, encoder: PublishEncoder) -> None:
+        """Start a connection: messages in flight are sent again."""
+        self._encoder = encoder
+        self._sent_ids.clear()
+
+    def next_packets(self, now_ms: int) -> tuple[list[Outgoing], bytes, list[Outgoing]]:
+        """Return what to send now.
+
+        Args:
+            now_ms: Monotonic time.
+
+        Returns:
+            The messages that are sent for the first time, the PUBLISH packets of all to send, and messages that were
+            removed because they are too long for the broker.
+        """
+        sent: list[Outgoing] = []
+        parts: list[bytes] = []
+        too_long: list[Outgoing] = []
+        encode = self._encoder.encode
+        room = 1 if self.sends_singly else min(IN_FLIGHT_MAX, self._encoder.limits.receive_maximum)
+        if len(self._sent_ids) < min(room, len(self._in_flight)):
+            for packet_id, message in list(self._in_flight.items()):
+                if packet_id in self._sent_ids or len(self._sent_ids) >= room:
+                    continue
+                packet = encode(message, now_ms, packet_id, duplicate=True)
+                if packet is None:
+                    too_long.append(message)
+                    self.on_rejected(packet_id)
+                else:
+                    self._sent_ids[packet_id] = None
+                    parts.append(packet)
+        while self._waiting and len(self._in_flight) < room:
+            message = self._waiting.popleft()
+            self.waiting_bytes -= len(message.payload)
+            if 0 < message.expires_ms <= now_ms:
+                self.expired += 1
+                _finish(message)
+                if not message.retained:
+                    continue
+                message = Outgoing(message.topic, b"", retained=True)
+            packet_id = self._next_id()
+            self._in_flight[packet_id] = message
+            packet = encode(message, now_ms, packet_id)
+            if packet is None:
+                too_long.append(message)
+                self.on_rejected(packet_id)
+            else:
+                self._sent_ids[packet_id] = None
+                sent.append(message)
+                parts.append(packet)
+        return sent, b"".join(parts), too_long
+
+    def on_acknowledged(self, packet_id: int) -> Outgoing | None:
+        """Return the message that a PUBACK acknowledges, or None for an unknown packet id."""
+        message = self._remove(packet_id)
+        if message is not None:
+            self.acknowledged += 1
+            if self._rejected_bytes.get(message.topic) == ANY_BYTES and message.payload:
+                del self._rejected_bytes[message.topic]
+        return message
+
+    def on_rejected(self, packet_id: int, *, for_topic: bool = False) -> Outgoing | None:
+        """Return the message that the broker rejects without disconnecting, or None for an unknown packet id.
+
+        Args:
+            packet_id: The one of the message.
+            for_topic: Whether it is rejected for its topic, where the broker has no value of this bridge then.
+        """
+        earlier = self._sent_before(packet_id)
+        message = self._remove(packet_id)
+        if message is not None:
+            self.note_rejected(message.topic, ANY_BYTES)
+            if not for_topic:
+                self._delete_outdated(message, earlier)
+        return message
+
+    def on_hang_up(self) -> Outgoing | None:
+        """Note that the broker has disconnected, and return the message that it rejects, if that is certain now."""
+        self._hang_ups.update(self._sent_ids.keys())
+        if len(self._sent_ids) != 1:
+            return None
+        (packet_id,) = self._sent_ids
+        if self._hang_ups[packet_id] < REJECTED_HANG_UPS:
+            return None
+        earlier = self._sent_before(packet_id)
+        message = self._remove(packet_id)
+        if message is not None:
+            self.note_rejected(message.topic, len(message.payload))
+            self._remove_similar(message)
+            if len(message.payload) >= TOO_LONG_BYTES:
+                self._delete_outdated(message, earlier)
+        return message
+
+    def _sent_before(self, packet_id: int) -> set[int]:
+        """Return the packet ids in flight that were sent before this one."""
+        return set(takewhile(packet_id.__ne__, self._in_flight))
+
+    def _delete_outdated(self, rejected: Outgoing, earlier: set[int]) -> None:
+        """Delete the value that the broker has in place of a retained one that it rejects, unless a newer one follows.
+
+        `earlier` are the messages in flight that are older.
+        """
+        if not rejected.retained or not rejected.payload:
+            return
+        sent = (message for number, message in self._in_flight.items() if number not in earlier)
+        if not any(m.retained and m.topic == rejected.topic for m in chain(sent, self._waiting)):
+            self.add(Outgoing(rejected.topic, b"", retained=True))
+
+    def _remove_similar(self, rejected: Outgoing) -> None:
+        """Remove the messages that the broker would reject like this one, each after as many disconnections."""
+        topic, size_bytes = rejected.topic, len(rejected.payload)
+        for packet_id, message in list(self._in_flight.items()):
+            if message.topic == topic and len(message.payload) >= size_bytes:
+                self._remove(packet_id)
+                self.rejected += 1
+        waiting, self._waiting = self._waiting, deque()
+        for message in waiting:
+            if message.topic == topic and len(message.payload) >= size_bytes:
+                self.waiting_bytes -= len(message.payload)
+                self._on_removed(message)
+                self.rejected += 1
+            else:
+                self._waiting.append(message)
+
+    def note_rejected(self, topic: str, size_bytes: int) -> None:
+        """Count a rejected message. Later ones on its topic are dropped if their payload has at least this size."""
+        self.rejected += 1
+        self._rejected_bytes.pop(topic, None)
+        if len(self._rejected_bytes) >= REJECTED_TOPICS_MAX:
+            del self._rejected_bytes[next(iter(self._rejected_bytes))]
+        self._rejected_bytes[topic] = size_bytes
+
+    def forget_rejected(self) -> None:
+        """Accept messages again that are like those that the broker has rejected."""
+        self._rejected_bytes.clear()
+
+    def clear(self) -> None:
+        """Drop all messages, and leave their tickets unfinished: another device is active and sends them."""
+        self._waiting.clear()
+        self._in_flight.clear()
+        self._sent_ids.clear()
+        self._hang_ups.clear()
+        self._retained.clear()
+        self.waiting_bytes = 0
+
+    def _remove(self, packet_id: int) -> Outgoing | None:
+        """Remove a message in flight, if there is one with this packet id."""
+        message = self._in_flight.pop(packet_id, None)
+        if message is not None:
+            self._sent_ids.pop(packet_id, None)
+            if self._hang_ups:
+                self._hang_ups.pop(packet_id, None)
+            self._on_removed(message)
+        return message
+
+    def _next_id(self) -> int:
+        """Return a packet id that is not in flight."""
+        self._last_id = self._last_id % 65_535 + 1
+        while self._last_id in self._in_flight:
+            self._last_id = self._last_id % 65_535 + 1
+        return self._last_id
+
+    def _on_removed(self, message: Outgoing) -> None:
+        """Finish the ticket of a message that is removed, and update `retained_topics`."""
+        _finish(message)
+        if message.retained:
+            self._retained[message.topic] -= 1
+            if not self._retained[message.topic]:
+                del self._retained[message.topic]
+
+
+def _finish(message: Outgoing) -> None:
+    if (ticket := message.ticket) is not None:
+        ticket.is_done = ticket.is_sent = True

@@ -1,0 +1,650 @@
+"""The outward half of a bridge: sends messages of the mesh to a foreign broker.
+
+Messages on topics that match the configured filters are sent, except those that entered through a bridge of the same
+name, those on the devices' own topics, and those that the mesh replays after a restart. Those at QoS 1, and all that a
+filter says to keep, wait in the delivery log of every attached device (`backlog.py`) until their PUBACK
+(`send_queue.py`). The active device sends them. One that stands by sends only what the active one has passed over,
+since it never got it; that is late, so the broker must not retain it. Other QoS 0 messages are sent by the active
+device at once, or dropped and counted while the broker does not read.
+
+Retained values are sent at QoS 1 and never given up: one that finds no room is sent later, with its value at that time.
+A message of the log whose value was replaced meanwhile is not retained at the broker. `has_newer` returns whether the
+mesh has a value that the broker has not received; the broker's value is then out of date.
+
+At a broker without QoS 1, the answer to a ping takes the place of PUBACKs. MQTT 5 brokers get the messages' properties.
+Others cannot expire a retained value, so it is deleted there in time. If the device was away or off at that time, it
+first finds out whether the broker has a newer value.
+
+A message that the broker rejects is removed, counted and logged. The caller reconnects, and decides which device is
+active.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.bridge.outbound.send_queue import (
+    ANY_BYTES,
+    IN_FLIGHT_MAX,
+    Outgoing,
+    PublishEncoder,
+    SendQueue,
+)
+from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.limits import MS, RETAINED_ENTRIES_MAX
+from flockmq_broker.mesh.wire.expiry import expiry_ms
+from flockmq_broker.mqtt.packet_connection import UNSENT_HIGH_BYTES
+from flockmq_broker.mqtt.reason_codes import (
+    NOT_AUTHORIZED,
+    PACKET_TOO_LARGE,
+    SUCCESS,
+    TOPIC_NAME_INVALID,
+)
+from flockmq_broker.mqtt.reason_texts import FAILURE, reason_text
+from flockmq_broker.mqtt.user_properties.timestamp import with_time
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections import Counter
+    from collections.abc import Callable, Iterable, Sequence
+
+    from flockmq_broker.bridge.client.mqtt_client import Client
+    from flockmq_broker.bridge.election.claims import Claim
+    from flockmq_broker.bridge.filters import BridgeFilters
+    from flockmq_broker.bridge.outbound.backlog import Backlog
+    from flockmq_broker.bridge.outbound.send_queue import Ticket
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["Outward", "OutwardOwner"]
+
+logger = get_logger(__name__)
+
+RECENT_S: Final = 5.0
+"""After this time, the active device has sent a change of a retained value, and a standby device forgets it. Guess."""
+UPGRADE_S: Final = 60.0
+"""If the broker disconnects twice within this time, it may be rejecting a QoS 0 message, for which there is no PUBACK.
+For the same time, these messages are then sent at QoS 1, so that the queue finds out which one it is. Guess."""
+UPGRADED_MESSAGES_MAX: Final = 1_000
+UPGRADED_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Meanwhile, a QoS 0 message is dropped if this much waits in memory. Guesses."""
+PASSED_OVER_MS: Final = 10_000
+"""A message that the active device has not reported, although all that wait there are younger by this much, has not
+reached it. Three lifetimes of a claim, so that a device that stands by has asked. Guess."""
+EXPIRED_MS: Final = 2_000
+"""How long after its expiry a retained value is deleted at the broker. The mesh deletes it within a second."""
+EXPIRING_MAX: Final = 20_000
+"""Retained values whose expiry is remembered: as many as the mesh retains. Beyond that, the oldest is forgotten."""
+PENDING_MAX: Final = RETAINED_ENTRIES_MAX
+"""Topics whose values wait to be sent: as many as the mesh has entries. Beyond that, those that it has forgotten are
+removed."""
+REJECTED_LOG_S: Final = 10.0
+"""Shortest time between log messages about messages that an MQTT 5 broker rejects, which may be all. Guess."""
+
+
+class OutwardOwner(Protocol):
+    """What the outward half needs of the node."""
+
+    def retained_entries(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
+        """Return topic, payload and QoS of retained values; the payload is empty if a value was deleted."""
+
+    def retained_properties(self, topic: str) -> bytes:
+        """Return the MQTT 5 properties of a retained value; empty if there are none."""
+
+    def retained_clock(self, topic: str) -> int:
+        """Return when a retained value was written; 0 if there never was one."""
+
+    def awaits_value(self, topic: str) -> bool:
+        """Return whether there is a large retained value that has not arrived here yet."""
+
+
+class _Expiring(NamedTuple):
+    """A retained value that the broker does not delete when it expires."""
+
+    clock: int
+    expires_ms: int
+    """On the monotonic clock."""
+    value: int
+    """The hash of its payload."""
+
+
+class Outward:
+    """Sends messages to one foreign broker.
+
+    Args:
+        filters: What is sent.
+        owner: The node.
+        via: The bridge's mark in messages of the mesh.
+        on_sent: Called with topic and payload of each message that is sent, since the broker may send it back.
+        counters: Counts dropped messages.
+        pending: Topics whose retained values the broker had not received when the device stopped.
+        backlogs: What waits in the delivery log; the one without `keep` first.
+    """
+
+    def __init__(
+        self,
+        filters: BridgeFilters,
+        owner: OutwardOwner,
+        via: int,
+        on_sent: Callable[[str, bytes], None],
+        counters: Counter[str],
+        pending: Iterable[str] = (),
+        backlogs: Sequence[Backlog] = (),
+    ) -> None:
+        self._filters = filters
+        self._owner = owner
+        self._via = via
+        self._on_sent = on_sent
+        self._counters = counters
+        self._client: Client | None = None
+        """None unless this device is connected, and it or another one is active."""
+        self._backlogs = backlogs
+        self._pinging: asyncio.Task[None] | None = None
+        """Acknowledges messages on this connection if the broker does not."""
+        self._other_active: Claim | None = None
+        """The claim of another device that is active, and sends the messages."""
+        self._other_active_ms = 0
+        """Since when it is, on the monotonic clock."""
+        self._pending: dict[str, int] = {}
+        """Topics whose retained values are sent next, with their values at that time; only the keys count."""
+        self._encoder = PublishEncoder()
+        self._expiring: dict[str, _Expiring] = {}
+        """By topic; empty if the broker supports MQTT 5."""
+        self._rejected_log_s = -REJECTED_LOG_S
+        """When a rejected message was last logged."""
+        self._recent_s: dict[str, float] = {}
+        """When retained values changed that another device should have sent, by topic."""
+        self._acknowledged: set[str] | None = None
+        """Topics whose retained values were acknowledged since `remember_acknowledged`; None: disabled."""
+        self.given: set[str] | None = None
+        """Topics whose values a broker that had lost its data has acknowledged since; None once all are compared."""
+        self._hang_up_s = -UPGRADE_S
+        """When the broker last disconnected."""
+        self._upgrade_until_s = 0.0
+        self._upgrades = False
+        """Whether QoS 0 messages are sent at QoS 1."""
+        self.conflicts: dict[str, None] = {}
+        """Topics on which a value from the broker and one for it crossed, so that each side may have the other's."""
+        self.queue = SendQueue()
+        self.last_rejected = ""
+        """Describes the last message that the broker rejected."""
+        for backlog in backlogs:
+            backlog.on_new = self._send_early
+        for topic in pending:
+            self.send_retained(topic)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it may send."""
+        return self._client is not None
+
+    @property
+    def waiting(self) -> int:
+        """How many messages the broker has not acknowledged."""
+        logged = sum(backlog.waiting for backlog in self._backlogs)
+        return logged + self.queue.count_without_ticket()
+
+    def behind_ms(self) -> int:
+        """Return how long the oldest message of the log has waited."""
+        return max((backlog.behind_ms() for backlog in self._backlogs), default=0)
+
+    def open(self, client: Client) -> None:
+        """Start sending: the broker has answered."""
+        self._client = client
+        self._pinging = None
+        self._encoder = PublishEncoder(client.mqtt5, client.connack)
+        if client.mqtt5:
+            self._expiring.clear()
+        self.queue.on_connected(self._encoder)
+        self.flush()
+
+    def close(self, *, by_broker: bool = False) -> None:
+        """Stop sending: the connection has closed, or another device is active.
+
+        Args:
+            by_broker: Whether the broker closed the connection, perhaps because it rejects a message.
+        """
+        if self._client is not None and by_broker:
+            now_s = time.monotonic()
+            if now_s - self._hang_up_s < UPGRADE_S:
+                self._upgrade_until_s = now_s + UPGRADE_S
+            self._hang_up_s = now_s
+            rejected = self.queue.on_hang_up()
+            if rejected is not None:
+                self._log_rejected(rejected)
+        self._client = None
+        self._acknowledged = None
+
+    def update_role(self, active: Claim | None) -> None:
+        """Send messages, or leave them to the other device whose claim this is. Called ten times a second."""
+        other_active = active is not None
+        if other_active and not self._other_active:
+            self.queue.clear()
+            self._pending.clear()
+            self._other_active_ms = _now_ms()
+            for backlog in self._backlogs:
+                backlog.put_back()
+        self._other_active = active
+        now_s = time.monotonic()
+        self._upgrades = now_s < self._upgrade_until_s or self.queue.sends_singly
+        if self._recent_s:
+            recent_s = {
+                topic: changed_s
+                for topic, changed_s in self._recent_s.items()
+                if now_s - changed_s < RECENT_S
+            }
+            if not other_active:
+                for topic in recent_s:  # the other device may have stopped before it sent them
+                    self.send_retained(topic)
+                recent_s = {}
+            self._recent_s = recent_s
+        if self._expiring:
+            self._delete_expired()
+
+    def on_delivered(self, batch: list[Delivered]) -> None:
+        """Send or queue the messages that match the filters, unless the log brings them."""
+        stands_by, is_logged = self._other_active is not None, self._filters.is_logged
+        for message in batch:
+            if message.retained or not (stands_by or is_logged(message.topic, message.qos)):
+                self._on_message(message)
+        if not stands_by:
+            self.send()
+
+    def _send_early(self) -> None:
+        """Send new messages of the log before their turn is stored. A kill then repeats them, as those in flight."""
+        try:
+            if self._other_active is None:
+                self.send()
+        except Exception:  # a defect here must not stop the turn before its commit
+            logger.exception("a bridge failed")
+
+    def _on_message(self, message: Delivered) -> None:
+        if self._filters.outward_qos(message.topic) is None:
+            return
+        if message.retained and not self._encoder.mqtt5:
+            self._note_expiry(message)
+        if message.rebuild:
+            if message.is_new_value and message.via != self._via and not self._other_active:
+                self.send_retained(message.topic)
+            return
+        if message.via == self._via:
+            if message.retained and message.topic in self.queue.retained_topics:
+                self.conflicts[message.topic] = None
+            return
+        client = self._client
+        if self._other_active:
+            self._recent_s[message.topic] = time.monotonic()
+            return
+        if message.retained and self._filters.is_logged(message.topic, message.qos):
+            self.send_retained(message.topic)  # unless the log brings it
+            return
+        outgoing = self._outgoing(
+            message.topic,
+            message.payload,
+            message.properties,
+            message.made_ns // MS,
+            retained=message.retained,
+        )
+        queue = self.queue
+        has_room = len(queue) < UPGRADED_MESSAGES_MAX and queue.waiting_bytes < UPGRADED_BYTES_MAX
+        if self._upgrades and has_room:
+            queue.add(outgoing)
+        elif message.retained:
+            # At QoS 0 it could be lost with the connection, and the broker would keep the old value.
+            if (
+                client is not None
+                and len(queue) < IN_FLIGHT_MAX
+                and not self._is_held(message.topic)
+            ):
+                queue.add(outgoing)
+            else:
+                self.send_retained(message.topic)
+        elif client is not None and not self._upgrades and client.unsent_bytes <= UNSENT_HIGH_BYTES:
+            self._send_now(client, outgoing)
+        elif client is not None:
+            self._counters["out_fresh_dropped"] += 1
+
+    def send_retained(self, topic: str) -> None:
+        """Send the retained value of a topic as soon as there is room, after the older messages on that topic."""
+        is_kept = self._filters.keep_s(topic) > 0
+        backlog = next((each for each in self._backlogs if each.is_kept is is_kept), None)
+        if backlog is None:
+            self._pending[topic] = 0
+        else:
+            backlog.hold_retained(topic)
+        topics = self._pending if backlog is None else backlog.retained
+        if len(topics) > PENDING_MAX:
+            for oldest in list(islice(topics, 2)):
+                del topics[oldest]
+                if any(self._owner.retained_entries(oldest)):
+                    topics[oldest] = topics[topic]
+
+    def on_acknowledged(self, packet_id: int, code: int = SUCCESS) -> None:
+        """Handle a PUBACK, with the reason code of MQTT 5. Call `send` after the last one."""
+        if code >= FAILURE:
+            for_topic = code in (NOT_AUTHORIZED, TOPIC_NAME_INVALID)
+            rejected = self.queue.on_rejected(packet_id, for_topic=for_topic)
+            if rejected is not None:
+                self._log_reason(rejected, code)
+            return
+        message = self.queue.on_acknowledged(packet_id)
+        if message is not None and message.retained:
+            for topics in (self._acknowledged, self.given):
+                if topics is not None:
+                    topics.add(message.topic)
+
+    def flush(self) -> None:
+        """Send what waits, and move the positions in the log past all that is done."""
+        self.send()
+        self.settle()
+
+    def settle(self) -> None:
+        """Move the positions in the log past all that is done."""
+        for backlog in self._backlogs:
+            backlog.settle()
+
+    def send(self) -> None:
+        """Send what waits, as long as the broker reads.
+
+        Positions move only when a kill would repeat more than IN_FLIGHT_MAX messages, so most records have none.
+        """
+        client = self._client
+        if client is not None and client.unsent_bytes > UNSENT_HIGH_BYTES:
+            client = None
+        if client is not None and self._pending:
+            self._add_pending()
+        self._add_logged(may_send=client is not None)
+        if client is not None and self._pending:
+            self._add_pending()
+        if client is not None and self.queue.has_unsent:
+            self._write(client)
+        for backlog in self._backlogs:  # last, so that the broker works meanwhile
+            if len(backlog.taken) > IN_FLIGHT_MAX:
+                backlog.settle()
+
+    def _write(self, client: Client) -> None:
+        """Send the queue's messages for which the broker has room."""
+        sent, data, too_long = self.queue.next_packets(_now_ms())
+        for message in too_long:
+            self._log_reason(message, PACKET_TOO_LARGE)
+        for message in sent:
+            self._on_sent(message.topic, message.payload)
+        if data:
+            client.write(data)
+            if not client.connack.maximum_qos and (self._pinging is None or self._pinging.done()):
+                self._pinging = start_task(self._acknowledge_by_pings(client), "a bridge's pings")
+
+    def _add_pending(self) -> None:
+        """Queue retained values, as many as can be sent now."""
+        while self._pending and len(self.queue) < IN_FLIGHT_MAX:
+            topic = next(iter(self._pending))
+            del self._pending[topic]
+            for _, payload, _ in self._owner.retained_entries(topic):
+                properties = self._owner.retained_properties(topic)
+                self.queue.add(self._outgoing(topic, payload, properties, retained=True))
+
+    def _add_logged(self, *, may_send: bool) -> None:
+        """Queue messages of the backlogs in turns, as many as can be sent now, and skip those that are not needed."""
+        goes_on = True
+        while goes_on:
+            goes_on = False
+            ready = [backlog for backlog in self._backlogs if backlog.head]
+            for backlog in ready:
+                room = IN_FLIGHT_MAX - len(self.queue) if may_send else 0
+                if self._add_from(backlog, min(room, 1) if len(ready) > 1 else room):
+                    goes_on = True
+        for backlog in self._backlogs:
+            if backlog.retained and self._other_active:
+                backlog.due_retained()  # the other device has got so far
+            elif backlog.retained and may_send:
+                self._pending.update(dict.fromkeys(backlog.due_retained(), 0))
+
+    def _add_from(self, backlog: Backlog, room: int) -> bool:
+        """Queue up to so many messages of a backlog, and skip needless ones. Returns whether any was taken."""
+        active, count = self._other_active, 0
+        may_follow = backlog.is_kept or backlog.follows_kept_to
+        for ticket in backlog.peek():
+            if active and not _is_passed_over(ticket, active):
+                break
+            if self._is_skipped(ticket, backlog):
+                ticket.is_done = True
+            elif room > 0 and not (may_follow and self._follows_other(backlog, ticket)):
+                room -= 1
+                self._add_ticket(ticket, backlog)
+            else:
+                break
+            count += 1
+        if count:
+            backlog.take(count)
+        return count > 0
+
+    def _follows_other(self, backlog: Backlog, ticket: Ticket) -> bool:
+        """Return whether the other backlog may have an older message, from before a filter got or lost `keep`."""
+        plain, kept = self._backlogs
+        if backlog.is_kept:
+            return plain.has_before(ticket.entry.position)
+        return kept.has_before(min(ticket.entry.position, plain.follows_kept_to))
+
+    def _add_ticket(self, ticket: Ticket, backlog: Backlog) -> None:
+        entry = ticket.entry
+        topic, properties, is_present = entry.topic, entry.properties, False
+        if entry.retained and not self._other_active:
+            is_present = self._owner.retained_clock(topic) == entry.clock
+            if is_present:
+                backlog.retained.pop(topic, None)
+            elif topic not in backlog.retained:
+                backlog.hold_retained(topic)  # so that subscribers end with the present value
+        if backlog.is_kept:
+            properties = with_time(properties, wall_ms_of(entry.clock))
+        self.queue.add(
+            self._outgoing(
+                topic, entry.payload, properties, ticket.read_ms, retained=is_present, ticket=ticket
+            )
+        )
+
+    def _is_skipped(self, ticket: Ticket, backlog: Backlog) -> bool:
+        """Return whether a message of the log is not for the broker any more, and count it if it is lost."""
+        entry, filters, active = ticket.entry, self._filters, self._other_active
+        topic = entry.topic
+        if filters.outward_qos(topic) is None:  # the filters have changed
+            return True
+        if active and self._is_left_to(active, ticket, backlog):
+            return True
+        if not (backlog.is_kept and backlog.note_if_too_old(ticket, filters.keep_s(topic))):
+            if not entry.has_expired:
+                return False
+            self.queue.expired += 1
+        if entry.retained and not active:
+            self.send_retained(topic)  # the broker's value is outdated
+        return True
+
+    def _is_left_to(self, active: Claim, ticket: Ticket, backlog: Backlog) -> bool:
+        """Return whether a message is not sent from here, although the active device has not reported it."""
+        entry = ticket.entry
+        # An earlier release does not say what it has sent. But it has no `keep` for the time before it was active.
+        was_kept = backlog.is_kept and ticket.logged_ms < self._other_active_ms - PASSED_OVER_MS
+        if active.behind_ms is None and not was_kept:
+            return True
+        if self._filters.is_two_way(entry.topic):
+            # It would come back at the active device, which gets retained values anyway.
+            self._counters["out_dropped"] += not entry.retained
+            return True
+        # After a newer value, subscribers would end with this one. And the active device compares values, too.
+        is_compared = not entry.incarnation
+        return entry.retained and (
+            is_compared or self._owner.retained_clock(entry.topic) != entry.clock
+        )
+
+    async def _acknowledge_by_pings(self, client: Client) -> None:
+        """Acknowledge the messages that were sent before a ping which the broker has answered."""
+        with suppress(ConnectionError):
+            while sent := self.queue.sent_ids():
+                await client.wait_for_replies()
+                if client is not self._client:
+                    return
+                for packet_id in sent:
+                    self.on_acknowledged(packet_id)
+                self.flush()
+
+    def forget_rejected(self) -> None:
+        """Send messages again that are like those that the broker has rejected: its settings may have changed."""
+        self.queue.forget_rejected()
+        self.last_rejected = ""
+
+    # Which retained values the broker has.
+
+    def check_conflict(self, topic: str) -> bool:
+        """Return whether the mesh has a newer value than the one that has just arrived from the broker.
+
+        If so, the topic is added to `conflicts`. A value that has not arrived here yet is sent once it has.
+        """
+        if self._owner.awaits_value(topic):
+            return True
+        if not self.has_newer(topic):
+            return False
+        self.conflicts[topic] = None
+        return True
+
+    def check_expired(self, topic: str, payload: bytes) -> bool:
+        """Return whether a value of the broker that the mesh does not have is one that has expired.
+
+        If so, it is deleted at the broker.
+        """
+        expiring = self._expiring.get(topic)
+        if expiring is None or expiring.value != hash(payload):
+            return False
+        del self._expiring[topic]
+        self.send_retained(topic)
+        self.flush()
+        return True
+
+    def has_newer(self, topic: str) -> bool:
+        """Return whether the broker has not acknowledged the mesh's retained value, or only since it is remembered."""
+        return (
+            topic in self.queue.retained_topics
+            or topic in self._pending
+            or self._is_held(topic)
+            or (self._acknowledged is not None and topic in self._acknowledged)
+        )
+
+    def remember_acknowledged(self, *, enabled: bool) -> None:
+        """Let `has_newer` include values that are acknowledged from now on, or stop that.
+
+        What arrives from the broker meanwhile may be older than its acknowledgements.
+        """
+        if not enabled:
+            self._acknowledged = None
+        elif self._acknowledged is None:
+            self._acknowledged = set()
+
+    def unsent_topics(self) -> list[str]:
+        """Return the topics that cross in both directions and whose values the broker has not acknowledged."""
+        if not self._filters.inward:
+            return []
+        topics = {*self._pending, *self.queue.retained_topics, *self.conflicts}
+        topics.update(*(backlog.retained for backlog in self._backlogs))
+        if not self._other_active:
+            topics.update(self._expired_topics(_now_ms()))
+        return sorted(topic for topic in topics if self._filters.is_two_way(topic))
+
+    # Inside.
+
+    def _is_held(self, topic: str) -> bool:
+        """Return whether the retained value of a topic waits for messages of the log."""
+        return any(topic in backlog.retained for backlog in self._backlogs)
+
+    def _outgoing(
+        self,
+        topic: str,
+        payload: bytes,
+        properties: bytes,
+        from_ms: int = 0,
+        *,
+        retained: bool,
+        ticket: Ticket | None = None,
+    ) -> Outgoing:
+        """Describe a message for the broker. Its expiry counts from `from_ms` on the monotonic clock; 0 for now."""
+        expires_ms = 0
+        if properties and (lifetime_ms := expiry_ms(properties)):
+            expires_ms = (from_ms or _now_ms()) + lifetime_ms
+        may_retain = not retained and self._other_active is None
+        is_retained_there = may_retain and self._filters.is_retained_there(topic)
+        return Outgoing(topic, payload, retained, properties, expires_ms, is_retained_there, ticket)
+
+    def _note_expiry(self, message: Delivered) -> None:
+        """Remember when a retained value expires, even if another device sends it or it was sent before a restart."""
+        present = self._expiring.get(message.topic)
+        if present is not None:
+            if present.clock > message.clock:
+                return  # history
+            del self._expiring[message.topic]
+        lifetime_ms = expiry_ms(message.properties)
+        if not lifetime_ms or not message.payload:
+            return
+        if len(self._expiring) >= EXPIRING_MAX:
+            del self._expiring[next(iter(self._expiring))]
+        expires_ms = (message.made_ns // MS or _now_ms()) + lifetime_ms
+        self._expiring[message.topic] = _Expiring(message.clock, expires_ms, hash(message.payload))
+
+    def _expired_topics(self, now_ms: int) -> list[str]:
+        """Return the topics whose values had expired at this time and may still be at the broker."""
+        return [topic for topic, value in self._expiring.items() if value.expires_ms <= now_ms]
+
+    def _delete_expired(self) -> None:
+        """Delete expired retained values at the broker, but not while it may have newer ones that are to arrive."""
+        before_ms = _now_ms() - EXPIRED_MS
+        if self._other_active:
+            for topic in self._expired_topics(before_ms - int(RECENT_S * 1000)):
+                del self._expiring[topic]
+        elif self._client is not None and self._acknowledged is None:
+            topics = self._expired_topics(before_ms)
+            for topic in topics:
+                del self._expiring[topic]
+                self.send_retained(topic)  # the mesh has deleted it
+            if topics:
+                self.flush()
+
+    def _send_now(self, client: Client, message: Outgoing) -> None:
+        """Send a message at QoS 0."""
+        packet = self._encoder.encode(message, _now_ms())
+        if packet is None:
+            self.queue.note_rejected(message.topic, ANY_BYTES)
+            self._log_reason(message, PACKET_TOO_LARGE)
+        else:
+            self._on_sent(message.topic, message.payload)
+            client.write(packet)
+
+    def _log_rejected(self, message: Outgoing) -> None:
+        self.last_rejected = f"rejects {len(message.payload)} bytes on {message.topic!r}"
+        logger.warning(
+            "the broker disconnects whenever it receives a message of %d bytes on %r, so the message is dropped; check "
+            "the broker's log, access rules and size limit",
+            len(message.payload),
+            message.topic,
+        )
+
+    def _log_reason(self, message: Outgoing, code: int) -> None:
+        """Log a message that an MQTT 5 broker rejects without disconnecting."""
+        size_bytes, reason = len(message.payload), reason_text(code)
+        self.last_rejected = f"rejects {size_bytes} bytes on {message.topic!r}: {reason}"
+        now_s = time.monotonic()
+        if now_s - self._rejected_log_s >= REJECTED_LOG_S:
+            self._rejected_log_s = now_s
+            text = "the broker rejects a message of %d bytes on %r, so the message is dropped: %s"
+            logger.warning(text, size_bytes, message.topic, reason)
+
+
+def _is_passed_over(ticket: Ticket, active: Claim) -> bool:
+    """Return whether the active device will not report a message any more."""
+    if active.behind_ms is None:
+        return True
+    since_ms = ticket.fetch.since_ms if ticket.fetch else ticket.logged_ms
+    return active.has_all and _now_ms() - since_ms >= active.behind_ms + PASSED_OVER_MS
+
+
+def _now_ms() -> int:
+    return time.monotonic_ns() // MS

@@ -1,0 +1,1 @@
+"""Reconciles retained values between the mesh and a third-party broker."""

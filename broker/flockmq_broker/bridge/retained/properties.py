@@ -1,0 +1,43 @@
+"""Compares the MQTT 5 properties of a retained value in the mesh and at a foreign broker.
+
+The message expiry interval counts down on both sides, only the broker's value may have a time, and brokers may send the
+properties in another order.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from flockmq_broker.mesh.wire.expiry import expiry_ms
+from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, split_properties
+from flockmq_broker.mqtt.user_properties.timestamp import TIME_PROPERTY
+
+__all__ = ["are_equal", "without_times"]
+
+EXPIRY_DIFFERENCE_MS: Final = 5_000
+"""Values that expire within this time of each other count as equal. Guess."""
+
+
+def without_times(properties: bytes) -> bytes:
+    """Return the properties but for expiry and time, ordered by type."""
+    if not properties:
+        return b""
+    each = [
+        one
+        for one in split_properties(properties)
+        if one[0] != MESSAGE_EXPIRY and not one.startswith(TIME_PROPERTY)
+    ]
+    each.sort(key=lambda one: one[0])
+    return b"".join(each)
+
+
+def are_equal(ours: bytes, theirs: bytes) -> bool:
+    """Return whether two values with these properties are the same to subscribers."""
+    if ours == theirs:
+        return True
+    ours_ms, theirs_ms = expiry_ms(ours), expiry_ms(theirs)
+    return (
+        bool(ours_ms) == bool(theirs_ms)
+        and abs(ours_ms - theirs_ms) <= EXPIRY_DIFFERENCE_MS
+        and without_times(ours) == without_times(theirs)
+    )

@@ -1,0 +1,272 @@
+"""Hybrid logical clock: one integer that orders a device's messages, and roughly those of all devices.
+
+A stamp is `wall_ms << 16 | logical`. Together with the origin it is unique.
+
+A device's present time is its wall clock, unless that *may lag*: it shows a time that is known to have passed, or it
+has stood still while the machine was off, as on a Raspberry Pi without a battery, and is not synchronised yet. Then the
+present is not before the last stamp of the previous boot, nor before the present time of a neighbour. Other clocks
+follow no neighbour, whose clock may be the wrong one. Stamps in messages move no clock.
+
+When a clock that may lag learns the time, `set_wall_clock` and `adopt` return by how much it was behind, so that stamps
+given meanwhile can be corrected (`retained/restamp.py`).
+
+Stamps only grow. After a small step back of the clock they count on from the last one until the present has caught up.
+After a large one (`is_set_back`) the mesh starts a new incarnation, in which they start again from the present.
+
+The stamps of large retained values end in `LARGE_MARK`, so that a device which has only the stamp recognises them
+(`retained/missing_values.py`). Another stamp ends so only by chance, which costs a few requests in vain. Those of wills
+have the bit `WILL_MARK`, and are hardly later than the value that the will replaces: see `will_stamp`.
+
+`now_ns` is monotonic; the driver reports the wall clock and whether it is synchronised.
+
+Source: Kulkarni et al., Logical Physical Clocks (2014).
+"""
+
+from typing import Final, NamedTuple
+
+from flockmq_broker.mesh.limits import (
+    BOUND_SLACK_MS,
+    CLOCK_ADOPTED_MAX,
+    CLOCK_BACK_MS,
+    CLOCK_BOUND_MS,
+    CLOCK_MAX,
+    CLOCK_OFF_MS,
+    CLOCK_SAVED_MS,
+    CLOCK_SET_MS,
+    CLOCK_STEP_MS,
+    MS,
+)
+
+__all__ = [
+    "LARGE_MARK",
+    "LOGICAL_BITS",
+    "WILL_MARK",
+    "ClockOffset",
+    "HybridClock",
+    "is_will",
+    "wall_ms_of",
+    "will_stamp",
+]
+
+LOGICAL_BITS: Final = 16
+LARGE_MARK: Final = (1 << LOGICAL_BITS) - 1
+"""The logical part of the stamps of large retained values."""
+WILL_MARK: Final = 1 << (LOGICAL_BITS - 1)
+"""A bit in the logical part of the stamps of wills. No device gives 32,768 stamps in a millisecond."""
+
+
+def wall_ms_of(clock: int) -> int:
+    """Return the wall-clock part of a stamp, in milliseconds since 1970."""
+    return clock >> LOGICAL_BITS
+
+
+def will_stamp(before: int, number: int) -> int:
+    """Return the stamp of a will that replaces a value stamped `before`, from the number of the will.
+
+    It is in the same millisecond. So whatever the client has published since, on any device, replaces the will, and
+    devices that cannot reach each other give the same stamp.
+    """
+    if before & WILL_MARK and before + (1 << LOGICAL_BITS) < CLOCK_MAX:
+        before += 1 << LOGICAL_BITS
+    return before >> LOGICAL_BITS << LOGICAL_BITS | WILL_MARK | number % (WILL_MARK - 1)
+
+
+def is_will(stamp: int) -> bool:
+    """Return whether a stamp is that of a will."""
+    return stamp & WILL_MARK != 0 and stamp & LARGE_MARK != LARGE_MARK
+
+
+class ClockOffset(NamedTuple):
+    """The stored relation between monotonic and hybrid clock since the machine was switched on."""
+
+    offset_ms: int
+    """Present time minus monotonic time."""
+    since: int
+    """Stamps from this one on may be too early; 0 if the clock does not lag."""
+
+
+class HybridClock:
+    """Gives a device's stamps.
+
+    Args:
+        bound: The stored bound, about the last stamp before this boot. 0 on the first boot.
+        stored_offset: The stored offset.
+        earliest_ms: A time that is known to have passed, in ms since 1970.
+    """
+
+    __slots__ = (
+        "_earliest_ms",
+        "_last",
+        "_next_ms_ns",
+        "_offset_min_ms",
+        "_offset_ms",
+        "_present",
+        "_stored_offset",
+        "_wall_offset_ms",
+        "bound",
+        "may_lag",
+        "since",
+    )
+
+    def __init__(
+        self, bound: int = 0, stored_offset: ClockOffset | None = None, earliest_ms: int = 0
+    ) -> None:
+        self._earliest_ms = earliest_ms
+        self._last = bound
+        self._offset_ms = self._wall_offset_ms = 0
+        """Present time and wall clock, each minus monotonic time."""
+        self._offset_min_ms: int | None = None
+        """A lower limit for the offset while the wall clock may lag."""
+        self._next_ms_ns = 0
+        """Until this time the millisecond of the last stamp still holds, and only its logical part grows."""
+        self._present = 0
+        """The present when the clock was last set."""
+        self._stored_offset = stored_offset
+        self.bound = bound
+        self.may_lag = False
+        self.since = 0
+        """The first stamp since the clock may lag; stamps from it on may be too early."""
+
+    def set_wall_clock(
+        self, wall_ms: int, now_ns: int, *, synchronised: bool, slept_ms: int = 0
+    ) -> int:
+        """Set the wall clock at `now_ns`. Returns by how many ms this clock turns out to have been behind.
+
+        Args:
+            wall_ms: Milliseconds since 1970.
+            now_ns: Monotonic time.
+            synchronised: Whether the wall clock is synchronised, as by NTP.
+            slept_ms: How long the machine was suspended since the last call, while monotonic time did not advance.
+        """
+        offset_ms = min(max(wall_ms, 0), wall_ms_of(CLOCK_ADOPTED_MAX)) - now_ns // MS
+        self._offset_ms += slept_ms
+        was_set = abs(offset_ms - self._wall_offset_ms - slept_ms) > CLOCK_STEP_MS
+        self._wall_offset_ms = offset_ms
+        lagged = self.may_lag
+        if wall_ms >= (self._earliest_ms if synchronised else max(self._earliest_ms, CLOCK_SET_MS)):
+            if synchronised or was_set:
+                self.may_lag, self._offset_min_ms = False, None
+        elif not lagged:  # it is wrong, whatever the system reports
+            self.may_lag, self.since = True, self.read(now_ns)
+            self._offset_min_ms = self._offset_ms
+        if self._offset_min_ms is not None:
+            offset_ms = max(offset_ms, self._offset_min_ms)
+        behind_ms = self._set_offset(offset_ms, now_ns)
+        return behind_ms if lagged else 0
+
+    def resume(self, now_ns: int) -> None:
+        """Continue after a boot. The wall clock was set before."""
+        now_ms, bound_ms = now_ns // MS, wall_ms_of(self.bound)
+        stored, wall_offset_ms = self._stored_offset, self._wall_offset_ms
+        is_old, since = self.may_lag, 0
+        if stored and now_ms + stored.offset_ms >= bound_ms - CLOCK_STEP_MS:
+            # Only the program was restarted. If its clock was behind, that shows when it is next set.
+            known_offset_ms, since = stored.offset_ms, stored.since
+            self.may_lag = is_old or since > 0
+        else:
+            known_offset_ms = max(bound_ms + BOUND_SLACK_MS - now_ms, wall_offset_ms)
+            # Monotonic time counts from power-on, so the offset is what the wall clock showed then.
+            self.may_lag = is_old or wall_offset_ms <= bound_ms + CLOCK_OFF_MS
+        if is_old or (self.may_lag and known_offset_ms - wall_offset_ms <= CLOCK_SAVED_MS):
+            self._offset_ms = self._offset_min_ms = known_offset_ms
+        self._present = self.read(now_ns)
+        self.since = since or self._present
+        if self.is_set_back(now_ns):
+            self.start_again()
+        elif 0 < self._last >= self._present:
+            # Stamps just above the bound may have been given.
+            self._last += BOUND_SLACK_MS << LOGICAL_BITS
+
+    def is_set_back(self, now_ns: int) -> bool:
+        """Return whether the last stamp is so far ahead that counting on from it would take too long."""
+        return self.ahead_ms(self._last, now_ns) > CLOCK_BACK_MS
+
+    def start_again(self) -> None:
+        """Give stamps from the present on, in a new incarnation."""
+        self._last = self.bound = self._next_ms_ns = 0
+
+    def adopt(self, present: int, now_ns: int) -> int:
+        """Adopt a neighbour's present time if it is later and this clock may lag.
+
+        Returns by how many ms this clock turns out to have been behind.
+        """
+        ahead_ms = self.ahead_ms(present, now_ns)
+        if not self.may_lag or ahead_ms <= 0 or present >= CLOCK_ADOPTED_MAX:
+            return 0
+        self._offset_min_ms = self._offset_ms + ahead_ms
+        return self._set_offset(self._offset_min_ms, now_ns)
+
+    @property
+    def last(self) -> int:
+        """Return the newest stamp given."""
+        return self._last
+
+    def tick(self, now_ns: int) -> int:
+        """Return a new stamp, greater than all given before."""
+        if now_ns < self._next_ms_ns:
+            self._last += 1
+            return self._last
+        now_ms = now_ns // MS
+        self._next_ms_ns = (now_ms + 1) * MS
+        physical = (now_ms + self._offset_ms) << LOGICAL_BITS
+        self._last = physical if physical > self._last else self._last + 1
+        return self._last
+
+    def tick_after(self, stamp: int, now_ns: int) -> int:
+        """Return a new stamp for a value that replaces one with `stamp`; it is greater than that.
+
+        A stamp from far in the future does not move this clock: later stamps continue from the present.
+        """
+        clock = self.tick(now_ns)
+        if clock > stamp or stamp + 1 >= CLOCK_MAX:
+            return clock
+        if self.ahead_ms(stamp, now_ns) <= CLOCK_STEP_MS:
+            self._last = stamp + 1
+        return stamp + 1
+
+    def mark_large(self, stamp: int) -> int:
+        """Return a new stamp, just given, with the mark of a large value. It is up to a millisecond later."""
+        marked = stamp | LARGE_MARK
+        if stamp == self._last:
+            self._last = marked
+        return marked
+
+    def read(self, now_ns: int) -> int:
+        """Return the present time as a stamp, without using it up."""
+        return (now_ns // MS + self._offset_ms) << LOGICAL_BITS
+
+    def ahead_ms(self, stamp: int, now_ns: int) -> int:
+        """Return by how many milliseconds `stamp` is in the future; negative if it is past."""
+        return wall_ms_of(stamp) - (now_ns // MS + self._offset_ms)
+
+    def bound_to_store(self, *, with_others: bool) -> int | None:
+        """Return the bound to store, or None. After a restart no stamp up to it is given again.
+
+        It is stored together with other changes (`with_others`), and otherwise at most every CLOCK_BOUND_MS, to reduce
+        disk writes. Fresh messages may have later stamps; a neighbour's hello then sets the clock.
+        """
+        if not with_others and self._last - self.bound < CLOCK_BOUND_MS << LOGICAL_BITS:
+            return None
+        latest = max(self._last, self._present)
+        if latest <= self.bound:
+            return None
+        self.bound = latest
+        return latest
+
+    def offset_to_store(self) -> ClockOffset | None:
+        """Return the offset to store, or None if the stored one is still right."""
+        since, stored = self.since * self.may_lag, self._stored_offset
+        if (
+            stored is not None
+            and stored.since == since
+            and abs(stored.offset_ms - self._offset_ms) <= CLOCK_STEP_MS
+        ):
+            return None
+        self._stored_offset = ClockOffset(self._offset_ms, since)
+        return self._stored_offset
+
+    def _set_offset(self, offset_ms: int, now_ns: int) -> int:
+        behind_ms = offset_ms - self._offset_ms
+        self._offset_ms, self._next_ms_ns = offset_ms, 0
+        self._present = self.read(now_ns)
+        return behind_ms if behind_ms > CLOCK_STEP_MS else 0

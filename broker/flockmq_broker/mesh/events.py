@@ -1,0 +1,268 @@
+"""Output of the mesh: events for the driver, and the changes to store before the driver processes them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from flockmq_broker.mesh.clock import ClockOffset  # noqa: TC001 - msgspec reads it, too
+from flockmq_broker.mesh.limits import LOG_BUNDLES_MAX, LOG_BYTES_MAX
+from flockmq_broker.mesh.retained.retained_map import Entry, Proof  # noqa: TC001 - msgspec reads them, too
+from flockmq_broker.mesh.wire.bundle import (  # msgspec reads the types of what is stored
+    START,
+    Position,
+    Stream,
+)
+from flockmq_broker.mesh.wire.pieces import is_large
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Header, Message
+
+__all__ = [
+    "Changes",
+    "CloseLink",
+    "Deliver",
+    "DuplicateName",
+    "Event",
+    "Gap",
+    "MeshFull",
+    "MessageTooLong",
+    "NameSearchResult",
+    "OwnBundle",
+    "ProtocolViolation",
+    "RelayedBundle",
+    "Replaced",
+    "Restored",
+    "Undelivered",
+]
+
+
+class Deliver(NamedTuple):
+    """Messages for this device's subscribers, in order."""
+
+    origin: str
+    incarnation: int
+    messages: list[Message]
+    rebuild: bool
+    """Whether this is history: it feeds the world model. Subscribers get only its retained values that are new here."""
+    made_ns: int = 0
+    """When they were published, on this device's monotonic clock; 0 if they do not expire."""
+    late: bool = False
+    """Whether a neighbour has sent them again on request, so they may be older than what came before."""
+    header: Header | None = None
+    """Of the bundle that has brought them, or their last piece; None if they come from no stream."""
+
+
+class Replaced(NamedTuple):
+    """Another device's value has replaced one on a guarded topic, or its will has replaced an own value.
+
+    Not reported if that was a large value which has not arrived, since nobody can restore it.
+    """
+
+    topic: str
+    payload: bytes
+    former: Entry | None
+    """What was there; None: nothing was known. It may be a deletion."""
+    expires_ns: int | None
+    """When that would have expired, on this device's monotonic clock; None if it would not."""
+    is_will: bool = False
+    """Whether the new value is a will."""
+
+
+class Gap(NamedTuple):
+    """Messages of a stream that are lost for this device: no reachable log has them any more."""
+
+    origin: str
+    lane: int
+    after: Position
+    upto: Position
+
+
+class ProtocolViolation(NamedTuple):
+    """A neighbour sent an invalid frame. It was dropped and counted."""
+
+    peer: str
+    reason: str
+
+
+class CloseLink(NamedTuple):
+    """The driver must close the link, and then call `link_down`."""
+
+    peer: str
+    reason: str
+
+
+class Undelivered(NamedTuple):
+    """A unicast message of this device that was not acknowledged by its deadline."""
+
+    to: str
+    topic: str
+    clock: int
+    reason: str
+    """`unreachable`: there was no route. `unanswered`: a neighbour accepted it, but no acknowledgement came. `expired`:
+    it arrived too late. In the first two cases a copy may have been delivered."""
+
+
+class NameSearchResult(NamedTuple):
+    """The result of `search_name`: whether another device already uses the name."""
+
+    device: str
+    boot: int
+    """The boot number of the device that wants a link."""
+    name_taken: bool
+
+
+class DuplicateName(NamedTuple):
+    """Another device has this device's name."""
+
+    peer: str
+    """The neighbour that reported it; empty if this device's own search found it."""
+    must_leave: bool
+    """Whether this device started later, and must close its links."""
+
+
+Event = (
+    Deliver
+    | Replaced
+    | Gap
+    | ProtocolViolation
+    | CloseLink
+    | Undelivered
+    | NameSearchResult
+    | DuplicateName
+)
+
+
+class OwnBundle(NamedTuple):
+    """A stored kept bundle of this device. Deleted once a neighbour has it and enough newer ones are stored."""
+
+    lane: int
+    position: Position
+    head: bytes
+    body: bytes
+
+
+class RelayedBundle(NamedTuple):
+    """A stored kept bundle of another device; only where the relay log is on disk."""
+
+    head: bytes
+    body: bytes
+    expires: int
+    """The hybrid clock at which it expires; 0 if it does not."""
+
+
+class Changes(msgspec.Struct, omit_defaults=True):
+    """What the store must commit before this turn's events are processed. The journal stores the field names."""
+
+    incarnation: int | None = None
+    clock_bound: int | None = None
+    known_since: int | None = None
+    """Since when this device has taken part in the mesh; see `retained/horizon.py`."""
+    clock_run: ClockOffset | None = None
+    heard: dict[str, tuple[int, int]] = {}
+    """By device: incarnation and newest stamp; see `origin_clocks.py`."""
+    own: list[OwnBundle] = []
+    own_held: dict[int, Position] = {}
+    """By lane: own bundles up to this position may be deleted, since a neighbour has them."""
+    own_replaced: bool = False
+    """Whether `own` replaces all stored own bundles, because the incarnation was raised."""
+    passed: dict[Stream, Position] = {}
+    retained: dict[str, Entry | None] = {}
+    """By topic; None deletes the entry, including its tombstone. Large values have placeholders here."""
+    large: dict[str, Entry] = {}
+    """Large values by topic. A new value deletes the old one. Earlier releases, which could not send them, ignore this.
+    """
+    proofs: dict[str, Proof] = {}
+    """By topic: the bundle that proves the present retained value. A new value deletes the old proof."""
+    relayed: list[RelayedBundle] = []
+    """In order of arrival; only where the relay log is on disk."""
+    wills: list[int] = []
+    """Numbers of delivered wills that are not retained, by which copies are recognised."""
+
+    def retain(self, topic: str, entry: Entry | None) -> None:
+        """Store a retained value or its tombstone; None deletes the entry."""
+        self.large.pop(topic, None)
+        self.proofs.pop(topic, None)
+        if entry is not None and is_large(entry.payload):
+            self.large[topic] = entry
+            entry = entry._replace(payload=b"", properties=b"")
+        self.retained[topic] = entry
+
+    def merge(self, newer: Changes) -> None:
+        """Merge later changes into these, which are not stored yet."""
+        self.incarnation = newer.incarnation if newer.incarnation is not None else self.incarnation
+        self.clock_bound = newer.clock_bound if newer.clock_bound is not None else self.clock_bound
+        if newer.known_since is not None:
+            self.known_since = newer.known_since
+        self.clock_run = newer.clock_run or self.clock_run
+        if newer.heard:
+            self.heard.update(newer.heard)
+        if newer.own_replaced:
+            self.own_replaced, self.own = True, []
+        self.own += newer.own
+        if newer.own_held:
+            held = self.own_held
+            for lane, upto in newer.own_held.items():
+                held[lane] = max(upto, held.get(lane, upto))
+            self.own = [own for own in self.own if own.position > held.get(own.lane, START)]
+        self.passed.update(newer.passed)
+        if newer.retained:
+            self.retained.update(newer.retained)
+            for topic in newer.retained:
+                self.proofs.pop(topic, None)
+                self.large.pop(topic, None)
+        if newer.proofs:
+            self.proofs.update(newer.proofs)
+        if newer.large:
+            self.large.update(newer.large)
+        self.relayed += newer.relayed
+        self.wills += newer.wills
+        for bundles in (self.own, self.relayed):
+            if len(bundles) > LOG_BUNDLES_MAX:
+                del bundles[:-LOG_BUNDLES_MAX]
+
+    def drop_oldest_bundles(self) -> None:
+        """Drop the oldest bundles beyond LOG_BYTES_MAX, since the log could not load more at the next boot."""
+        for bundles in (self.own, self.relayed):
+            left_bytes = LOG_BYTES_MAX
+            for at in range(len(bundles) - 1, -1, -1):
+                left_bytes -= len(bundles[at].head) + len(bundles[at].body)
+                if left_bytes < 0:
+                    del bundles[: at + 1]
+                    break
+
+
+@dataclass(slots=True)
+class Restored:
+    """The state that the store returns at boot. The defaults are those of a device without stored state."""
+
+    incarnation: int = 1
+    """The incarnation of this boot: above all before it."""
+    clock_bound: int = 0
+    known_since: int | None = None
+    clock_run: ClockOffset | None = None
+    heard: dict[str, tuple[int, int]] = field(default_factory=dict)
+    own: list[OwnBundle] = field(default_factory=list)
+    passed: dict[Stream, Position] = field(default_factory=dict)
+    retained: dict[str, Entry] = field(default_factory=dict)
+    first_boot: bool = True
+    relayed: list[RelayedBundle] = field(default_factory=list)
+    """The bundles of the relay log, oldest first."""
+    keeps_relayed: bool = False
+    """Whether the relay log is on disk."""
+    proofs: dict[str, Proof] = field(default_factory=dict)
+    """By topic: the bundles that prove retained values."""
+    wills: list[int] = field(default_factory=list)
+    """The newest of `Changes.wills`, in order."""
+    is_stored: bool = True
+    """Whether the incarnation is stored. Otherwise the disk could not be written at boot."""
+
+
+class MeshFull(Exception):
+    """Raised by `publish` when a limit is reached. The text names it; the publisher may retry later."""
+
+
+class MessageTooLong(MeshFull):
+    """Raised by `publish` for a message that will never fit."""

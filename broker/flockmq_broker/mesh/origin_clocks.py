@@ -1,0 +1,101 @@
+"""Derives the age of received bundles from the clocks of their origins.
+
+For each origin, the newest stamp and its time of arrival are known. A bundle with a newer stamp was published just
+now. An older one was published before the newest, by the difference of the two stamps. So a wrong clock makes no
+message look old, and delayed or replayed bundles are recognised.
+
+A clock that is set forward shows as a stamp that is newer than the elapsed time allows. Earlier stamps are then
+compared with the newest one before that. A clock that is set back continues from its last stamp (`clock.py`).
+
+Only the origin can create its stamps. Retained values may have stamps ahead of their origin's clock, so only bundles
+that expire are observed. Everything from an unknown origin counts as new.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS, STREAMS_MAX
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.wire.bundle import Header
+
+__all__ = ["OriginClocks"]
+
+
+class _Newest(NamedTuple):
+    """The newest stamp of an origin."""
+
+    incarnation: int
+    clock: int
+    arrived_ns: int
+    since: int
+    """The first stamp after its clock was set forward; 0 if it was not."""
+    before: _Newest | None
+    """The newest stamp before that."""
+
+    def age_ms(self, clock: int, now_ns: int) -> int:
+        """Return how long before `now_ns` a bundle with this stamp was published."""
+        if self.before is not None and clock < self.since:
+            return self.before.age_ms(clock, now_ns)
+        return (now_ns - self.arrived_ns) // MS + wall_ms_of(self.clock) - wall_ms_of(clock)
+
+
+class OriginClocks:
+    """Tracks the newest stamps of other devices."""
+
+    __slots__ = ("_last_arrival_ns", "_newest", "_stored_ns", "_unstored", "has_unstored")
+
+    def __init__(self, heard: dict[str, tuple[int, int]], now_ns: int) -> None:
+        self._newest = {
+            origin: _Newest(incarnation, clock, now_ns, 0, None)
+            for origin, (incarnation, clock) in heard.items()
+        }
+        self._unstored: set[str] = set()
+        self.has_unstored = False
+        """Whether there are new stamps to store."""
+        self._last_arrival_ns = now_ns
+        self._stored_ns = now_ns - REPLAY_MARGIN_MS * MS
+
+    def observe(self, origin: str, incarnation: int, clock: int, now_ns: int) -> int:
+        """Note a stamp of a device. Returns its age in ms, by that device's clock."""
+        newest = self._newest.get(origin)
+        since, before = 0, None
+        if newest is None:
+            if len(self._newest) >= STREAMS_MAX:
+                del self._newest[next(iter(self._newest))]
+        elif incarnation <= newest.incarnation:
+            if clock <= newest.clock:
+                return newest.age_ms(clock, now_ns)
+            if incarnation < newest.incarnation:
+                return 0
+            since, before = newest.since, newest.before
+            if newest.age_ms(clock, now_ns) < -REPLAY_MARGIN_MS:
+                since, before = clock, newest._replace(before=None)
+        self._newest[origin] = _Newest(incarnation, clock, now_ns, since, before)
+        self._unstored.add(origin)
+        self.has_unstored = True
+        self._last_arrival_ns = now_ns
+        return 0
+
+    def age_ms(self, header: Header, now_ns: int) -> int:
+        """Return the age of a bundle in ms; 0 or less if it is new or its age is unknown."""
+        newest = self._newest.get(header.origin)
+        if newest is None or header.clock > newest.clock:
+            return 0
+        return newest.age_ms(header.clock, now_ns)
+
+    def incarnation(self, origin: str) -> int:
+        """Return the latest observed incarnation of a device; 0 for none."""
+        newest = self._newest.get(origin)
+        return 0 if newest is None else newest.incarnation
+
+    def take_unstored(self) -> dict[str, tuple[int, int]]:
+        """Return the new stamps to store for the next boot; empty if some were stored within REPLAY_MARGIN_MS."""
+        if not self._unstored or self._last_arrival_ns - self._stored_ns < REPLAY_MARGIN_MS * MS:
+            return {}
+        self._stored_ns = self._last_arrival_ns
+        names, self._unstored = self._unstored & self._newest.keys(), set()
+        self.has_unstored = False
+        return {name: self._newest[name][:2] for name in sorted(names)}

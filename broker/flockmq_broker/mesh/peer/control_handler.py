@@ -1,0 +1,320 @@
+"""Handles control records from neighbours: hellos, pings, digests and requests.
+
+All other records are ignored before the hello. The hello carries the protocol version, the highest incarnation of this
+device that the neighbour knows, and its clock. The incarnation reveals that this device lost its disk. The clock sets
+that of a device without the time, such as a Raspberry Pi that starts in 1970.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.events import OwnBundle
+from flockmq_broker.mesh.limits import (
+    CLOCK_MAX,
+    INCARNATION_KNOWN_MAX,
+    ORIGIN_BYTES_MAX,
+    OWN_STORED_BUNDLES,
+    OWN_STORED_BYTES,
+    STREAMS_MAX,
+    WORK_REQUEST,
+    WORK_RESEND,
+)
+from flockmq_broker.mesh.retained.restamp import restamp
+from flockmq_broker.mesh.spread.large_messages import bundles_after
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
+from flockmq_broker.mesh.wire.control import (
+    BundleRequest,
+    CertificateRequest,
+    Control,
+    Digest,
+    Entries,
+    EntryRequest,
+    GraftPrune,
+    Hello,
+    IHave,
+    Ping,
+    Proofs,
+    Ranges,
+    decode_control,
+)
+from flockmq_broker.mesh.wire.frame import FrameInvalid
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.retained.reconcile import Reconciler
+    from flockmq_broker.mesh.spread.intake import Intake
+    from flockmq_broker.mesh.spread.tree import Tree
+    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.mesh.wire.control import BundleRange
+
+__all__ = ["ControlHandler"]
+
+_CONTROLS: Final = (
+    frame.PING,
+    frame.DIGEST,
+    frame.BUNDLE_REQUEST,
+    frame.RANGES,
+    frame.ENTRIES,
+    frame.ENTRY_REQUEST,
+    frame.IHAVE,
+    frame.GRAFT_PRUNE,
+    frame.CERTIFICATE_REQUEST,
+    frame.PROOFS,
+)
+
+
+class ControlHandler:
+    """Handles the control records of all neighbours."""
+
+    __slots__ = ("_guard", "_intake", "_reconciler", "_state", "_tree")
+
+    def __init__(
+        self, state: State, intake: Intake, tree: Tree, guard: Guard, reconciler: Reconciler
+    ) -> None:
+        self._guard = guard
+        self._state = state
+        self._intake = intake
+        self._tree = tree
+        self._reconciler = reconciler
+
+    def handle(self, peer: Peer, kind: int, body: bytes, now_ns: int) -> None:
+        """Handle a control record.
+
+        Raises:
+            FrameInvalid: It is malformed, or exceeds the neighbour's work budget.
+        """
+        if kind == frame.HELLO:
+            self._on_hello(peer, body, now_ns)
+        elif kind == frame.PONG:
+            peer.on_pong(int.from_bytes(body[:8], "big"), now_ns)
+        elif kind == frame.DIGEST_REQUEST:
+            steps = WORK_REQUEST + len(self._state.kept)
+            peer.work_budget.charge(steps, "digest requests", now_ns)
+            peer.progress.resend_digests()
+            peer.digest_due = True
+        elif kind == frame.CREDIT:
+            peer.credit.raise_send_limit(frame.decode_credit(body))
+        elif kind in _CONTROLS:
+            self._dispatch(peer, decode_control(kind, body), now_ns)
+
+    def _dispatch(self, peer: Peer, control: Control, now_ns: int) -> None:
+        match control:
+            case Digest():
+                self._on_digest(peer, control, now_ns)
+            case BundleRequest(ranges=ranges):
+                self._on_bundle_request(peer, ranges, now_ns)
+            case Ping():
+                peer.work_budget.charge(WORK_REQUEST, "pings", now_ns)
+                peer.on_ping(control)
+            case IHave():
+                self._tree.on_announcement(peer, control, now_ns)
+            case GraftPrune():
+                self._tree.on_grafts_and_prunes(peer, control, now_ns)
+            case Ranges() | Entries() | Proofs() | EntryRequest():
+                self._reconciler.on_record(peer, control, now_ns)
+            case CertificateRequest():
+                self._state.certificate_requests.on_request(peer, control, now_ns)
+
+    def _on_bundle_request(self, peer: Peer, ranges: list[BundleRange], now_ns: int) -> None:
+        """Queue the requested bundles that are in the log."""
+        for origin, lane, *numbers in ranges:
+            after, upto = (numbers[0], numbers[1]), (numbers[2], numbers[3])
+            found = self._state.log.positions((origin, lane), after, upto)
+            peer.work_budget.charge(1 + WORK_RESEND * len(found), "bundle requests", now_ns)
+            peer.queue_resends([((origin, lane), position) for position in found])
+
+    def send_hello(self, peer: Peer, now_ns: int) -> None:
+        """Send this device's hello to a neighbour."""
+        state = self._state
+        peer.send(
+            Hello(
+                frame.PROTOCOL,
+                state.device,
+                state.origin.incarnation,
+                state.known_incarnation(peer.name),
+                state.clock.read(now_ns),
+                peer.established,
+                unpacks=True,
+            )
+        )
+
+    def on_clock_corrected(self, behind_ms: int, now_ns: int) -> None:
+        """Correct the stamps given so far if the clock was behind, and send the new time to the neighbours."""
+        if not behind_ms:
+            return
+        restamp(self._state, behind_ms, now_ns)
+        for peer in self._state.peers.values():
+            if peer.established:
+                self.send_hello(peer, now_ns)
+
+    def _on_hello(self, peer: Peer, body: bytes, now_ns: int) -> None:
+        hello = decode_control(frame.HELLO, body)
+        assert isinstance(hello, Hello)
+        state = self._state
+        peer.work_budget.charge(WORK_REQUEST, "hellos", now_ns)
+        if peer.hello is not None:
+            self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
+            if not hello.heard:
+                self.send_hello(peer, now_ns)
+            return
+        if hello.protocol != frame.PROTOCOL or hello.device != peer.name:
+            state.close_link(
+                peer,
+                f"hello from {hello.device[:ORIGIN_BYTES_MAX]!r} with protocol "
+                f"{hello.protocol}, expected {peer.name!r} and {frame.PROTOCOL}",
+            )
+            return
+        if (
+            not 0 < hello.incarnation < 2 * INCARNATION_KNOWN_MAX
+            or not 0 <= hello.known <= INCARNATION_KNOWN_MAX
+            or not 0 <= hello.clock < CLOCK_MAX
+        ):
+            raise FrameInvalid("hello with clock or incarnation out of range")
+        self.on_clock_corrected(state.clock.adopt(hello.clock, now_ns), now_ns)
+        self._guard.on_hello(hello, now_ns)
+        mine = state.origin.incarnation
+        if hello.known > mine or (hello.known == mine and not state.incarnation_sent):
+            self._raise_incarnation(hello.known)
+        state.on_peer_established(now_ns)
+        state.routes.add_neighbour(peer.name)
+        peer.hello = hello
+        peer.frame_builder.packs = hello.unpacks
+        peer.digest_due = True
+        peer.await_digest(now_ns)
+        # A device that joins takes its history from full digests instead.
+        if not state.joining:
+            ahead = state.former_peers.resume(peer)
+            state.repair.on_digest_rows(peer, ahead, now_ns, at_once=True)
+        if not hello.heard:
+            self.send_hello(peer, now_ns)
+
+    def _raise_incarnation(self, known: int) -> None:
+        """Start an incarnation above one known to a neighbour, after this device lost its stored state.
+
+        Bundles of earlier incarnations keep their positions, since neighbours recognise them.
+        """
+        state = self._state
+        state.counters["incarnation_raised"] += 1
+        present = state.origin.incarnation
+        lanes = [stream for stream in state.kept if stream[0] == state.device]
+        not_held = {
+            stream: bundles_after(
+                state.log, stream, max(self._held_by_neighbours(stream), (present, 0))
+            )
+            for stream in lanes
+        }
+        renumbered = state.origin.restart_above(
+            known + 1, [s for rows in not_held.values() for s in rows]
+        )
+        for stream in lanes:
+            bundles = [s for s in renumbered if s.header.stream == stream]
+            state.log.replace(stream, not_held[stream], bundles)
+            if bundles:
+                state.kept[stream].position = bundles[-1].header.position
+                state.mark_advanced(stream)
+        for peer in state.peers.values():
+            peer.outbox.clear()
+        state.note_incarnation(state.device, known + 1)
+        state.changes.incarnation = known + 1
+        state.changes.own_replaced = True
+        state.changes.own = [
+            OwnBundle(s.header.lane, s.header.position, s.head, s.body)
+            for stream in lanes
+            for s in state.log.between(stream, START, (known + 2, 0))
+        ]
+
+    def _held_by_neighbours(self, stream: Stream) -> Position:
+        """Return up to where neighbours have one of this device's streams, within the incarnations it remembers."""
+        mine = self._state.kept[stream].position
+        positions = (
+            peer.progress.entries[stream][0]
+            for peer in self._state.peers.values()
+            if stream in peer.progress.entries
+        )
+        return max((position for position in positions if position <= mine), default=START)
+
+    def _on_digest(self, peer: Peer, digest: Digest, now_ns: int) -> None:
+        state = self._state
+        for origin, lane, passed, sequence, held, held_sequence in digest.entries:
+            if not (
+                ((origin, lane) in state.kept or _may_be_kept(origin, lane))
+                and 0 <= passed < 2 * INCARNATION_KNOWN_MAX
+                and 0 <= held < 2 * INCARNATION_KNOWN_MAX
+                and 0 <= sequence < INTEGER_MAX
+                and 0 <= held_sequence < INTEGER_MAX
+            ):
+                raise FrameInvalid("digest with an invalid stream or position")
+        to_check = 0 if digest.more else len(peer.progress.entries) + len(state.kept)
+        peer.work_budget.charge(1 + len(digest.entries) + to_check, "digests", now_ns)
+        is_consistent = peer.progress.apply_digest(digest, state.kept, state.stream_names)
+        if len(peer.progress.entries) > STREAMS_MAX:
+            peer.progress.clear()
+            raise FrameInvalid("digest of too many streams")
+        streams = [(row[0], row[1]) for row in digest.entries]
+        for stream in streams:
+            position = peer.progress.entries[stream][0]
+            state.note_incarnation(stream[0], position[0])
+            if stream[0] == state.device:
+                self._on_own_stream_held(stream, peer)
+            if state.joining and digest.settled:
+                self._adopt_history(stream, position, now_ns)
+        state.repair.on_digest_rows(
+            peer, streams, now_ns, at_once=peer.progress.digests_received <= 1
+        )
+        if digest.more:
+            return
+        if not is_consistent:
+            state.counters["digests_resynced"] += 1
+            peer.request_digest(now_ns)
+            return
+        peer.digest_request_ns = None
+        if state.rebuilding:
+            rows = state.rebuild.ranges(peer, now_ns)
+            for request in state.repair.pages(rows):
+                peer.send(request)
+        self._reconciler.on_digest(peer, digest, now_ns)
+        if digest.settled:
+            state.joining = False
+
+    def _adopt_history(self, stream: Stream, position: Position, now_ns: int) -> None:
+        """Take what a neighbour has delivered of a stream as history; newer bundles may already wait behind it."""
+        state = self._state
+        mine = state.kept.get(stream)
+        if not state.has_room(stream) or (mine is not None and mine.position > START):
+            return
+        first = mine.first_waiting() if mine is not None else None
+        state.start_stream(
+            stream, position if first is None else min(position, first.header.previous)
+        )
+        if mine is not None:
+            started = state.kept[stream]
+            started.waiting, started.waiting_bytes = mine.waiting, mine.waiting_bytes
+            self._intake.deliver_in_order(stream, now_ns)
+            state.waiting_bytes += started.waiting_bytes - mine.waiting_bytes
+
+    def _on_own_stream_held(self, stream: Stream, peer: Peer) -> None:
+        """Handle a neighbour's position in one of this device's own streams.
+
+        Stored bundles that a neighbour has may be deleted. The newest stay on disk all the same, since the neighbour's
+        copy may be the only one, and in memory only.
+        """
+        state = self._state
+        position = peer.progress.entries[stream][0]
+        mine = state.kept.get(stream)
+        if position[0] >= state.origin.incarnation and (mine is None or position > mine.position):
+            if not peer.raised_incarnation and position[0] <= INCARNATION_KNOWN_MAX:
+                peer.raised_incarnation = True
+                self._raise_incarnation(position[0])
+        elif mine is not None:
+            tail_start = state.log.tail_start(stream, OWN_STORED_BYTES, OWN_STORED_BUNDLES)
+            if (upto := min(position, mine.position, tail_start)) > START:
+                state.changes.own_held[stream[1]] = upto
+
+
+def _may_be_kept(origin: str, lane: int) -> bool:
+    """Return whether this is a valid name for a kept stream."""
+    return is_device_id(origin) and 0 <= lane < PRIORITIES * 2 and lane & KEPT != 0

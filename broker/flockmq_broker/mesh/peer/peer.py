@@ -1,0 +1,469 @@
+"""The state of one neighbour while its link is up: failure detection, flow control, and everything queued for it.
+
+A neighbour is pinged when it is silent. One that accepts nothing for STALL_MS is suspended: its queue is dropped, and
+it fetches what it missed once it reads again. `outbox.py` decides what goes into the frames to it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.mesh.limits import (
+    BAD_FRAMES_FORGET_MS,
+    BAD_FRAMES_MAX,
+    DIGEST_INTERVAL_MAX_MS,
+    DIGESTS_RESENT_MAX,
+    FORMER_PEERS_MAX,
+    LINK_TIMEOUT_MS,
+    LOG_BUNDLES_MAX,
+    MS,
+    PING_INTERVAL_MS,
+    RTT_INTERVAL_MS,
+    STALL_MS,
+    STREAMS_MAX,
+    WORK_MAX,
+    WORK_MS,
+)
+from flockmq_broker.mesh.peer.outbox import Credit, FrameBuilder, Outbox
+from flockmq_broker.mesh.retained.map_exchange import Exchange
+from flockmq_broker.mesh.trust.work_budget import WorkBudget
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import START, Position, Stream
+from flockmq_broker.mesh.wire.control import Control, Hello, Ping, encode_control
+from flockmq_broker.mesh.wire.frame import DIGEST_REQUEST, PONG
+from flockmq_broker.mesh.wire.hashes import HASH_MASK, entry_hash
+from flockmq_broker.mesh.wire.parts import PartAssembler
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.wire.control import Digest
+
+__all__ = ["FormerPeers", "Peer", "PeerProgress", "PeerStatistics"]
+
+_RTT_WEIGHT: Final = 8
+"""Weight of the previous value in the smoothed round trip, as in TCP (RFC 6298)."""
+
+
+@dataclass(frozen=True, slots=True)
+class PeerStatistics:
+    """The counters of one neighbour, as `flockmq status` shows them."""
+
+    name: str
+    established: bool
+    rtt_ms: float | None
+    frames_in: int
+    frames_out: int
+    bytes_in: int
+    bytes_out: int
+    bundles_out: int
+    """Bundles sent, including duplicates and resent ones."""
+    suspended: bool
+    suspensions: int
+    queued_bundles: int
+    queued_bytes: int
+    dropped: int
+    conflated: int
+    bad_frames: int
+
+
+class PeerProgress:
+    """The version vector of one neighbour, and how much of this device's vector was sent to it.
+
+    A digest lists the streams that changed since the previous one, with a hash over all of them. If the hash does not
+    match, a digest was lost. Between digests, announcements and bundles show further progress.
+
+    In the other direction, a stamp marks the state of this device's vector that the neighbour was last sent. If the
+    neighbour reports a mismatch, the last digests are sent again, and a full one if that does not help.
+
+    Claims of a neighbour are untrusted. They are bounded, and only cause requests to it.
+    """
+
+    __slots__ = (
+        "_announced",
+        "_resent",
+        "digests_received",
+        "earlier_stamps",
+        "entries",
+        "hash",
+        "sent_stamp",
+    )
+
+    def __init__(self) -> None:
+        self.entries: dict[Stream, tuple[Position, Position]] = {}
+        """By stream, from its digests: its position, and the floor above which its log is complete."""
+        self.hash = 0
+        """The hash over `entries`."""
+        self._announced: dict[Stream, Position] = {}
+        """By stream: a later position, known from announcements and bundles since its last digest."""
+        self.digests_received = 0
+        """Complete digests received since the link came up."""
+        self.sent_stamp = 0
+        """The state of this device's vector that it was last sent; 0: none, so the next digest is a full one."""
+        self.earlier_stamps: deque[int] = deque(maxlen=DIGESTS_RESENT_MAX)
+        """The values of `sent_stamp` before each of the last digests."""
+        self._resent = False
+
+    def on_link_down(self) -> None:
+        """Keep only the contents of its digests, for when the link returns."""
+        self._announced.clear()
+        self.digests_received = 0
+        self._resent = False
+
+    # The neighbour's vector.
+
+    def position(self, stream: Stream) -> Position:
+        """Return its latest known position in a stream."""
+        known = self.entries.get(stream)
+        announced = self._announced.get(stream, START)
+        return announced if known is None or known[0] < announced else known[0]
+
+    def advance(self, stream: Stream, position: Position, before: Position = START) -> None:
+        """Note a position that it has reached. Claims about too many streams are ignored.
+
+        A kept bundle that it sent proves a position only if it is known to have everything `before`.
+        """
+        known, announced = self.entries.get(stream), self._announced.get(stream, START)
+        here = announced if known is None or known[0] < announced else known[0]
+        if before <= here < position and (
+            stream in self._announced or len(self._announced) < STREAMS_MAX
+        ):
+            self._announced[stream] = position
+
+    def apply_digest(
+        self, digest: Digest, streams: dict[Stream, KeptStream], names: dict[Stream, Stream]
+    ) -> bool:
+        """Apply its digest. Returns False if the hash does not match, because an earlier digest was lost.
+
+        Args:
+            digest: The digest.
+            streams: This device's streams. Equal positions share one object, which saves memory.
+            names: Interned stream names, shared by all neighbours.
+        """
+        if digest.full:
+            self.clear()
+        if len(names) > STREAMS_MAX:
+            names.clear()
+        for origin, lane, inc, seq, held_inc, held_seq in digest.entries:
+            stream, position = (origin, lane), (inc, seq)
+            held = (held_inc, held_seq) if held_inc or held_seq else START
+            known = self.entries.get(stream)
+            if self._announced and self._announced.get(stream, position) <= position:
+                self._announced.pop(stream, None)
+            if known is not None:
+                if known == (position, held):
+                    continue
+                self.hash -= entry_hash(stream, *known)
+            mine = streams.get(stream)
+            if mine is not None and mine.position == position:
+                position = mine.position  # share it: most devices have the same position
+            self.entries[names.setdefault(stream, stream)] = (position, held)
+            self.hash = (self.hash + entry_hash(stream, position, held)) & HASH_MASK
+        if digest.more:
+            return True
+        self.digests_received += 1
+        return self.hash & HASH_MASK == digest.vector_hash
+
+    def clear(self) -> None:
+        """Forget the contents of its digests."""
+        self.entries = {}
+        self.hash = 0
+
+    # Digests sent to it.
+
+    def mark_digest_sent(self, stamp: int) -> None:
+        """Note that a digest brings it up to this state of the vector."""
+        if self.earlier_stamps:
+            self._resent = False
+        self.earlier_stamps.append(self.sent_stamp)
+        self.sent_stamp = stamp
+
+    def resend_digests(self) -> None:
+        """Prepare to send the last digests again, or a full one if that has not helped."""
+        send_all = self._resent or not self.earlier_stamps
+        self.sent_stamp = 0 if send_all else self.earlier_stamps[0]
+        self._resent = not send_all
+        self.earlier_stamps.clear()
+
+
+class Peer:
+    """One neighbour, from `link_up` to `link_down`."""
+
+    def __init__(self, name: str, now_ns: int, steady_bytes: int = 0) -> None:
+        self.name = name
+        self.steady_bytes = steady_bytes
+        """The longest frame in the rhythm of a steady link, which takes a second; 0 for other links."""
+        self.hello: Hello | None = None
+        self.outbox = Outbox()
+        self.part_assembler = PartAssembler()
+        self.last_received_ns = now_ns
+        self.next_ping_ns = now_ns + PING_INTERVAL_MS * MS
+        self.rtt_ns: int | None = None
+        self._last_pong_ns = now_ns
+        """When it last answered a ping."""
+        self.bad_frames: deque[int] = deque(maxlen=BAD_FRAMES_MAX)
+        """When the last bad frames arrived."""
+        self.closing = False
+        """Whether its link is about to be closed; its frames are ignored."""
+        self.raised_incarnation = False
+        """Whether its digest has made this device raise its incarnation; allowed once per link."""
+        self.frames_in = self.bytes_in = 0
+        self.credit = Credit()
+        self.suspended = False
+        """Whether it has accepted nothing for STALL_MS; no bundles are queued for it until it does."""
+        self.suspensions = 0
+        self.stalled_ns: int | None = None
+        """Since when it has accepted nothing although bundles are queued; None if it reads."""
+        # Plumtree messages to send.
+        self.ihave_due_ns: int | None = None
+        """When to send the queued announcements (IHAVE) if nothing else is sent before."""
+        self._ihave_ready_ns: int | None = None
+        """From when on they are added to frames that are sent anyway."""
+        self.ihave_due = False
+        """Whether they are due, and wait only for room in a frame."""
+        self._ihaves: dict[Stream, int] = {}
+        """The streams to announce, with the hops of their newest bundles."""
+        self.tree_changes: dict[str, bool] = {}
+        """By origin: True to send GRAFT, False to send PRUNE."""
+        # Anti-entropy.
+        self.progress = PeerProgress()
+        self.last_resend_ns = now_ns
+        """When it last sent a requested bundle."""
+        self.digest_due = False
+        self.digest_request_ns: int | None = None
+        """When to request its digest again, unless a consistent one arrives first."""
+        # Its requests.
+        self.work_budget = WorkBudget(WORK_MAX, WORK_MS, now_ns)
+        self.resends: dict[tuple[Stream, Position], None] = {}
+        """Bundles that it requested."""
+        self.exchange = Exchange(now_ns)
+        self.frame_builder = FrameBuilder(
+            self.outbox, self.resends, self.exchange, self.credit, steady_bytes
+        )
+
+    @property
+    def established(self) -> bool:
+        """Return whether its hello has arrived."""
+        return self.hello is not None
+
+    @property
+    def accepts_bundles(self) -> bool:
+        """Return whether bundles may be queued for it: its hello has arrived, and it reads."""
+        return self.hello is not None and not self.suspended
+
+    def on_pong(self, sent_ns: int, now_ns: int) -> None:
+        """Update the round trip from the answer to a ping."""
+        self.frame_builder.on_pong(sent_ns, now_ns)
+        rtt_ns = now_ns - sent_ns
+        if 0 <= rtt_ns < LINK_TIMEOUT_MS * MS:
+            self._last_pong_ns = now_ns
+            self.next_ping_ns = max(self.next_ping_ns, sent_ns + 2 * PING_INTERVAL_MS * MS)
+            past = self.rtt_ns
+            self.rtt_ns = (
+                rtt_ns if past is None else (past * (_RTT_WEIGHT - 1) + rtt_ns) // _RTT_WEIGHT
+            )
+
+    @property
+    def ping_due_ns(self) -> int:
+        """Return when to ping it next. Received frames show that it is alive, so it is then pinged only to measure."""
+        if self.rtt_ns is None or self.stalled_ns is not None:  # a ping restores lost credit
+            return self.next_ping_ns
+        quiet_ns = self.last_received_ns + 2 * PING_INTERVAL_MS * MS
+        return max(self.next_ping_ns, min(quiet_ns, self._last_pong_ns + RTT_INTERVAL_MS * MS))
+
+    # Messages to it.
+
+    def await_digest(self, now_ns: int) -> None:
+        """Start the timer for its next consistent digest; when it ends, the digest is requested."""
+        self.digest_request_ns = now_ns + DIGEST_INTERVAL_MAX_MS * MS
+
+    def request_digest(self, now_ns: int) -> None:
+        """Request its digest, and again until a consistent one arrives."""
+        self.await_digest(now_ns)
+        self.send_record(frame.encode_record(DIGEST_REQUEST, b""))
+
+    def queue_ihave(self, stream: Stream, hops: int, ready_ns: int, due_ns: int) -> None:
+        """Queue the announcement (IHAVE) of a stream's newest bundle.
+
+        From `ready_ns` on it is added to a frame that is sent anyway; at `due_ns` it is sent alone.
+        """
+        self._ihaves[stream] = hops
+        if self.ihave_due:
+            return
+        if self._ihave_ready_ns is None or ready_ns < self._ihave_ready_ns:
+            self._ihave_ready_ns = ready_ns
+        if self.ihave_due_ns is None or due_ns < self.ihave_due_ns:
+            self.ihave_due_ns = due_ns
+
+    def check_ihaves(self, now_ns: int) -> None:
+        """Mark the queued announcements as due once they may be sent."""
+        if self._ihave_ready_ns is not None and now_ns >= self._ihave_ready_ns:
+            self.ihave_due, self._ihave_ready_ns, self.ihave_due_ns = True, None, None
+
+    def take_ihaves(self) -> dict[Stream, int]:
+        """Return and clear the streams to announce, with the hops of their newest bundles."""
+        taken, self._ihaves = self._ihaves, {}
+        self.ihave_due = False
+        return taken
+
+    def queue_resends(self, requested: list[tuple[Stream, Position]]) -> None:
+        """Queue the bundles it requested. A suspended neighbour requests them again when it reads."""
+        if not self.suspended:
+            for each in requested[: max(0, LOG_BUNDLES_MAX - len(self.resends))]:
+                self.resends[each] = None
+
+    def queue_tree_change(self, origin: str, *, eager: bool) -> None:
+        """Queue a GRAFT (eager) or PRUNE for an origin; bounded, in case the neighbour does not read."""
+        if origin in self.tree_changes or len(self.tree_changes) < STREAMS_MAX:
+            self.tree_changes[origin] = eager
+
+    # Flow control.
+
+    def update_stall(self, budget_bytes: int, now_ns: int) -> bool:
+        """Note whether it accepts data now. Returns True if it was suspended and has resumed."""
+        credit = self.credit
+        if budget_bytes > 0 and credit.sent_bytes < credit.send_limit_bytes:
+            self.stalled_ns = None
+            if self.suspended:
+                self.suspended = False
+                self.digest_due = True
+                return True
+        elif self.stalled_ns is None and (self.outbox.count or self.resends):
+            self.stalled_ns = now_ns
+        return False
+
+    @property
+    def suspend_at_ns(self) -> int | None:
+        """Return when to suspend it if it accepts nothing until then; None if it reads or is suspended."""
+        if self.suspended or self.stalled_ns is None:
+            return None
+        return self.stalled_ns + STALL_MS * MS
+
+    def next_due_ns(self, room_bytes: int, next_ns: int) -> int:
+        """Return when its next timer ends, but at most `next_ns`; 0 if more credit can be granted now."""
+        if self.credit.should_grant(room_bytes):
+            return 0
+        # Compared one by one for speed: this runs for every neighbour after every turn.
+        if self.next_ping_ns < next_ns:  # no ping is due before that
+            next_ns = min(next_ns, self.ping_due_ns)
+        silent_ns = self.last_received_ns + LINK_TIMEOUT_MS * MS
+        if silent_ns < next_ns and not self.closing:
+            next_ns = silent_ns
+        if self.stalled_ns is not None and (stall_ends_ns := self.suspend_at_ns) is not None:
+            next_ns = min(next_ns, stall_ends_ns)
+        for due_ns in (self.ihave_due_ns, self.exchange.recheck_ns, self.digest_request_ns):
+            if due_ns is not None and due_ns < next_ns:
+                next_ns = due_ns
+        return next_ns
+
+    def suspend(self) -> None:
+        """Drop its queue, and queue no bundles until it reads again."""
+        self.suspended = True
+        self.suspensions += 1
+        self.outbox.clear()
+        self.resends.clear()
+
+    def count_bad_frame(self, now_ns: int) -> bool:
+        """Count a bad frame. Returns True if there were too many within the time window."""
+        self.bad_frames.append(now_ns)
+        return (
+            len(self.bad_frames) == BAD_FRAMES_MAX
+            and now_ns - self.bad_frames[0] < BAD_FRAMES_FORGET_MS * MS
+        )
+
+    def is_due(self, now_ns: int) -> bool:
+        """Return whether there is anything to send to it now, or it must be checked whether it reads."""
+        return bool(
+            self.outbox.count
+            or any(self.frame_builder.queues)
+            or self.digest_due
+            or self.tree_changes
+            or self.ihave_due
+            or (self.ihave_due_ns is not None and self.ihave_due_ns <= now_ns)
+            or self.suspended
+            or self.stalled_ns is not None
+        )
+
+    def send(self, control: Control) -> None:
+        """Queue a control message."""
+        self.send_record(encode_control(control))
+
+    def send_record(self, record: bytes) -> None:
+        """Queue a control record."""
+        self.frame_builder.add_control(record)
+
+    def send_ping(self, now_ns: int) -> None:
+        """Send a ping, with the current credit counters."""
+        self.next_ping_ns = now_ns + PING_INTERVAL_MS * MS
+        self.send(Ping(now_ns, self.credit.sent_bytes, self.credit.granted_bytes))
+
+    def on_ping(self, ping: Ping) -> None:
+        """Answer a ping, and apply its credit counters."""
+        self.credit.correct_received(ping.spent_bytes)
+        self.credit.raise_send_limit(ping.granted_bytes)
+        self.send_record(frame.encode_record(PONG, ping.stamp.to_bytes(8, "big")))
+
+    def statistics(self) -> PeerStatistics:
+        """Return the counters since the link came up."""
+        return PeerStatistics(
+            name=self.name,
+            established=self.established,
+            rtt_ms=None if self.rtt_ns is None else self.rtt_ns / MS,
+            frames_in=self.frames_in,
+            frames_out=self.frame_builder.frames_sent,
+            bytes_in=self.bytes_in,
+            bytes_out=self.frame_builder.bytes_sent,
+            bundles_out=self.frame_builder.bundles_sent,
+            suspended=self.suspended,
+            suspensions=self.suspensions,
+            queued_bundles=self.outbox.count,
+            queued_bytes=self.outbox.size_bytes,
+            dropped=self.outbox.dropped,
+            conflated=self.outbox.conflated,
+            bad_frames=len(self.bad_frames),
+        )
+
+
+class _FormerPeer(NamedTuple):
+    """The state of a neighbour when its link went down."""
+
+    incarnation: int
+    progress: PeerProgress
+    ahead: list[Stream]
+    """Streams in which the neighbour was ahead of this device."""
+
+
+class FormerPeers:
+    """Remembers the digests of neighbours whose link is down, so that a restored link needs only the changes.
+
+    The state is reused if the neighbour still has the same incarnation: it has not restarted and remembers its side
+    too. A digest lost when the link went down shows as a wrong hash in the next one, and the neighbour requests it
+    again. All other neighbours are sent a full digest.
+    """
+
+    __slots__ = ("_known",)
+
+    def __init__(self) -> None:
+        self._known: dict[str, _FormerPeer] = {}
+
+    def __len__(self) -> int:
+        return len(self._known)
+
+    def add(self, peer: Peer, ahead: list[Stream]) -> None:
+        """Store a neighbour's state when its link goes down; `ahead` are the streams in which it was ahead."""
+        if peer.hello is None:
+            return  # it sent nothing new; an older state stays valid
+        self._known.pop(peer.name, None)
+        if len(self._known) >= FORMER_PEERS_MAX:
+            del self._known[next(iter(self._known))]
+        peer.progress.on_link_down()
+        self._known[peer.name] = _FormerPeer(peer.hello.incarnation, peer.progress, ahead)
+
+    def resume(self, peer: Peer) -> list[Stream]:
+        """Restore a neighbour's state after its hello. Returns the streams in which it was ahead."""
+        known = self._known.pop(peer.name, None)
+        if known is None or peer.hello is None or known.incarnation != peer.hello.incarnation:
+            return []
+        peer.progress = known.progress
+        return known.ahead

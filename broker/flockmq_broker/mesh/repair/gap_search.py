@@ -1,0 +1,128 @@
+"""Selects the neighbour that is asked to fill a gap in a stream.
+
+Neighbours that claim to hold the missing bundles are asked first, one after another. One that has left
+REQUESTS_UNANSWERED_MAX requests unanswered is skipped. If none claims to, all are asked in turn, because one may hold
+the bundles behind a gap of its own. A false claim costs requests and nothing else.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.limits import REQUESTS_UNANSWERED_MAX
+from flockmq_broker.mesh.wire.bundle import START
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+
+__all__ = ["OpenGap", "Search"]
+
+
+class OpenGap:
+    """A gap in a stream, with the requests made to fill it."""
+
+    __slots__ = (
+        "due_ns",
+        "failed_requests",
+        "graft",
+        "position",
+        "requested_from",
+        "requested_ns",
+        "requested_upto",
+        "resent_upto",
+        "source",
+        "unanswered_upto",
+        "unfillable_since_ns",
+    )
+
+    def __init__(self, due_ns: int) -> None:
+        self.due_ns = due_ns
+        self.graft = False
+        """Whether the gap shows that the origin's broadcast tree is broken."""
+        self.source = ""
+        """The neighbour that sent the newest bundle waiting behind the gap."""
+        self.requested_from = ""
+        """The neighbour that was asked last; empty if there is none."""
+        self.requested_ns = 0
+        self.requested_upto = START
+        self.position = START
+        """The stream's position at the last request. When it changes, `failed_requests` starts again."""
+        self.resent_upto = START
+        """Requested bundles have arrived up to here. What is still missing before it was lost on the way."""
+        self.unanswered_upto = START
+        """Everything up to here was requested together with an earlier gap that has been given up."""
+        self.failed_requests: Counter[str] = Counter()
+        """By neighbour asked at this position: unanswered requests for bundles that it claimed to hold, which may be 0.
+        """
+        self.unfillable_since_ns: int | None = None
+        """Since when no neighbour has claimed to hold the missing bundles."""
+
+
+class Search:
+    """Selects a neighbour for one gap, by where each of them stands in the stream now."""
+
+    __slots__ = ("_peers", "ahead", "gap", "mine", "position", "stream")
+
+    def __init__(
+        self, stream: Stream, gap: OpenGap, mine: KeptStream | None, peers: dict[str, Peer]
+    ) -> None:
+        self.stream = stream
+        self.gap = gap
+        self.mine = mine
+        """This device's stream; None if nothing of it has arrived."""
+        self.position = mine.position if mine else START
+        self._peers = peers
+        self.ahead: dict[str, tuple[Position, Position]] = {}
+        """By neighbour that is further: its position and floor in the stream; it holds everything between them."""
+        for name, peer in peers.items():
+            reached = peer.progress.position(stream)
+            if reached > self.position:
+                known = peer.progress.entries.get(stream)
+                self.ahead[name] = (reached, known[1] if known is not None else START)
+
+    def holders(self) -> list[str]:
+        """Return the neighbours that claim to hold the missing bundles, without those that failed too often.
+
+        The origin is never excluded: no other device knows better, and a false claim only harms its own messages.
+        """
+        gap, origin = self.gap, self.stream[0]
+        candidates = [
+            name
+            for name, (_, floor) in self.ahead.items()
+            if floor <= self.position
+            and (name == origin or gap.failed_requests[name] < REQUESTS_UNANSWERED_MAX)
+        ]
+        source = gap.source
+        if (
+            self.mine is not None
+            and self.mine.waiting
+            and source in self._peers
+            and self._peers[source].established
+            and source not in self.ahead
+            and gap.failed_requests[source] < REQUESTS_UNANSWERED_MAX
+        ):
+            candidates.append(source)
+        return candidates
+
+    def fallbacks(self) -> list[str]:
+        """Return the neighbours to ask if none claims to hold the missing bundles.
+
+        If nothing of the stream has arrived, these are only the neighbours that passed bundles which they no longer
+        hold.
+        """
+        if self.mine is not None:
+            return [name for name, peer in self._peers.items() if peer.established]
+        return [name for name, (_, floor) in self.ahead.items() if floor > self.position]
+
+    def choose_peer(self) -> str | None:
+        """Return the neighbour to ask: another one than last time, if possible."""
+        candidates = self.holders() or self.fallbacks()
+        if not candidates:
+            return None
+        candidates.sort()
+        requested_from = self.gap.requested_from
+        after_last = [name for name in candidates if requested_from and name > requested_from]
+        return (after_last or candidates)[0]

@@ -1,0 +1,93 @@
+"""Requests the history that this device lost, after a boot or when it joins a fleet.
+
+History is everything before a stream's position: this device has passed it, but may no longer hold it. A neighbour's
+digest shows which part that neighbour can send, from its floor to its position. The gaps in that part are requested, at
+most once in REBUILD_RETRY_MS for each stream. A neighbour that holds more on either side is asked for the rest at once.
+
+If an answer is lost, the gap shows again at the next digest. Bundles that the log evicts meanwhile look like gaps too,
+so each stream is requested at most REBUILD_REQUESTS_MAX times.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_broker.mesh.limits import MS, REBUILD_REQUESTS_MAX, REBUILD_RETRY_MS, REQUEST_GAPS_MAX
+from flockmq_broker.mesh.wire.bundle import START
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.spread.log import Log
+    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.mesh.wire.control import BundleRange
+
+__all__ = ["Rebuild"]
+
+
+class _Request(NamedTuple):
+    """The last request for a stream's history."""
+
+    at_ns: int
+    name: str
+    """The neighbour that was asked."""
+    after: Position
+    upto: Position
+    times: int
+    """How often anything was requested."""
+
+
+class Rebuild:
+    """Finds the missing history of all streams."""
+
+    __slots__ = ("_log", "_requests", "_streams", "_wanted")
+
+    def __init__(self, streams: dict[Stream, KeptStream], log: Log) -> None:
+        self._streams = streams
+        self._log = log
+        self._wanted: dict[Stream, None] = {}
+        self._requests: dict[Stream, _Request] = {}
+
+    def note(self, stream: Stream) -> None:
+        """Add a stream whose history is to be fetched."""
+        self._wanted[stream] = None
+
+    def clear(self) -> None:
+        """Forget all streams and requests, when no more history is fetched."""
+        self._wanted.clear()
+        self._requests.clear()
+
+    def forget_peer(self, name: str) -> None:
+        """Allow other neighbours to be asked at once for what was requested from a lost one."""
+        self._requests = {s: last for s, last in self._requests.items() if last.name != name}
+
+    def ranges(self, peer: Peer, now_ns: int) -> list[BundleRange]:
+        """Return the history that this neighbour holds and that was not requested yet."""
+        rows: list[BundleRange] = []
+        for stream in self._wanted:
+            position, after = peer.progress.entries.get(stream, (START, START))
+            floor = self._log.floors.get(stream, START)
+            upto = min(position, floor, self._streams[stream].rebuild_upto)
+            if after < upto:
+                gaps = self._gaps(stream, peer, after, upto, now_ns)
+                rows += [(*stream, *gap_after, *gap_upto) for gap_after, gap_upto in gaps]
+        return rows
+
+    def _gaps(
+        self, stream: Stream, peer: Peer, after: Position, upto: Position, now_ns: int
+    ) -> list[tuple[Position, Position]]:
+        """Return the gaps in (after, upto] that were not requested lately, and record them as requested."""
+        parts, request = [(after, upto)], self._requests.get(stream)
+        times = 0 if request is None else request.times
+        if times >= REBUILD_REQUESTS_MAX:
+            return []
+        if request is not None and now_ns - request.at_ns < REBUILD_RETRY_MS * MS:
+            parts = [(after, min(upto, request.after)), (max(after, request.upto), upto)]
+            parts = [part for part in parts if part[0] < part[1]]
+            if not parts:
+                return []
+            after, upto = min(after, request.after), max(upto, request.upto)
+        gaps = [gap for part in parts for gap in self._log.gaps(stream, *part)]
+        times += bool(gaps)
+        self._requests[stream] = _Request(now_ns, peer.name, after, upto, times)
+        return gaps[-REQUEST_GAPS_MAX:]

@@ -1,0 +1,262 @@
+"""Repairs gaps in kept streams: requests missing bundles, and declares them lost if no neighbour has them.
+
+This is the anti-entropy part of the protocol. The broadcast trees deliver bundles quickly; digests and requests ensure
+that none is missed.
+
+There is a gap if a neighbour is further in a stream than this device (`peer/peer.py`), or if a bundle waits for an
+earlier one. It is requested after a short delay, since the missing bundle may only be late or come over another link;
+on a new link it is requested at once. Each part is requested from one neighbour at a time, and from another one
+(`gap_search.py`) if nothing arrives within REPAIR_RETRY_MS.
+
+A gap that no neighbour can fill is declared lost. If the origin is a neighbour, this is certain after GAP_TIMEOUT_MS.
+Otherwise it takes GAP_TIMEOUT_AWAY_MS, because the origin may return after a network split. Meanwhile all neighbours
+are asked in turn, since one may hold the bundles behind a gap of its own.
+
+Links deliver in order or go down. If one loses records all the same, the hash in the digests shows it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_broker.mesh.limits import (
+    GAP_TIMEOUT_AWAY_MS,
+    GAP_TIMEOUT_MS,
+    GRAFT_TIMEOUT_MS,
+    MS,
+    REPAIR_DELAY_MS,
+    REPAIR_RETRY_MS,
+    REQUEST_GAPS_MAX,
+    REQUEST_RANGES_MAX,
+    STREAMS_MAX,
+)
+from flockmq_broker.mesh.repair.gap_search import OpenGap, Search
+from flockmq_broker.mesh.wire.bundle import START
+from flockmq_broker.mesh.wire.control import BundleRequest
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.mesh.wire.control import BundleRange
+
+__all__ = ["Due", "Repair"]
+
+
+class Due(NamedTuple):
+    """The actions that are due."""
+
+    ranges: dict[str, list[BundleRange]]
+    """By neighbour: the ranges to request."""
+    lost: list[tuple[Stream, Position]]
+    """Streams that must continue at a position, because everything before it is lost."""
+    grafts: list[tuple[str, str]]
+    """(origin, neighbour): whom to send a GRAFT, because the origin's tree is broken."""
+
+
+class Repair:
+    """Tracks the gaps of all streams."""
+
+    __slots__ = (
+        "_gaps",
+        "_peers",
+        "_streams",
+        "found",
+        "wants",
+    )
+
+    def __init__(self, streams: dict[Stream, KeptStream], peers: dict[str, Peer]) -> None:
+        self._streams = streams
+        self._peers = peers
+        self._gaps: dict[Stream, OpenGap] = {}
+        self.wants = 0
+        self.found = 0
+        """Gaps that only a digest has shown, and no later bundle."""
+
+    def note_waiting(self, stream: Stream, source: str, now_ns: int) -> None:
+        """Record that a bundle from `source` waits for an earlier one."""
+        gap = self._gaps.get(stream)
+        if gap is None:
+            gap = self._gaps[stream] = OpenGap(now_ns + REPAIR_DELAY_MS * MS)
+        gap.source = source
+
+    def on_resent(self, stream: Stream, position: Position, now_ns: int) -> None:
+        """Record that a requested bundle has arrived.
+
+        The neighbour can fill the gap, so it is not given up. Bundles are resent in order, so what is still missing
+        before this one was lost.
+        """
+        gap = self._gaps.get(stream)
+        if gap is None:
+            return
+        gap.unfillable_since_ns = None
+        if position > gap.resent_upto:
+            gap.resent_upto = position
+            gap.due_ns = min(gap.due_ns, now_ns + REPAIR_DELAY_MS * MS)
+
+    def on_digest_rows(
+        self, peer: Peer, streams: Iterable[Stream], now_ns: int, *, at_once: bool
+    ) -> None:
+        """Record the gaps that a digest shows: streams in which the neighbour is further."""
+        delay_ns = 0 if at_once else max(REPAIR_DELAY_MS * MS, 3 * (peer.rtt_ns or 0))
+        for stream in streams:
+            mine = self._streams.get(stream)
+            if peer.progress.entries[stream][0] > (mine.position if mine else START):
+                self.found += stream not in self._gaps and not at_once
+                self._note(stream, now_ns + delay_ns, graft=not at_once)
+
+    def note_announced(self, peer: Peer, stream: Stream, now_ns: int, *, resent: bool) -> None:
+        """Record that a neighbour has announced bundles that are missing here.
+
+        Bundles that were resent to it are never pushed, so they are requested at once.
+        """
+        delay_ns = 0 if resent else max(GRAFT_TIMEOUT_MS * MS, 3 * (peer.rtt_ns or 0))
+        self._note(stream, now_ns + delay_ns, graft=not resent)
+
+    def _note(self, stream: Stream, due_ns: int, *, graft: bool) -> None:
+        gap = self._gaps.get(stream)
+        if gap is None:
+            if stream not in self._streams and len(self._gaps) >= STREAMS_MAX:
+                return  # false claims must not use up memory; a digest will name the stream again
+            gap = self._gaps[stream] = OpenGap(due_ns)
+        gap.due_ns = min(gap.due_ns, due_ns)
+        gap.graft = gap.graft or graft
+
+    def ahead_in(self, peer: Peer) -> list[Stream]:
+        """Return the streams with a gap in which the neighbour's digests show it further than this device."""
+        return [
+            stream
+            for stream in self._gaps
+            if (known := peer.progress.entries.get(stream)) is not None
+            and known[0] > (self._streams[stream].position if stream in self._streams else START)
+        ]
+
+    def forget_peer(self, name: str) -> None:
+        """Ask other neighbours at once for what was requested from a lost one."""
+        for gap in self._gaps.values():
+            if gap.requested_from == name:
+                gap.requested_from, gap.due_ns = "", 0
+            del gap.failed_requests[name]
+
+    def forget(self, stream: Stream) -> None:
+        """Drop the gap in a stream for which there is no room."""
+        self._gaps.pop(stream, None)
+
+    def next_ns(self) -> int | None:
+        """Return when to call `due` next; None if there is nothing to repair."""
+        if not self._gaps or not self._peers:
+            return None
+        return min(gap.due_ns for gap in self._gaps.values())
+
+    def due(self, now_ns: int) -> Due:
+        """Return the actions for all gaps whose timers have ended."""
+        todo = Due({}, [], [])
+        for stream in [s for s, gap in self._gaps.items() if gap.due_ns <= now_ns]:
+            gap, mine = self._gaps[stream], self._streams.get(stream)
+            search = Search(stream, gap, mine, self._peers)
+            if not search.ahead and not (mine and mine.waiting):
+                if all(peer.established for peer in self._peers.values()):
+                    del self._gaps[stream]
+                gap.due_ns = now_ns + REPAIR_RETRY_MS * MS  # a neighbour may return
+                continue
+            loss = _loss(search, now_ns)
+            if loss is not None:
+                todo.lost.append((stream, loss))
+                gap.due_ns, gap.unfillable_since_ns = now_ns, None
+                gap.unanswered_upto = max(gap.unanswered_upto, gap.requested_upto)
+                continue
+            self._request(search, now_ns, todo)
+        return todo
+
+    def pages(self, rows: list[BundleRange]) -> list[BundleRequest]:
+        """Split ranges into request records."""
+        self.wants += len(rows)
+        return [
+            BundleRequest(rows[at : at + REQUEST_RANGES_MAX])
+            for at in range(0, len(rows), REQUEST_RANGES_MAX)
+        ]
+
+    def _request(self, search: Search, now_ns: int, todo: Due) -> None:
+        """Request what was not requested yet; or everything again, from another neighbour, if no answer came."""
+        stream, gap, mine = search.stream, search.gap, search.mine
+        after = position = search.position
+        if position != gap.position:
+            gap.position = position
+            gap.failed_requests.clear()
+        resent_upto, gap.resent_upto = gap.resent_upto, START
+        peer = self._peers.get(gap.requested_from)
+        if peer is not None:
+            last_ns = max(gap.requested_ns, peer.last_resend_ns)
+            if now_ns - last_ns < _answer_timeout_ns(peer):
+                after = max(position, gap.requested_upto)
+            else:
+                # A neighbour that never claimed to hold the bundles was only asked as a last resort, and has not
+                # failed.
+                was_last_resort = gap.unfillable_since_ns is not None
+                gap.failed_requests[peer.name] += (
+                    peer.last_resend_ns < gap.requested_ns and not was_last_resort
+                )
+                peer = None
+        if peer is None:
+            name = search.choose_peer()
+            if name is None:
+                gap.due_ns = now_ns + GAP_TIMEOUT_MS * MS
+                return
+            peer = self._peers[name]
+            gap.requested_from, gap.requested_ns = name, now_ns
+        upto = search.ahead[peer.name][0] if peer.name in search.ahead else position
+        if gap.unfillable_since_ns is not None:
+            upto = max([upto, *(reached for reached, _ in search.ahead.values())])
+        gaps = mine.gaps(upto, REQUEST_GAPS_MAX) if mine else [(START, upto)]
+        rows = [(max(a, after), b) for a, b in gaps if b > after]
+        if after > position:
+            rows += [(a, min(b, resent_upto)) for a, b in gaps if a < resent_upto]
+        if rows:
+            ranges = todo.ranges.setdefault(peer.name, [])
+            ranges += [(*stream, *a, *b) for a, b in rows]
+            gap.requested_upto = max(after, *(b for _, b in rows))
+            gap.requested_ns = now_ns
+            if gap.graft:
+                gap.graft = False
+                todo.grafts.append((stream[0], peer.name))
+        # A stream of which nothing has arrived may be a false claim, so it is requested seldom.
+        seldom = mine is None and gap.unfillable_since_ns is not None
+        gap.due_ns = now_ns + (GAP_TIMEOUT_MS * MS if seldom else _answer_timeout_ns(peer))
+
+
+def _answer_timeout_ns(peer: Peer) -> int:
+    """Return how long to wait for an answer."""
+    return max(REPAIR_RETRY_MS * MS, 4 * (peer.rtt_ns or 0))
+
+
+def _loss(search: Search, now_ns: int) -> Position | None:
+    """Return the position at which to continue if everything before it is lost, else None."""
+    gap, position, ahead = search.gap, search.position, search.ahead
+    if search.holders():
+        gap.unfillable_since_ns = None
+        return None
+    if gap.unfillable_since_ns is None:
+        gap.unfillable_since_ns = now_ns
+    # Even then, wait a while: a neighbour may be giving up an earlier gap right now, and can then fill this one.
+    certain = search.stream[0] in ahead or position < gap.unanswered_upto
+    patience_ms = GAP_TIMEOUT_MS if certain else GAP_TIMEOUT_AWAY_MS
+    if now_ns - gap.unfillable_since_ns < patience_ms * MS:
+        return None
+    fallbacks = search.fallbacks()
+    if not (fallbacks or ahead):
+        return None  # wait for the links to return
+    if gap.position != position or not gap.failed_requests.keys() >= set(fallbacks):
+        return None  # not all neighbours have been asked, or their answers take long
+    floors = [floor for _, floor in ahead.values()]
+    first = search.mine.first_waiting() if search.mine else None
+    if first is not None:
+        floors.append(first.header.previous)
+    loss = min((floor for floor in floors if floor > position), default=None)
+    if loss is None:
+        # All neighbours that are further claim to hold the bundles. The claims are false, or frames were lost, so
+        # all are asked again.
+        gap.failed_requests.clear()
+        gap.unfillable_since_ns = None
+    return loss

@@ -1,0 +1,158 @@
+"""Restores the mesh from its stored state after a boot. All of it is history: it feeds the world, but is not news.
+
+The device has its stream positions and its retained map at once. Its own bundles return to the log, for neighbours that
+lack them. If the relay log is on disk, so do the bundles of other devices, and the floors show how much is complete.
+
+- A stored bundle that does not decode is counted and skipped.
+- Own bundles whose tags are missing or use an old key get new tags.
+- Pieces of an own message that was not complete when the device was killed are dropped.
+- The disk is trusted, except for what other devices would refuse. From before the fleet had identities there may be
+  values that their origins must not publish, and about which the maps would never agree.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.events import Changes, OwnBundle, RelayedBundle, Restored
+from flockmq_broker.mesh.limits import MS, RECALL_MESSAGES_MAX
+from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.spread.large_messages import without_unfinished
+from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.wire.bundle import BundleInvalid, decode_body, decode_header
+from flockmq_broker.mesh.wire.frame import RESENT
+from flockmq_broker.mesh.wire.pieces import is_hidden
+from flockmq_broker.mesh.wire.tags import covered_bytes, with_tag
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.spread.intake import Intake
+    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.wire.bundle import Stream
+
+__all__ = ["Recall", "restore"]
+
+
+def restore(state: State, guard: Guard, restored: Restored, now_ns: int) -> None:
+    """Fill a new mesh with the stored state."""
+    for stream, position in restored.passed.items():
+        state.start_stream(stream, position)
+    # An incarnation that could not be stored is committed with the next turn that can be.
+    state.changes = Changes(incarnation=None if restored.is_stored else restored.incarnation)
+    for topic, entry in restored.retained.items():
+        if not guard.may_publish(entry.origin, topic, entry.payload, entry.rank):
+            state.changes.retain(topic, None)
+            continue
+        if state.retained.merge(topic, entry) and entry.payload:
+            message = retained_message(topic, entry)
+            made_ns = state.made_ns(message, now_ns)
+            state.retained.schedule_expiry(topic, made_ns)
+            state.deliver(entry.origin, 0, [message], rebuild=True, made_ns=made_ns)
+        if (proof := restored.proofs.get(topic)) is not None:
+            state.retained.prove(topic, entry.version, proof)
+    # A bundle whose stamp was corrected is stored twice, and the later one is right.
+    stored = list({(own.lane, own.position): own for own in restored.own}.values())
+    complete = without_unfinished(stored)
+    if len(complete) < len(stored):
+        state.changes.own_replaced, state.changes.own = True, complete
+    for own in complete:
+        _restore_own(state, own, now_ns)
+    for lane in sorted({own.lane for own in complete}):
+        state.log.lower_floor((state.device, lane))
+    streams = {_restore_relayed(state, relayed, now_ns) for relayed in restored.relayed}
+    for stream in sorted(stream for stream in streams if stream is not None):
+        state.log.lower_floor(stream)
+        state.vector.changed[stream] = None
+
+
+def _restore_relayed(state: State, relayed: RelayedBundle, now_ns: int) -> Stream | None:
+    """Return a relayed bundle to the log. Returns its stream, or None if the bundle is of no use."""
+    try:
+        header = decode_header(relayed.head)
+        if relayed.body:
+            decode_body(header, relayed.body)
+    except BundleInvalid:
+        state.counters["store_damaged"] += 1
+        return None
+    if state.authenticator is not None:
+        fault = state.authenticator.check_tag(
+            header, covered_bytes(header, relayed.head), relayed.body
+        )
+        if fault is not None and fault.blamed:
+            state.counters["tags_refused"] += 1
+            return None  # from before the fleet used its present tags: no neighbour would accept it
+    expires_ns = now_ns if not relayed.body else None
+    if relayed.expires and relayed.body:
+        left_ms = wall_ms_of(relayed.expires) - wall_ms_of(state.clock.read(now_ns))
+        expires_ns = now_ns + min(left_ms, header.lifetime_ms) * MS
+    stored = Stored(header, relayed.head, relayed.body, expires_ns, RESENT)
+    stream = state.kept.get(header.stream)
+    if stream is None or stream.knows(header.position) or header.position > stream.position:
+        return None  # it was waiting behind a gap, and will be fetched again with what is missing
+    stream.accept(stored)
+    for lost in state.log.add(stored):
+        state.vector.changed[lost] = None
+    return header.stream
+
+
+def _restore_own(state: State, own: OwnBundle, now_ns: int) -> None:
+    try:
+        header = decode_header(own.head)
+        decode_body(header, own.body)
+    except BundleInvalid:
+        state.counters["store_damaged"] += 1
+        return
+    expires_ns = None
+    if header.lifetime_ms:
+        age_ms = max(0, -state.clock.ahead_ms(header.clock, now_ns))
+        expires_ns = now_ns + (header.lifetime_ms - age_ms) * MS
+    head, authenticator = own.head, state.authenticator
+    if authenticator is not None and not authenticator.is_current(header):
+        header, head = with_tag(header, own.body, authenticator)
+    stored = Stored(header, head, own.body, expires_ns, 0)
+    if header.stream not in state.kept:
+        state.start_stream(header.stream, header.position)
+    state.add_to_log(stored)
+    state.kept[header.stream].accept(stored)
+
+
+class Recall:
+    """Delivers the messages in the restored log to this device's programs, as history.
+
+    Decoded, the bundles would take ten times the memory. So only a few are decoded and delivered in each turn, while
+    the device already works. Each was decoded once before it entered the log, so decoding cannot fail here.
+
+    Args:
+        state: The mesh's state, with its log restored.
+        intake: Delivers the messages.
+        guard: Checks what their origins may publish.
+        now_ns: When the device booted.
+    """
+
+    __slots__ = ("_bundles", "_guard", "_intake", "_now_ns", "_state", "pending")
+
+    def __init__(self, state: State, intake: Intake, guard: Guard, now_ns: int) -> None:
+        self._state = state
+        self._intake = intake
+        self._guard = guard
+        self._now_ns = now_ns
+        self._bundles = state.log.all()
+        self.pending = len(state.log) > 0
+        """Whether messages remain, for this turn or a later one."""
+
+    def deliver_some(self) -> None:
+        """Deliver the next bundles with messages that have not expired, as many as one turn may bring."""
+        left = RECALL_MESSAGES_MAX
+        while left > 0:
+            stored = next(self._bundles, None)
+            if stored is None:
+                self.pending = False
+                return
+            if stored.remaining_ms(self._now_ns):
+                messages = decode_body(stored.header, stored.body)
+                if is_hidden(messages[0]):
+                    continue  # retained values are stored whole, and other large messages are no history
+                left -= len(messages)
+                stored.messages = self._guard.permitted(stored.header, messages)
+                self._intake.deliver_bundle(stored, self._now_ns, rebuild=True)

@@ -1,0 +1,91 @@
+"""This device's version vector: its position in every kept stream, as digests report it.
+
+For each stream the vector has a position (everything up to it has passed) and a floor (everything after it is in the
+log). A digest contains the entries that changed since the last digest to the same neighbour, and all entries on a new
+link. It also contains a hash of the whole vector, so a neighbour notices that it missed a digest and requests it again.
+The hash is a sum of entry hashes, and is updated incrementally.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.limits import DIGEST_ENTRIES_MAX
+from flockmq_broker.mesh.wire.bundle import START
+from flockmq_broker.mesh.wire.control import Digest
+from flockmq_broker.mesh.wire.hashes import HASH_MASK, entry_hash
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.mesh.spread.log import Log
+    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+    from flockmq_broker.mesh.wire.control import DigestEntry
+
+__all__ = ["Vector"]
+
+
+class Vector:
+    """The position and floor of each stream, ordered by their last change."""
+
+    __slots__ = ("_hashes", "_log", "_stamps", "_streams", "changed", "hash", "stamp")
+
+    def __init__(self, streams: dict[Stream, KeptStream], log: Log) -> None:
+        self._streams = streams
+        self._log = log
+        self.changed: dict[Stream, None] = {}
+        """The streams whose position or floor has changed since the last digest."""
+        self._stamps: dict[Stream, int] = {}
+        """When each stream has changed, the last one last."""
+        self._hashes: dict[Stream, int] = {}
+        self.hash = 0
+        self.stamp = 1
+
+    def entry(self, stream: Stream) -> tuple[Position, Position]:
+        """Return the position and the floor of a stream."""
+        return self._streams[stream].position, self._log.floors.get(stream, START)
+
+    def since(self, stamp: int) -> list[DigestEntry]:
+        """Return the entries that changed after `stamp`."""
+        rows: list[DigestEntry] = []
+        for stream in reversed(self._stamps):
+            if self._stamps[stream] <= stamp:
+                break
+            position, floor = self.entry(stream)
+            rows.append((*stream, *position, *floor))
+        return rows
+
+    def update(self) -> int:
+        """Stamp what has changed, and return the hash of all entries."""
+        for stream in self.changed:
+            self.stamp += 1
+            self._stamps.pop(stream, None)
+            self._stamps[stream] = self.stamp
+            new = entry_hash(stream, *self.entry(stream))
+            self.hash = (self.hash - self._hashes.get(stream, 0) + new) & HASH_MASK
+            self._hashes[stream] = new
+        self.changed.clear()
+        return self.hash
+
+    def digests(self, peer: Peer, retained: RetainedMap, *, settled: bool) -> list[Digest]:
+        """Return the digest records for a neighbour, and record that it has them."""
+        vector_hash, full = self.update(), peer.progress.sent_stamp == 0
+        rows = self.since(peer.progress.sent_stamp)
+        peer.progress.mark_digest_sent(self.stamp)
+        pages = [
+            rows[at : at + DIGEST_ENTRIES_MAX]
+            for at in range(0, max(len(rows), 1), DIGEST_ENTRIES_MAX)
+        ]
+        return [
+            Digest(
+                full and number == 0,
+                settled,
+                number + 1 < len(pages),
+                vector_hash,
+                retained.hash,
+                retained.floor,
+                page,
+            )
+            for number, page in enumerate(pages)
+        ]

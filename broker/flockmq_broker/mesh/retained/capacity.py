@@ -1,0 +1,143 @@
+"""Counts what the values of a retained map take, and decides whether another one fits where it is published.
+
+Each topic belongs to a share of the map: programs, flockmq's own topics, or control. Only the topic's name decides,
+since all devices must evict the same values (`retained_map.py`). These names are all that the core knows of topics.md.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from flockmq_broker.mesh.limits import (
+    RETAINED_BYTES_MAX,
+    RETAINED_CONTROL_BYTES_MAX,
+    RETAINED_CONTROL_TOPICS_MAX,
+    RETAINED_GROWTH_SHARE,
+    RETAINED_OWN_BYTES_MAX,
+    RETAINED_OWN_TOPICS_MAX,
+    RETAINED_TOPIC_BYTES,
+    RETAINED_TOPICS_MAX,
+    RETAINED_WRITER_BYTES_MAX,
+    RETAINED_WRITER_OWN_BYTES_MAX,
+    RETAINED_WRITER_OWN_TOPICS_MAX,
+)
+from flockmq_broker.mesh.wire.bundle import is_device_id
+
+__all__ = ["CONTROL", "OWN", "PROGRAMS", "Room", "Share", "share_of"]
+
+
+PROGRAMS: Final = 0
+OWN: Final = 1
+CONTROL: Final = 2
+"""The shares, in the order of eviction."""
+_NAMES: Final = {
+    "status": (CONTROL, 5),
+    "model": (CONTROL, 5),
+    "certificate": (CONTROL, 5),
+    "revocation": (CONTROL, 5),
+    "fleet-key": (CONTROL, 5),
+    "count": (OWN, 6),
+    "task": (OWN, 6),
+    "hourly": (OWN, 6),
+    "model-status": (OWN, 6),
+    "setting": (OWN, 5),
+    "device-setting": (OWN, 6),
+    "link": (OWN, 6),
+    "alert": (OWN, 7),
+    "wanted": (OWN, 5),
+}
+"""By the fourth level of a topic: its share, and its number of levels. Lessons count as programs' values, since what
+people teach must not keep out a status."""
+_SHOWN: Final = ("local/flockmq/", "$")
+"""Topics on which a device shows its own state, and which never leave it."""
+_OWN_CHARACTERS_MAX: Final = 200
+"""None of flockmq's own topics is longer, and others would fill the cache."""
+
+
+def share_of(topic: str) -> int:
+    """Return the share of a valid topic."""
+    if topic.startswith("flock/v1/"):
+        return _share_of(topic) if len(topic) <= _OWN_CHARACTERS_MAX else PROGRAMS
+    return OWN if topic.startswith(_SHOWN) else PROGRAMS
+
+
+@lru_cache(maxsize=8_192)
+def _share_of(topic: str) -> int:
+    levels = topic.split("/")
+    share, count = _NAMES.get(levels[3], (PROGRAMS, 0)) if len(levels) > 3 else (PROGRAMS, 0)
+    fits = len(levels) == count and is_device_id(levels[2]) and all(map(is_device_id, levels[4:]))
+    return share if fits else PROGRAMS
+
+
+class Share(NamedTuple):
+    """Usage and limits of a share."""
+
+    topics: int
+    topics_max: int
+    size_bytes: int
+    bytes_max: int
+
+
+def _limits(share: int) -> tuple[int, int]:
+    """Return the limits of a share in topics and bytes."""
+    if share == CONTROL:
+        return RETAINED_CONTROL_TOPICS_MAX, RETAINED_CONTROL_BYTES_MAX
+    if share == OWN:
+        return RETAINED_OWN_TOPICS_MAX, RETAINED_OWN_BYTES_MAX
+    return RETAINED_TOPICS_MAX, RETAINED_BYTES_MAX
+
+
+class Room:
+    """What the values of one map take: by share, and within each by the device that has published them."""
+
+    __slots__ = ("_bytes", "_topics", "_writers")
+
+    def __init__(self) -> None:
+        self._topics = [0, 0, 0]
+        self._bytes = [0, 0, 0]
+        self._writers: dict[tuple[int, str], tuple[int, int]] = {}
+        """By share and device: topics and bytes."""
+
+    def count(self, topic: str, origin: str, size: int, sign: int) -> None:
+        """Count a value that was added (1) or removed (-1); `size` is its signed length with its topic."""
+        share = share_of(topic)
+        self._topics[share] += sign
+        self._bytes[share] += size
+        topics, taken = self._writers.pop((share, origin), (0, 0))
+        if topics + sign:
+            self._writers[share, origin] = topics + sign, taken + size
+
+    def fits(self, topic: str, size: int, present_size: int | None, writer: str) -> bool:
+        """Return whether a value may be published, by the limits of its share. One that is no longer always may.
+
+        Args:
+            topic: Its topic.
+            size: Its length, with its properties.
+            present_size: The length of the value that it replaces; None: there is none.
+            writer: The device that publishes it, if others have to keep it, too.
+        """
+        share = share_of(topic)
+        topics_max, bytes_max = _limits(share)
+        if present_size is not None:
+            growth = size - present_size
+            bytes_max += bytes_max // RETAINED_GROWTH_SHARE
+        else:
+            growth = size + len(topic)
+            if self._topics[share] >= topics_max:
+                return False
+        if growth <= 0:
+            return True
+        topics, taken = self._writers.get((share, writer), (0, 0))
+        topics, taken = topics + (present_size is None), taken + growth
+        if share == PROGRAMS:
+            has_room = taken + topics * RETAINED_TOPIC_BYTES <= RETAINED_WRITER_BYTES_MAX
+        else:
+            has_topic = present_size is not None or topics <= RETAINED_WRITER_OWN_TOPICS_MAX
+            has_room = has_topic and taken <= RETAINED_WRITER_OWN_BYTES_MAX
+        return has_room and self._bytes[share] + growth <= bytes_max
+
+    def usage(self, share: int) -> Share:
+        """Return the usage of a share."""
+        topics_max, bytes_max = _limits(share)
+        return Share(self._topics[share], topics_max, self._bytes[share], bytes_max)

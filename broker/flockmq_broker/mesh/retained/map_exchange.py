@@ -1,0 +1,201 @@
+"""Times the reconciliation of retained maps with one neighbour, and queues what is to be sent.
+
+The maps are compared by the difference of their hashes. It is constant while the same entries differ, and changes while
+updates are on their way. Reconciliation starts once the difference has been constant for RECONCILE_SOON_MS. If it keeps
+changing, or a log can still supply what is missing, it starts after RECONCILE_LATE_MS. The pause before the next start
+doubles each time the difference has not settled or not changed, and is reset when the maps agree.
+
+The queues hold ranges, topics and topic hashes, each at most once and at most RECONCILE_DUE_MAX of a kind. Records are
+built from the map's present content when a frame has room.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from flockmq_broker.mesh.limits import (
+    MS,
+    RANGES_MAX,
+    RECONCILE_DUE_MAX,
+    RECONCILE_LATE_MS,
+    RECONCILE_PAUSE_MAX_MS,
+    RECONCILE_PAUSE_MS,
+    RECONCILE_RECORD_BYTES,
+    RECONCILE_SOON_MS,
+    RECONCILE_WORK_MAX,
+    RECONCILE_WORK_MS,
+)
+from flockmq_broker.mesh.retained.ranges import WIDTH
+from flockmq_broker.mesh.trust.work_budget import WorkBudget
+from flockmq_broker.mesh.wire.control import (
+    Entries,
+    EntryRequest,
+    Proofs,
+    Ranges,
+    encode_control,
+    pack_sums,
+)
+from flockmq_broker.mesh.wire.pieces import is_large
+
+if TYPE_CHECKING:
+    from collections.abc import Sized
+
+    from flockmq_broker.mesh.retained.ranges import Range
+    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+    from flockmq_broker.mesh.wire.control import EntryRow
+
+__all__ = ["Exchange", "enqueue"]
+
+_Key = TypeVar("_Key")
+_EVERYTHING: Final[Range] = (0, 0)
+_ROW_BYTES: Final = 32
+_STEADY_NS: Final = RECONCILE_SOON_MS * MS * 3 // 4
+"""Slightly less than the interval at which the neighbour repeats its digest."""
+
+
+class Exchange:
+    """Queues for one neighbour, and the timers for the next reconciliation."""
+
+    __slots__ = (
+        "_differs_since_ns",
+        "_pause_ms",
+        "_quiet_until_ns",
+        "_recheck_after_ms",
+        "_start_after_ns",
+        "_started_difference",
+        "_steady_since_ns",
+        "difference",
+        "entries_due",
+        "floor",
+        "newer",
+        "queues",
+        "ranges_due",
+        "recheck_ns",
+        "unknown",
+        "work",
+    )
+
+    def __init__(self, now_ns: int) -> None:
+        self.floor: int | None = None
+        """The neighbour's tombstone floor (`horizon.py`), from its digest; None before the first one."""
+        self.difference = 0
+        """The hash of the neighbour's map minus that of this device's, when they were last compared."""
+        self._differs_since_ns = self._steady_since_ns = now_ns
+        self.recheck_ns: int | None = None
+        """When to compare again, by sending a digest."""
+        self._recheck_after_ms = RECONCILE_SOON_MS
+        self._started_difference = 0
+        """The difference when reconciliation last started."""
+        self._start_after_ns = self._quiet_until_ns = now_ns
+        self._pause_ms = RECONCILE_PAUSE_MS
+        self.ranges_due: dict[Range, None] = {}
+        self.entries_due: dict[str, None] = {}
+        self.unknown: dict[int, None] = {}
+        """Topic hashes to request because this device has no such topic."""
+        self.newer: dict[int, None] = {}
+        """Topic hashes to request because this device has an older version."""
+        self.queues: list[Sized] = [self.ranges_due, self.entries_due, self.unknown, self.newer]
+        self.work = WorkBudget(RECONCILE_WORK_MAX, RECONCILE_WORK_MS, now_ns)
+
+    # Timers.
+
+    def update_difference(self, difference: int, now_ns: int) -> None:
+        """Record the result of comparing both maps."""
+        if difference == 0:
+            self.recheck_ns = None
+            self._recheck_after_ms = RECONCILE_SOON_MS
+            self._started_difference, self._pause_ms = 0, RECONCILE_PAUSE_MS
+        elif difference != self.difference:
+            self._steady_since_ns = now_ns
+            if self.difference == 0:
+                self._differs_since_ns = now_ns
+        self.difference = difference
+
+    def schedule_recheck(self, now_ns: int) -> None:
+        """Schedule another comparison. The delay doubles each time."""
+        if self.recheck_ns is None:
+            self.recheck_ns = now_ns + self._recheck_after_ms * MS
+            self._recheck_after_ms = min(2 * self._recheck_after_ms, RECONCILE_LATE_MS)
+
+    def start_if_due(self, now_ns: int, *, log_reaches: bool, at_once: bool) -> bool:
+        """Start reconciliation if it is due. Returns whether it has started."""
+        steady = at_once or (now_ns - self._steady_since_ns >= _STEADY_NS and not log_reaches)
+        late = now_ns - self._differs_since_ns >= RECONCILE_LATE_MS * MS
+        new = steady and self.difference != self._started_difference
+        after_ns = self._quiet_until_ns if new else self._start_after_ns
+        if not (steady or late) or now_ns < after_ns or any(self.queues):
+            return False
+        self._pause_ms = RECONCILE_PAUSE_MS if new else self._pause_ms
+        self._start_after_ns = now_ns + self._pause_ms * MS
+        self._pause_ms = min(2 * self._pause_ms, RECONCILE_PAUSE_MAX_MS)
+        self._started_difference = self.difference
+        self.ranges_due[_EVERYTHING] = None
+        self.postpone(now_ns)
+        return True
+
+    def postpone(self, now_ns: int) -> None:
+        """Delay the next start, because a reconciliation is in progress."""
+        self._quiet_until_ns = now_ns + RECONCILE_PAUSE_MS * MS
+        self._start_after_ns = max(self._start_after_ns, self._quiet_until_ns)
+
+    # Queues.
+
+    def next_record(self, retained: RetainedMap) -> bytes | None:
+        """Return the next record to send, or None."""
+        if self.ranges_due:
+            return encode_control(self._ranges(retained))
+        if self.unknown or self.newer:
+            request = EntryRequest(retained.floor, _take(self.unknown), _take(self.newer))
+            return encode_control(request)
+        rows: list[EntryRow] = []
+        properties: list[tuple[str, bytes]] = []
+        proven: list[tuple[str, bytes, bytes]] = []
+        size = 0
+        while self.entries_due and size < RECONCILE_RECORD_BYTES and len(proven) < RANGES_MAX:
+            topic = next(iter(self.entries_due))
+            entry, proof = retained.get(topic), retained.proof(topic)
+            if (proven and proof is None) or (rows and proof is not None):
+                break  # a record has values either with proofs or without
+            del self.entries_due[topic]
+            if proof is not None:
+                proven.append((topic, *proof))
+                size += len(topic) + len(proof.head) + len(proof.body)
+            elif entry is not None:
+                if is_large(entry.payload):
+                    entry = entry._replace(payload=b"", properties=b"")  # a placeholder
+                rows.append((topic, entry.payload, entry.qos, *entry.version))
+                if entry.properties:
+                    properties.append((topic, entry.properties))
+                size += len(topic) + entry.size_bytes + _ROW_BYTES
+        if proven:
+            return encode_control(Proofs(proven))
+        return encode_control(Entries(rows, properties)) if rows else None
+
+    def _ranges(self, retained: RetainedMap) -> Ranges:
+        record = Ranges(retained.floor, [], [])
+        size = 0
+        while self.ranges_due and size < RECONCILE_RECORD_BYTES and len(record) < RANGES_MAX:
+            within = next(iter(self.ranges_due))
+            del self.ranges_due[within]
+            rows = retained.rows(within)
+            if rows is None:
+                record.sums.append((*within, pack_sums(retained.sums_below(within))))
+                size += _ROW_BYTES + WIDTH * 8
+            else:
+                record.lists.append((*within, rows))
+                size += _ROW_BYTES * (1 + len(rows))
+        return record
+
+
+def enqueue(due: dict[_Key, None], more: list[_Key]) -> None:
+    """Queue items, as far as there is room. The next digest will show what was left out."""
+    for each in more[: RECONCILE_DUE_MAX - len(due)]:
+        due[each] = None
+
+
+def _take(waiting: dict[int, None]) -> list[int]:
+    taken = list(islice(waiting, RANGES_MAX))
+    for key in taken:
+        del waiting[key]
+    return taken

@@ -1,0 +1,236 @@
+"""Requests the large retained values that this device lacks, and answers such requests.
+
+When maps are compared, a large value is represented by a placeholder (`retained_map.py`). A device that has one asks
+others for the value, one at a time: its neighbours, then the value's origin, then any. Requests and answers pass
+through devices of earlier releases, which may be its only neighbours.
+
+Only the device that was asked last may answer. A value counts only if it has the version of the placeholder, and, where
+values need proofs, its digest.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final
+
+import msgspec
+
+from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.limits import (
+    MS,
+    PIECES_FRESH_MS,
+    RANGES_MAX,
+    VALUE_ANSWER_MS,
+    VALUE_DEADLINE_MS,
+    VALUE_PAUSE_MAX_MS,
+    VALUE_PAUSE_MS,
+    VALUE_PIECE_MS,
+    VALUE_REQUESTS_MAX,
+)
+from flockmq_broker.mesh.retained.retained_map import retained_message
+from flockmq_broker.mesh.wire.bundle import (
+    QOS_SHIFT,
+    BundleInvalid,
+    Message,
+    decode_header,
+    estimate_body_bytes,
+    lane_of,
+)
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mesh.wire.pieces import (
+    PIECES_TOPIC,
+    REQUESTS_TOPIC,
+    cut,
+    digest_of,
+    is_large,
+    join,
+    read_digest,
+    read_piece,
+)
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.retained.retained_map import Entry
+    from flockmq_broker.mesh.spread.intake import Intake
+    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.wire.pieces import Piece
+
+__all__ = ["MissingValues"]
+
+_NORMAL: Final = 2
+_BULK: Final = 4
+
+
+class _Request(msgspec.Struct, array_like=True, frozen=True):
+    """Asks one device for the first of these values that it has."""
+
+    device: str
+    topics: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
+    """Topic hashes."""
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(_Request).decode
+
+
+class MissingValues:
+    """Requests and sends large retained values."""
+
+    __slots__ = (
+        "_asked",
+        "_clock",
+        "_due_ns",
+        "_guard",
+        "_intake",
+        "_pause_ms",
+        "_pieces",
+        "_refused",
+        "_state",
+        "_tries",
+    )
+
+    def __init__(self, state: State, intake: Intake, guard: Guard) -> None:
+        self._state = state
+        self._intake = intake
+        self._guard = guard
+        self._asked = ""
+        """The device that was asked last."""
+        self._refused: set[str] = set()
+        """Topics of missing values that it has sent, but not as they were published."""
+        self._due_ns = 0
+        """When to ask the next one."""
+        self._tries = 0
+        """How many devices were asked since the last value arrived."""
+        self._pause_ms = VALUE_PAUSE_MS
+        self._clock = 0
+        """The stamp of the value that arrives at present."""
+        self._pieces: dict[int, Piece] = {}
+        """Its pieces, by place."""
+
+    # Requests.
+
+    def on_link_up(self) -> None:
+        """Ask again, because a new neighbour may have what the others lack."""
+        self._due_ns = self._tries = 0
+
+    def on_timer(self, now_ns: int) -> None:
+        """Ask the next device if values are missing and the last one is silent."""
+        if self._state.retained.missing and self._state.peers and now_ns >= self._due_ns:
+            self._tries += 1
+            self._refused.clear()
+            if self._tries <= VALUE_REQUESTS_MAX:
+                self._ask(self._next_device(), now_ns)
+                return
+            self._tries = 0
+            self._due_ns = now_ns + self._pause_ms * MS
+            self._pause_ms = min(2 * self._pause_ms, VALUE_PAUSE_MAX_MS)
+
+    def _next_device(self) -> str:
+        state = self._state
+        wanted = state.retained.get(next(iter(state.retained.missing)))
+        assert wanted is not None, "its place is held"
+        first = list(dict.fromkeys((*sorted(state.peers), wanted.origin)))
+        if self._tries <= len(first):
+            return first[self._tries - 1]
+        others = {*state.incarnations, wanted.origin} - {state.device}
+        return state.random.choice(sorted(others or {wanted.origin}))
+
+    def _ask(self, device: str, now_ns: int) -> None:
+        state = self._state
+        self._asked, self._pieces = device, {}
+        self._due_ns = now_ns + VALUE_ANSWER_MS * MS
+        missing = [topic for topic in state.retained.missing if topic not in self._refused]
+        topics = [text_hash(topic) for topic in missing[:RANGES_MAX]]
+        state.counters["values_requested"] += 1
+        request = _encode(_Request(device, topics))
+        lane = lane_of(_NORMAL, kept=True)
+        clock = state.clock.tick(now_ns)
+        state.origin.add_hidden(lane, REQUESTS_TOPIC, request, PIECES_FRESH_MS, clock)
+
+    def receive(self, sender: str, message: Message, now_ns: int) -> None:
+        """Process a piece that a device has sent to this one."""
+        if sender != self._asked:
+            self._state.counters["pieces_unrequested"] += 1
+            return
+        self._due_ns = now_ns + VALUE_PIECE_MS * MS
+        if message.clock != self._clock:
+            self._clock, self._pieces = message.clock, {}
+        try:
+            piece = read_piece(message.payload)
+            self._pieces[piece.place] = piece
+            if len(self._pieces) < piece.total:
+                return
+            pieces, self._pieces = self._pieces, {}
+            value = join([pieces[place] for place in sorted(pieces)])
+        except BundleInvalid:
+            self._state.counters["large_incomplete"] += 1
+            return
+        missing = self._state.retained.missing
+        if self._accept(value, now_ns):
+            self._tries, self._pause_ms = 0, VALUE_PAUSE_MS
+        elif value.topic in missing:
+            self._refused.add(value.topic)
+        if missing.keys() - self._refused:
+            self._ask(sender, now_ns)
+        else:
+            self._due_ns = now_ns
+
+    def _accept(self, value: Message, now_ns: int) -> bool:
+        """Store and deliver a value, if it is the one that is missing."""
+        state, topic = self._state, value.topic
+        held = state.retained.get(topic) if topic in state.retained.missing else None
+        if held is None or (held.rank, held.clock) != (value.rank, value.clock):
+            return False
+        if not self._is_proven(value) or not self._guard.may_publish(
+            held.origin, topic, value.payload, value.rank
+        ):
+            return False
+        is_known = state.retained.missing[topic] == digest_of(value.payload)
+        made_ns = state.made_ns(value, now_ns)
+        if not self._intake.retain(held.origin, value, made_ns, reconciled=True):
+            return False
+        if (proof := state.retained.proof(topic)) is not None:
+            state.changes.proofs[topic] = proof  # the store drops it with the placeholder
+        if not is_known and not state.has_expired(value, now_ns):
+            state.deliver(held.origin, 0, [value], made_ns=made_ns)
+        return True
+
+    def _is_proven(self, value: Message) -> bool:
+        authenticator = self._state.authenticator
+        if authenticator is None or not authenticator.needs_proof(value.topic):
+            return True
+        proof = self._state.retained.proof(value.topic)
+        if proof is None:
+            return False
+        digest = read_digest(proof.body, compressed=decode_header(proof.head).compressed)
+        return digest == digest_of(value.payload, value.properties)
+
+    # Answers.
+
+    def answer_requests(self, now_ns: int) -> None:
+        """Answer the requests of this turn that name this device."""
+        state = self._state
+        requests, state.value_requests = state.value_requests, {}
+        for sender, payload in requests.items():
+            try:
+                request = _decode(payload)
+            except (msgspec.DecodeError, UnicodeDecodeError):
+                continue
+            if request.device != state.device:
+                continue
+            for topic in filter(None, map(state.retained.find, request.topics)):
+                entry = state.retained.get(topic)
+                if entry is not None and is_large(entry.payload):
+                    self._send(sender, topic, entry, now_ns)
+                    break
+
+    def _send(self, to: str, topic: str, entry: Entry, now_ns: int) -> None:
+        state, flags = self._state, 1 << QOS_SHIFT
+        try:
+            for payload in cut(retained_message(topic, entry)):
+                piece = Message(entry.clock, flags, VALUE_DEADLINE_MS, 0, PIECES_TOPIC, payload)
+                size = estimate_body_bytes(PIECES_TOPIC, payload, b"")
+                state.flights.add(to, _BULK, piece, size, now_ns)
+        except MeshFull:
+            state.counters["values_refused"] += 1  # it will ask another device
+        else:
+            state.counters["values_sent"] += 1

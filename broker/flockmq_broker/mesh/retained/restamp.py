@@ -1,0 +1,81 @@
+"""Corrects the clock stamps of a device that learns that its clock was behind.
+
+A Raspberry Pi has no battery for its clock, and boots with an old time. When it learns the right one, its retained
+values and deletions since power-on get the stamps that they should have had. They then win against older values only. A
+corrected value is a new version with the same content. It is sent to neighbours, but not delivered again by devices
+that have the value (`reconcile.py`). Bundles that expire get new headers that show when they were made.
+
+The clock is assumed to have run evenly since power-on. Earlier values keep their stamps, since it is unknown for how
+long the device was off. A value whose proof is gone keeps its stamp until it is published again.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.events import OwnBundle
+from flockmq_broker.mesh.retained.map_exchange import enqueue
+from flockmq_broker.mesh.retained.retained_map import Entry, Proof, retained_message
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES, START, decode_header, encode_body
+from flockmq_broker.mesh.wire.pieces import digest_of, is_large, placeholder
+from flockmq_broker.mesh.wire.tags import with_tag
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.wire.tags import Authenticator
+
+__all__ = ["restamp"]
+
+
+def restamp(state: State, behind_ms: int, now_ns: int) -> None:
+    """Correct all stamps since power-on by `behind_ms`."""
+    first, more = state.clock.since, behind_ms << LOGICAL_BITS
+    last = state.clock.read(now_ns) - more
+    for topic, entry in list(state.retained.items()):
+        if entry.origin == state.device and first <= entry.clock <= last:
+            _correct_value(state, topic, entry._replace(clock=entry.clock + more), now_ns)
+    bundles = [flight.stored for flight in state.flights.in_flight() if flight.stored is not None]
+    for lane in range(KEPT, 2 * PRIORITIES, 2):
+        if (own := state.kept.get((state.device, lane))) is not None:
+            bundles += state.log.between((state.device, lane), START, own.position)
+    for stored in bundles:
+        header = stored.header
+        if header.lifetime_ms and stored.body and first <= header.clock <= last:
+            header = header._replace(clock=header.clock + more)
+            stored.header, stored.head = with_tag(header, stored.body, state.authenticator)
+            if not header.to:
+                state.log.replace_header(stored)
+                state.changes.own.append(
+                    OwnBundle(header.lane, header.position, stored.head, stored.body)
+                )
+
+
+def _correct_value(state: State, topic: str, entry: Entry, now_ns: int) -> None:
+    proof, authenticator = state.retained.proof(topic), state.authenticator
+    if authenticator is not None and authenticator.needs_proof(topic):
+        if proof is None:
+            return
+        proof = _resign_proof(topic, entry, proof, authenticator)
+    if not state.retained.merge(topic, entry):
+        return
+    state.retained.schedule_expiry(topic, state.made_ns(retained_message(topic, entry), now_ns))
+    state.counters["restamped"] += 1
+    state.changes.retain(topic, entry)
+    if proof is not None and state.retained.prove(topic, entry.version, proof):
+        state.changes.proofs[topic] = proof
+    for peer in state.peers.values():
+        if peer.exchange.floor is not None:
+            enqueue(peer.exchange.entries_due, [topic])
+
+
+def _resign_proof(topic: str, entry: Entry, proof: Proof, authenticator: Authenticator) -> Proof:
+    """Return the bundle that proves a value, with the corrected clock and a new tag."""
+    message = retained_message(topic, entry)
+    if is_large(entry.payload):
+        message = placeholder(message, digest_of(entry.payload, entry.properties))
+    body, compressed = encode_body([message])
+    header = decode_header(proof.head)._replace(
+        clock=entry.clock, body_bytes=len(body), compressed=compressed
+    )
+    return Proof(with_tag(header, body, authenticator)[1], body)

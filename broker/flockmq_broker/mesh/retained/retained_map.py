@@ -1,0 +1,455 @@
+"""The retained map: a last-writer-wins map from topics to values that converges on all devices.
+
+The greatest (rank, clock, origin) wins. An empty payload is a deletion, and stays as a tombstone, so that an older
+value which arrives late does not return. Rank comes first because some topics have an order of their own, such as a
+model manifest's counter, and the map must agree with it. Tombstones older than the floor are removed (`horizon.py`).
+
+The map has three shares: programs, flockmq's own topics, and control. So no program can keep out a revocation or a
+status. The limits of the shares apply where a message is published. A map that merges two parts of a fleet may hold
+more. Beyond a much higher limit the oldest values are evicted, those of programs first and those of control last. The
+rule is the same everywhere, so two maps that have seen the same entries are equal.
+
+Entries with equal versions are assumed to have equal values, because a version identifies one publish. Only a large
+value may be missing: its place is held by a tombstone with the same version until the value arrives.
+"""
+
+from __future__ import annotations
+
+import heapq
+from bisect import bisect_left
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.mesh.clock import LARGE_MARK
+from flockmq_broker.mesh.limits import (
+    MS,
+    PROOFS_BYTES_MAX,
+    PROOFS_CONTROL_BYTES_MAX,
+    RETAINED_ENTRIES_MAX,
+    RETAINED_MERGED_BYTES_MAX,
+    RETAINED_MERGED_TOPICS_MAX,
+    TOMBSTONES_MIN,
+)
+from flockmq_broker.mesh.retained.capacity import CONTROL, OWN, PROGRAMS, Room, Share, share_of
+from flockmq_broker.mesh.retained.ranges import RangeTree
+from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, message_of
+from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mesh.wire.pieces import digest_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from flockmq_broker.mesh.retained.ranges import Range
+    from flockmq_broker.mesh.wire.bundle import Message
+
+__all__ = [
+    "Comparison",
+    "Entry",
+    "Proof",
+    "RetainedMap",
+    "Row",
+    "Share",
+    "Version",
+    "entry_of",
+    "retained_message",
+]
+
+_LAST: Final = "\U0010ffff"
+"""Sorts after every character that a topic may continue with."""
+
+Version = tuple[int, int, str]
+"""(rank, clock, origin)."""
+Row = tuple[int, int, int, str]
+"""(topic hash, rank, clock, origin): an entry without its value."""
+
+
+class Entry(NamedTuple):
+    """A topic's retained value, or its tombstone if the payload is empty."""
+
+    rank: int
+    clock: int
+    origin: str
+    payload: bytes
+    qos: int
+    properties: bytes = b""
+    """Its MQTT 5 properties; see `Message.properties`."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the value."""
+        return len(self.payload) + len(self.properties)
+
+    @property
+    def version(self) -> Version:
+        """What orders entries of the same topic."""
+        return (self.rank, self.clock, self.origin)
+
+
+def entry_of(origin: str, message: Message) -> Entry:
+    """Return the entry that a retained message makes."""
+    return Entry(
+        message.rank, message.clock, origin, message.payload, message.qos, message.properties
+    )
+
+
+def retained_message(topic: str, entry: Entry) -> Message:
+    """Return the retained message that makes an entry."""
+    flags = entry.qos << QOS_SHIFT | FLAG_RETAINED
+    return message_of(entry.clock, flags, 0, entry.rank, topic, entry.payload, entry.properties)
+
+
+class Proof(NamedTuple):
+    """The bundle that published a value, with its origin's integrity tag."""
+
+    head: bytes
+    body: bytes
+
+
+class Comparison(NamedTuple):
+    """The differences between this map and a neighbour's in one range."""
+
+    newer_here: list[str]
+    """Topics of which the neighbour has an older version."""
+    only_here: list[str]
+    newer_there: list[int]
+    """Hashes of topics of which this map has an older version."""
+    only_there: list[int]
+
+
+def _mark(topic: str, entry: Entry) -> int:
+    return text_hash(f"{topic}\0{entry.rank}\0{entry.clock}\0{entry.origin}")
+
+
+def _eviction_row(topic: str, entry: Entry) -> tuple[int, Version, str]:
+    """Return what orders entries for eviction, the first one first: tombstones, then values by share and version."""
+    return (1 + share_of(topic) if entry.payload else 0, entry.version, topic)
+
+
+class _Proofs:
+    """Proofs by topic, the oldest first."""
+
+    __slots__ = ("bundles", "size_bytes")
+
+    def __init__(self) -> None:
+        self.bundles: dict[str, Proof] = {}
+        self.size_bytes = 0
+
+    def put(self, topic: str, proof: Proof, bytes_max: int) -> None:
+        """Add a proof, and remove the oldest ones beyond the limit."""
+        self.forget(topic)
+        self.bundles[topic] = proof
+        self.size_bytes += len(proof.head) + len(proof.body)
+        while self.size_bytes > bytes_max:
+            self.forget(next(iter(self.bundles)))
+
+    def forget(self, topic: str) -> None:
+        """Remove a proof, if there is one."""
+        proof = self.bundles.pop(topic, None)
+        if proof is not None:
+            self.size_bytes -= len(proof.head) + len(proof.body)
+
+
+class RetainedMap:
+    """Maps topics to entries, and keeps fingerprints of topic ranges."""
+
+    __slots__ = (
+        "_bytes",
+        "_entries",
+        "_evicted",
+        "_expiring",
+        "_oldest",
+        "_proofs",
+        "_ranges",
+        "_room",
+        "_sorted",
+        "discarded",
+        "floor",
+        "live",
+        "missing",
+    )
+
+    def __init__(self) -> None:
+        self._entries: dict[str, Entry] = {}
+        self._ranges = RangeTree()
+        self._room = Room()
+        """Bytes of values by share. Tombstones only count in `_bytes`."""
+        self._bytes = 0
+        self._proofs = (_Proofs(), _Proofs())
+        """Those of control topics, and all others."""
+        self._expiring: dict[str, int] = {}
+        """By topic: when its value expires, on the monotonic clock."""
+        self._evicted: list[str] = []
+        self._oldest: list[tuple[int, Version, str]] | None = None
+        """Heap of the next entries to evict. Only exists while the map is nearly full; rows may be out of date."""
+        self._sorted: list[str] | None = None
+        """All topics in order; None after a topic was added or removed."""
+        self.discarded = 0
+        """Values evicted since the start, not counting tombstones."""
+        self.floor = 0
+        """Tombstones with a clock below it have been removed."""
+        self.live = 0
+        """The number of entries that are no tombstones."""
+        self.missing: dict[str, bytes] = {}
+        """Topics whose large value has not arrived, so their entries are placeholders. With the digest of the previous
+        value, since perhaps only the clock is new."""
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __contains__(self, topic: str) -> bool:
+        return topic in self._entries
+
+    @property
+    def hash(self) -> int:
+        """The fingerprint of the whole map."""
+        return self._ranges.total
+
+    def get(self, topic: str) -> Entry | None:
+        """Return the entry of a topic, which may be a tombstone."""
+        return self._entries.get(topic)
+
+    def items(self) -> Iterator[tuple[str, Entry]]:
+        """Iterate over all entries, tombstones included."""
+        return iter(self._entries.items())
+
+    def beginning_with(self, text: str) -> Iterable[tuple[str, Entry]]:
+        """Return the entries whose topics start with a prefix, tombstones included."""
+        if not text:
+            return self._entries.items()
+        if self._sorted is None:
+            self._sorted = sorted(self._entries)
+        first = bisect_left(self._sorted, text)
+        last = bisect_left(self._sorted, text + _LAST, first)
+        return [(topic, self._entries[topic]) for topic in self._sorted[first:last]]
+
+    def has_room(
+        self, topic: str, payload: bytes, properties: bytes = b"", writer: str = ""
+    ) -> bool:
+        """Return whether a message may be published: see `Room.fits`. Deletions always may."""
+        present, size = self._entries.get(topic), len(payload) + len(properties)
+        present_size = present.size_bytes if present is not None and present.payload else None
+        return not payload or self._room.fits(topic, size, present_size, writer)
+
+    def drops_when_full(self, topic: str) -> bool:
+        """Return whether a topic's value must be deleted if there is no room for a newer one.
+
+        A program's old value must be, or late subscribers would take it for the present one. On flockmq's own topics an
+        old value is better than none: counts are merged, and an old revocation list still names revoked devices.
+        """
+        present = self._entries.get(topic)
+        return present is not None and bool(present.payload) and share_of(topic) == PROGRAMS
+
+    def shares(self) -> tuple[Share, Share, Share]:
+        """Return the usage of each share: programs, flockmq's own topics, control."""
+        usage = self._room.usage
+        return usage(PROGRAMS), usage(OWN), usage(CONTROL)
+
+    def merge(self, topic: str, entry: Entry) -> bool:
+        """Store an entry if it is newer than the present one, or the missing value. Returns whether it was stored.
+
+        If the map is too full, the oldest tombstones are evicted, then the oldest values of the first share that has
+        any. This may be the new entry itself.
+        """
+        present = self._entries.get(topic)
+        fills = False
+        if present is not None and entry[:3] <= present[:3]:
+            fills = entry[:3] == present[:3] and topic in self.missing and bool(entry.payload)
+            if not fills:
+                return False
+        if present is None and not entry.payload and entry.clock < self.floor:
+            return False
+        key = text_hash(topic)
+        if present is None and not self._resolve_hash_collision(key, topic, entry):
+            return False
+        before = self.missing.get(topic, b"")
+        if present is None:
+            self._sorted = None
+        else:
+            self._count(topic, present, -1)
+            if not fills:
+                self._forget_proof(topic)
+        self._entries[topic] = entry
+        self._ranges.put(key, topic, _mark(topic, entry))
+        self._count(topic, entry, 1)
+        if topic in self.missing and present is not None:
+            self.missing[topic] = digest_of(present.payload) if present.payload else before
+        if self._oldest is not None:
+            heapq.heappush(self._oldest, _eviction_row(topic, entry))
+        self._evict()
+        return topic in self._entries
+
+    def take_evicted(self) -> list[str]:
+        """Return and clear the topics evicted since the last call."""
+        evicted, self._evicted = self._evicted, []
+        return evicted
+
+    def drop(self, topic: str) -> None:
+        """Remove a topic without leaving a tombstone."""
+        entry = self._entries.pop(topic)
+        self._sorted = None
+        self._forget_proof(topic)
+        self._ranges.remove(text_hash(topic))
+        self._count(topic, entry, -1)
+
+    def schedule_expiry(self, topic: str, made_ns: int) -> None:
+        """Let a topic's value expire, if it has an expiry interval.
+
+        `made_ns` is when it was published, on the monotonic clock: its stamp may be wrong by years.
+        """
+        entry = self._entries.get(topic)
+        if entry is not None and (lifetime_ms := expiry_ms(entry.properties)):
+            self._expiring[topic] = made_ns + lifetime_ms * MS
+
+    def expires_ns(self, topic: str) -> int | None:
+        """Return when a topic's value expires, on the monotonic clock; None if it does not."""
+        return self._expiring.get(topic)
+
+    def current_properties(self, topic: str, now_ns: int) -> bytes:
+        """Return the properties of a topic's value, with what is left of its expiry interval."""
+        properties = self._entries[topic].properties
+        if (expires_ns := self._expiring.get(topic)) is None:
+            return properties
+        return reduce_expiry(properties, expiry_ms(properties) - (expires_ns - now_ns) // MS)
+
+    def pass_time(self, ms: int) -> None:
+        """Let values expire earlier by the time that the machine was suspended, which monotonic time does not count."""
+        for topic in self._expiring:
+            self._expiring[topic] -= ms * MS
+
+    def expire(self, now_ns: int) -> list[str]:
+        """Turn the values that have expired into tombstones. Returns their topics.
+
+        The versions stay, so maps agree although each device does this by itself.
+        """
+        if not self._expiring:
+            return []
+        expired = [topic for topic, expires_ns in self._expiring.items() if expires_ns < now_ns]
+        for topic in expired:
+            entry = self._entries[topic]
+            self._count(topic, entry, -1)
+            self._entries[topic] = entry = entry._replace(payload=b"", properties=b"")
+            self._count(topic, entry, 1)
+            self.missing.pop(topic, None)  # no other device has it either
+            if self._oldest is not None:
+                heapq.heappush(self._oldest, _eviction_row(topic, entry))
+        return expired
+
+    def purge(self, floor: int) -> list[str]:
+        """Remove the tombstones below `floor`, which only rises. Returns their topics."""
+        if floor <= self.floor:
+            return []
+        self.floor = floor
+        old = [t for t, e in self._entries.items() if not e.payload and e.clock < floor]
+        for topic in old:
+            self.drop(topic)
+        return old
+
+    # Proofs.
+
+    def prove(self, topic: str, version: Version, proof: Proof) -> bool:
+        """Store the proof of a value. Returns False if the map has another version by now."""
+        entry = self._entries.get(topic)
+        if entry is None or entry.version != version:
+            return False
+        control = share_of(topic) == CONTROL
+        bytes_max = PROOFS_CONTROL_BYTES_MAX if control else PROOFS_BYTES_MAX
+        self._proofs_for(topic).put(topic, proof, bytes_max)
+        return True
+
+    def proof(self, topic: str) -> Proof | None:
+        """Return the proof of a topic's value, or None."""
+        return self._proofs_for(topic).bundles.get(topic)
+
+    def _proofs_for(self, topic: str) -> _Proofs:
+        return self._proofs[share_of(topic) != CONTROL]
+
+    def _forget_proof(self, topic: str) -> None:
+        self._proofs_for(topic).forget(topic)
+
+    # Reconciliation.
+
+    def sums_below(self, within: Range) -> list[int]:
+        """Return the fingerprints of the sixteen ranges one digit longer."""
+        return self._ranges.sums_below(within)
+
+    def rows(self, within: Range) -> list[Row] | None:
+        """Return the versions in a range, ordered by topic hash; None if there are too many for a list."""
+        listed = self._ranges.listed(within)
+        if listed is None:
+            return None
+        return [(key, *self._entries[topic].version) for key, topic in listed]
+
+    def find(self, key: int) -> str | None:
+        """Return the topic with this hash, or None."""
+        return self._ranges.find(key)
+
+    def compare(self, within: Range, theirs: Iterable[Row]) -> Comparison:
+        """Compare a list of everything that a neighbour has in a range with this map."""
+        result = Comparison([], [], [], [])
+        named = set()
+        for key, *version in theirs:
+            named.add(key)
+            topic = self._ranges.find(key)
+            if topic is None:
+                result.only_there.append(key)
+            elif (mine := self._entries[topic].version) < tuple(version):
+                result.newer_there.append(key)
+            elif mine > tuple(version):
+                result.newer_here.append(topic)
+        result.only_here.extend(t for k, t in self._ranges.items(within) if k not in named)
+        return result
+
+    # Internals.
+
+    def _resolve_hash_collision(self, key: int, topic: str, entry: Entry) -> bool:
+        """Return whether a new topic may be stored, even if another one has the same hash.
+
+        Two topics share a hash only on purpose; the one with the greater version is kept.
+        """
+        other = self._ranges.find(key)
+        if other is None:
+            return True
+        if (entry.version, topic) <= (self._entries[other].version, other):
+            return False
+        self.drop(other)
+        self._evicted.append(other)
+        return True
+
+    def _count(self, topic: str, entry: Entry, sign: int) -> None:
+        """Update the totals for an added (1) or removed (-1) entry."""
+        size_bytes = sign * (len(topic) + entry.size_bytes)
+        self._bytes += size_bytes
+        if entry.properties and sign < 0:
+            self._expiring.pop(topic, None)
+        if entry.payload:
+            self.live += sign
+            self._room.count(topic, entry.origin, size_bytes, sign)
+        elif entry.clock & LARGE_MARK == LARGE_MARK:
+            if sign > 0:
+                self.missing[topic] = b""
+            else:
+                self.missing.pop(topic, None)
+
+    def _is_over(self) -> bool:
+        """Return whether entries must be evicted."""
+        tombstones = len(self._entries) - self.live
+        return (
+            tombstones > max(RETAINED_ENTRIES_MAX - self.live, TOMBSTONES_MIN)
+            or self.live > RETAINED_MERGED_TOPICS_MAX
+            or self._bytes > RETAINED_MERGED_BYTES_MAX
+        )
+
+    def _evict(self) -> None:
+        while self._is_over():
+            if self._oldest is None:
+                self._oldest = [_eviction_row(*item) for item in self._entries.items()]
+                heapq.heapify(self._oldest)
+            row = heapq.heappop(self._oldest)
+            topic = row[2]
+            entry = self._entries.get(topic)
+            if entry is not None and _eviction_row(topic, entry) == row:
+                self.drop(topic)
+                self._evicted.append(topic)
+                self.discarded += bool(entry.payload)
+        if self._oldest is not None and len(self._oldest) > 2 * len(self._entries) + 1024:
+            self._oldest = None

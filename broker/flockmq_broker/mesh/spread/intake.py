@@ -1,0 +1,480 @@
+"""Receives bundles: drops duplicates, logs and forwards what is new, and delivers each stream in order.
+
+A kept bundle is decoded before it counts as received. If a relay has damaged the body, the frame is rejected, and the
+next copy can still be accepted.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING
+
+from flockmq_broker.mesh.clock import LARGE_MARK, WILL_MARK, is_will
+from flockmq_broker.mesh.events import Gap, OwnBundle
+from flockmq_broker.mesh.limits import (
+    EXPECTED_MAX,
+    FRESH_TOPICS_MAX,
+    MS,
+    PIECE_AGE_MS,
+    VALUE_ASKERS_MAX,
+    WAITING_BYTES_MAX,
+)
+from flockmq_broker.mesh.retained.horizon import horizon_of
+from flockmq_broker.mesh.retained.retained_map import entry_of
+from flockmq_broker.mesh.spread.large_messages import drop_unfinished, join_pieces
+from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.spread.streams import FreshStream, KeptStream, Verdict
+from flockmq_broker.mesh.spread.wills import PublishedWills, as_published, is_copy
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import (
+    FLAG_RETAINED,
+    KEPT,
+    START,
+    BundleInvalid,
+    Header,
+    Message,
+    decode_body,
+)
+from flockmq_broker.mesh.wire.frame import NO_EXPIRY, RESENT, FrameInvalid
+from flockmq_broker.mesh.wire.hashes import shortened
+from flockmq_broker.mesh.wire.pieces import REQUESTS_TOPIC, is_hidden, is_large
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.spread.origin import Finished
+    from flockmq_broker.mesh.spread.tree import Tree
+    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.trust.guard import Guard
+    from flockmq_broker.mesh.wire.bundle import Position, Stream
+
+__all__ = ["Intake"]
+
+
+class Intake:
+    """Processes the bundles that neighbours send and those that this device publishes."""
+
+    __slots__ = ("_expected", "_guard", "_state", "_tree", "wills")
+
+    def __init__(self, state: State, tree: Tree, guard: Guard) -> None:
+        self._state = state
+        self._tree = tree
+        self._guard = guard
+        self.wills = PublishedWills(state)
+        self._expected: OrderedDict[str, int] = OrderedDict()
+        """By topic: the clock of a value that was reconciled but not delivered, since only its clock had changed. The
+        bundle that published it is still delivered when it arrives."""
+
+    def receive_bundle(self, peer: Peer, data: bytes, now_ns: int) -> None:
+        """Process a BUNDLE record.
+
+        Raises:
+            FrameInvalid: It is not a bundle, the body does not match the header, or the integrity tag is wrong.
+        """
+        state, guard = self._state, self._guard
+        header, head, body, remaining_ms, hops = frame.decode_bundle(data)
+        if hops < RESENT - 1:
+            hops += 1
+        elif hops == RESENT:
+            peer.last_resend_ns = now_ns
+        stored = Stored(header, head, body, None, hops)
+        if stored.stream not in state.kept and not state.has_room(stored.stream):
+            state.counters["streams_refused"] += 1
+            return
+        if self._is_duplicate(peer, stored):
+            state.counters["duplicates"] += 1
+            return
+        if guard.checks:
+            if not guard.is_authentic(peer, frame.BUNDLE, data, header, head, body, now_ns):
+                return
+            if guard.is_expired(header, remaining_ms, now_ns):
+                remaining_ms, stored.body = 0, b""
+        if remaining_ms != NO_EXPIRY:
+            stored.expires_ns = now_ns + remaining_ms * MS
+        if header.lane & KEPT:
+            self._receive_kept(peer, stored, remaining_ms, now_ns)
+        else:
+            self._receive_fresh(peer, stored, remaining_ms, now_ns)
+
+    def accept_own(self, finished: Finished, now_ns: int) -> None:
+        """Log, forward and deliver a bundle that this device has just finished."""
+        state, (stored, messages, following) = self._state, finished
+        header = stored.header
+        if header.lane & KEPT:
+            stream = state.kept.get(stored.stream)
+            if stream is None:
+                stream = state.kept[stored.stream] = KeptStream()
+            stream.position = stored.position
+            if header.sequence == 1:
+                drop_unfinished(state, header)
+            if following and stream.large[1] < stored.position:
+                last = (header.incarnation, header.sequence + following)
+                stream.large = (header.previous, last)
+            elif stored.position == stream.large[1]:
+                stream.large = (START, START)
+            state.mark_advanced(stored.stream)
+            state.add_to_log(stored)
+            state.changes.own.append(
+                OwnBundle(header.lane, stored.position, stored.head, stored.body)
+            )
+        self._tree.forward(stored, now_ns)
+        if messages and messages[0].flags & FLAG_RETAINED and is_large(messages[0].payload):
+            messages = self._complete_value(messages[0])
+        if self._guard.checks:
+            state.store_proofs(stored, messages)
+        made_ns = now_ns if header.lifetime_ms else 0
+        state.deliver(state.device, header.incarnation, messages, made_ns=made_ns, header=header)
+
+    def _complete_value(self, message: Message) -> list[Message]:
+        """Store a large retained value of this device, whose last piece is on its way. Returns what to deliver."""
+        state, topic = self._state, message.topic
+        held = state.retained.get(topic)
+        if held is None or held.payload is message.payload:
+            if held is not None:
+                state.changes.retain(topic, held)
+            return [message]
+        # It is outdated. A newer value of this device waits behind it, except at QoS 0; others were delivered already.
+        waits = held.origin == state.device and (held.qos or is_large(held.payload))
+        return [message] if waits else []
+
+    def _receive_fresh(self, peer: Peer, stored: Stored, remaining_ms: int, now_ns: int) -> None:
+        state, header = self._state, stored.header
+        stream = state.fresh.get(stored.stream)
+        if stream is None:
+            if self._guard.is_replayed(header, now_ns):
+                return
+            stream = state.fresh[stored.stream] = FreshStream()
+        stream.accept(header.incarnation, header.sequence)
+        state.note_incarnation(header.origin, header.incarnation)
+        if not remaining_ms:
+            state.counters["expired"] += header.messages
+            return
+        stored.messages = self._decode(peer, stored, now_ns)
+        self._tree.on_first_copy(peer, stored)
+        self._tree.forward(stored, now_ns, exclude=peer)
+        self.deliver_bundle(stored, now_ns)
+
+    def _is_duplicate(self, peer: Peer, stored: Stored) -> bool:
+        """Record that the neighbour has a bundle. Returns whether it is a duplicate, or too old if it is fresh.
+
+        The sender of a duplicate is another route to the origin, and need not push the origin's bundles.
+        """
+        state, name, position = self._state, stored.stream, stored.position
+        if stored.header.lane & KEPT:
+            peer.progress.advance(name, position, stored.header.previous)
+            kept = state.kept.get(name)
+            if kept is None or not kept.knows(position):
+                return False
+            if state.log.hops(name, position) in (None, RESENT):
+                return True
+        elif name[0] != state.device:
+            peer.progress.advance(name, position)
+            fresh = state.fresh.get(name)
+            if fresh is None or not fresh.knows(*position):
+                return False
+        if stored.hops != RESENT:
+            state.routes.note_duplicate(name[0], peer.name)
+            self._tree.on_duplicate(peer, stored.header)
+        return True
+
+    def _receive_kept(self, peer: Peer, stored: Stored, remaining_ms: int, now_ns: int) -> None:
+        state, header, name = self._state, stored.header, stored.stream
+        stream = state.kept.get(name)
+        if stream is None:
+            stream = state.kept[name] = KeptStream()
+        incarnation, sequence = stream.position
+        follows = stored.position <= (incarnation, sequence + 1)  # nothing before it is missing
+        if not follows and state.waiting_bytes + stored.weight_bytes > WAITING_BYTES_MAX:
+            state.counters["waiting_full"] += 1
+            return
+        messages = self._decode(peer, stored, now_ns) if remaining_ms else None
+        if follows:
+            # A bundle that has to wait is decoded again later: decoded, it may be far larger.
+            stored.messages = messages
+        if messages and header.lifetime_ms:
+            stored.is_hidden = is_hidden(messages[0])
+        before = stream.waiting_bytes
+        verdict, passed = stream.accept(stored)
+        if verdict is Verdict.NEW:
+            if header.incarnation != incarnation:
+                state.note_incarnation(header.origin, header.incarnation)
+            if stored.hops == RESENT:
+                state.repair.on_resent(name, stored.position, now_ns)
+                state.timers_changed = True
+            state.add_to_log(stored)
+            self._tree.on_first_copy(peer, stored)
+            self._tree.forward(stored, now_ns, exclude=peer)
+            if passed:
+                self._deliver_passed(name, passed, now_ns)
+            if stream.waiting:
+                state.repair.note_waiting(name, peer.name, now_ns)
+                state.timers_changed = True
+        elif verdict is Verdict.REBUILD:
+            state.add_to_log(stored)
+            if state.log.lower_floor(name):
+                state.vector.changed[name] = None
+                for other in state.peers.values():
+                    other.digest_due = True  # they may be waiting for a neighbour that has it
+            self.deliver_bundle(stored, now_ns, rebuild=True)
+        else:
+            state.counters["waiting_full"] += 1
+        state.waiting_bytes += stream.waiting_bytes - before
+
+    def _decode(self, peer: Peer, stored: Stored, now_ns: int) -> list[Message]:
+        try:
+            messages = decode_body(stored.header, stored.body)
+        except BundleInvalid as error:
+            raise FrameInvalid(str(error)) from None
+        if not self._guard.checks:
+            return messages
+        return self._guard.check_permissions(peer, stored.header, messages, now_ns)
+
+    def deliver_in_order(self, name: Stream, now_ns: int) -> None:
+        """Deliver the waiting bundles that are next in a stream."""
+        if passed := self._state.kept[name].advance():
+            self._deliver_passed(name, passed, now_ns)
+
+    def _deliver_passed(self, name: Stream, passed: list[Stored], now_ns: int) -> None:
+        for stored in passed:
+            if stored.header.sequence == 1:
+                drop_unfinished(self._state, stored.header)
+            self.deliver_bundle(stored, now_ns)
+        self._state.mark_advanced(name)
+
+    def skip_gap(self, name: Stream, to: Position, now_ns: int) -> None:
+        """Give up what is missing of a stream up to `to`, report the loss, and continue from there."""
+        state = self._state
+        stream = state.kept.get(name)
+        if stream is None:
+            if not state.has_room(name):
+                state.repair.forget(name)
+                return
+            stream = state.kept[name] = KeptStream()
+        after, before = stream.position, stream.waiting_bytes
+        to = stream.jump(to)
+        state.note_incarnation(name[0], to[0])
+        state.events.append(Gap(name[0], name[1], after, to))
+        state.counters["gaps"] += 1
+        state.log.floors[name] = max(to, state.log.floors.get(name, to))
+        state.mark_advanced(name)
+        self.deliver_in_order(name, now_ns)
+        state.waiting_bytes += stream.waiting_bytes - before
+        for peer in state.peers.values():
+            peer.digest_due = True  # the bundles behind the gap are available from here now
+
+    def deliver_bundle(self, stored: Stored, now_ns: int, *, rebuild: bool = False) -> None:
+        """Deliver the messages of a bundle that have neither expired nor been superseded."""
+        state, header, guard = self._state, stored.header, self._guard
+        messages, stored.messages = stored.messages, None
+        remaining_ms = NO_EXPIRY if stored.expires_ns is None else stored.remaining_ms(now_ns)
+        if not stored.body or not remaining_ms:
+            state.counters["expired"] += header.messages
+            return
+        if messages is None:
+            messages = guard.permitted(header, decode_body(header, stored.body))
+        if stored.is_hidden and messages:
+            self._receive_hidden(stored, messages[0], now_ns, rebuild=rebuild)
+            return
+        if guard.checks and header.lane & KEPT:
+            rebuild = rebuild or guard.predates_join(header, now_ns)
+        flags = 0
+        for message in messages:
+            flags |= message.flags
+        if (
+            header.lifetime_ms
+            or flags & FLAG_RETAINED
+            or not header.lane & KEPT
+            or stored.hops == RESENT
+            or (messages and messages[-1].clock != header.clock)  # a will
+        ):
+            messages = self._current(stored, messages, now_ns, rebuild=rebuild)
+        state.deliver(
+            header.origin,
+            header.incarnation,
+            messages,
+            rebuild=rebuild,
+            made_ns=_made_ns(stored) if header.lifetime_ms else 0,
+            late=stored.hops == RESENT,
+            header=header,
+        )
+
+    def _current(
+        self, stored: Stored, messages: list[Message], now_ns: int, *, rebuild: bool
+    ) -> list[Message]:
+        """Return the messages that have neither expired nor been superseded, and retain those that ask for it."""
+        state, header, current = self._state, stored.header, messages
+        if not messages:
+            return messages
+        first = messages[0]
+        # A bundle that proves a retained value does not expire, but the value may.
+        proves = len(messages) == 1 and stored.hops == RESENT and stored.expires_ns is None
+        if proves and state.has_expired(first, now_ns):
+            return []
+        by_will = header.messages == 1 and first.clock != header.clock and is_will(first.clock)
+        if by_will and not self.wills.is_new(first):
+            return []
+        if header.lifetime_ms:
+            age_ms = header.lifetime_ms - stored.remaining_ms(now_ns)
+            current = [m for m in messages if not 0 < m.lifetime_ms <= age_ms]
+            state.counters["expired"] += len(messages) - len(current)
+        fresh = not header.lane & KEPT
+        current = [
+            m
+            for m in current
+            if (
+                self.retain(
+                    header.origin, m, self._published_ns(stored, m, now_ns, rebuild=rebuild)
+                )
+                and m.topic not in state.retained.missing
+                if m.flags & FLAG_RETAINED
+                else not fresh or self._is_newest(header, m)
+            )
+        ]
+        state.store_proofs(stored, messages)
+        return [as_published(m, header.clock) for m in current] if by_will else current
+
+    def _receive_hidden(
+        self, stored: Stored, message: Message, now_ns: int, *, rebuild: bool
+    ) -> None:
+        """Process a message that is for the mesh itself: a piece, or a request for large values."""
+        state, header = self._state, stored.header
+        if message.topic == REQUESTS_TOPIC:
+            if not rebuild and len(state.value_requests) < VALUE_ASKERS_MAX:
+                state.value_requests[header.origin] = message.payload
+            return
+        large = join_pieces(state, stored, message.payload, in_order=not rebuild)
+        if large is None:
+            return
+        if not self._guard.permitted(header, [large]):
+            self._guard.count_refused(header.origin, large.topic)
+            return
+        made_ns = _made_ns(stored) + PIECE_AGE_MS * MS
+        if (
+            self.retain(header.origin, large, made_ns)
+            if large.retained
+            else large.qos or self._is_newest(header, large)
+        ):
+            state.deliver(
+                header.origin,
+                header.incarnation,
+                [large],
+                rebuild=rebuild or self._guard.predates_join(header, now_ns),
+                made_ns=made_ns if large.lifetime_ms else 0,
+                late=stored.hops == RESENT,
+                header=header,
+            )
+
+    def _published_ns(self, stored: Stored, message: Message, now_ns: int, *, rebuild: bool) -> int:
+        """Return when a retained message was published. Its stamp decides only if nothing else shows it."""
+        if stored.expires_ns is not None:
+            return _made_ns(stored)
+        is_late = rebuild or stored.hops == RESENT
+        return self._state.made_ns(message, now_ns) if is_late else now_ns
+
+    def next_clock(self, topic: str, payload: bytes, rank: int, now_ns: int) -> int:
+        """Return the clock for a retained value of this device. It is greater than that of the value to be replaced.
+
+        On a new topic it is above the lowest tombstone floor of all neighbours. Otherwise each of them would take the
+        value for one whose deletion it has forgotten. Neighbours whose clocks are ahead have too high a floor, and get
+        the value when the maps are compared.
+        """
+        state = self._state
+        held = state.retained.get(topic)
+        if held is not None:
+            before = held.clock if held.rank == rank else 0
+            if held.origin != state.device or is_will(before):
+                before |= LARGE_MARK  # so that it is above the will that a third device may publish
+        else:
+            floors = (peer.exchange.floor for peer in state.peers.values())
+            before = min((floor for floor in floors if floor), default=0)
+            before = min(before, horizon_of(state.clock.read(now_ns)))
+        clock = state.clock.tick_after(before, now_ns)
+        return state.clock.mark_large(clock) if is_large(payload) else clock
+
+    def retain(
+        self,
+        origin: str,
+        message: Message,
+        made_ns: int,
+        *,
+        reconciled: bool = False,
+        complete: bool = True,
+    ) -> bool:
+        """Merge a retained message into the map. Returns whether to deliver it, which is False if it is superseded.
+
+        `made_ns` is when it was published, on the monotonic clock; it matters only if the value expires.
+
+        A value below the floor on an unknown topic may have been deleted, and the tombstone forgotten. It is accepted
+        only from a neighbour that has compared its map with this one (`reconciled`). A large value of this device is
+        not stored before it is `complete`.
+        """
+        state = self._state
+        if (
+            not reconciled
+            and message.clock < state.retained.floor
+            and message.topic not in state.retained
+        ):
+            state.counters["retained_too_old"] += 1
+            return False
+        entry = entry_of(origin, message)
+        is_known, replaced = False, None
+        if origin != state.device and (
+            message.clock & WILL_MARK or message.topic in self.wills.guarded_topics
+        ):
+            is_known = is_copy(state.retained.get(message.topic), entry)
+            replaced = self.wills.replaced(message)
+        taken = state.retained.merge(message.topic, entry)
+        if taken:
+            if message.properties:
+                state.retained.schedule_expiry(message.topic, made_ns)
+            if complete:
+                state.changes.retain(message.topic, entry)
+            if replaced is not None:
+                state.events.append(replaced)
+            taken = reconciled or not is_known
+        elif not reconciled and self._expected.get(message.topic) == message.clock:
+            del self._expected[message.topic]
+            taken = state.retained.get(message.topic) == entry
+        else:
+            state.counters["superseded"] += 1
+        for topic in state.retained.take_evicted():
+            state.counters["retained_evicted"] += 1
+            state.changes.retain(topic, None)
+        return taken
+
+    def retain_own(self, message: Message, now_ns: int) -> bool:
+        """Merge a retained message that this device publishes. A large one is stored with its last piece."""
+        complete = not is_large(message.payload)
+        return self.retain(self._state.device, message, now_ns, complete=complete)
+
+    def publish_will(self, lane: int, will: Message, number: int, now_ns: int) -> None:
+        """Add a will of this device to its own bundles."""
+        stamped = self.wills.stamp(will, number)
+        if not will.retained or self.retain(self._state.device, stamped, now_ns):
+            self._state.origin.add_will(lane, stamped, will)
+
+    def expect_duplicate(self, topic: str, clock: int) -> None:
+        """Note that a reconciled value has only a new clock. The bundle that published it is still delivered."""
+        self._expected[topic] = clock
+        if len(self._expected) > EXPECTED_MAX:
+            self._expected.popitem(last=False)
+
+    def _is_newest(self, header: Header, message: Message) -> bool:
+        """Return whether a fresh message is newer than the origin's last one on the topic.
+
+        Messages of different origins are not compared, because their clocks differ.
+        """
+        newest = self._state.newest_clocks
+        source = (shortened(message.topic), header.origin, header.incarnation)
+        if newest.get(source, 0) >= message.clock:
+            self._state.counters["superseded"] += 1
+            return False
+        newest[source] = message.clock
+        newest.move_to_end(source)
+        if len(newest) > FRESH_TOPICS_MAX:
+            newest.popitem(last=False)
+        return True
+
+
+def _made_ns(stored: Stored) -> int:
+    """Return when a bundle was made, on this device's monotonic clock; 0 if it does not expire."""
+    return 0 if stored.expires_ns is None else stored.expires_ns - stored.header.lifetime_ms * MS

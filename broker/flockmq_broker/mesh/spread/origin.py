@@ -1,0 +1,354 @@
+"""Builds this device's own bundles: one open bundle per lane, finished at the end of each turn.
+
+Bundles are numbered per lane within an incarnation, and finished early if they grow too large. The first bundle of a
+stream in an incarnation names the stream's previous position, so that receivers can close the old incarnation.
+
+The pieces of a large message are finished over several turns, so that others need not wait for all of them. Later
+messages of its lane wait behind it. A new incarnation in between starts it again, since receivers join pieces of one
+incarnation only.
+
+The incarnation must be stored before the first bundle is sent. If a neighbour knows a higher one, this device has lost
+its disk. `restart_above` then renumbers the bundles that no neighbour has.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.limits import (
+    BUNDLE_BYTES_MAX,
+    BUNDLE_MESSAGES_MAX,
+    LIFETIME_MS_MAX,
+    MS,
+    PIECE_AGE_MS,
+    PIECES_FRESH_MS,
+    PIECES_PAUSE_MS,
+    PIECES_TURN_MAX,
+)
+from flockmq_broker.mesh.spread.log import Stored
+from flockmq_broker.mesh.wire.bundle import (
+    FLAG_RETAINED,
+    KEPT,
+    QOS_SHIFT,
+    START,
+    Header,
+    Message,
+    Position,
+    encode_body,
+    encode_header,
+    lane_of,
+)
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mesh.wire.pieces import (
+    PIECES_TOPIC,
+    cut_piece,
+    is_large,
+    pieces_of,
+    placeholder,
+    read_piece,
+    start_digest,
+)
+from flockmq_broker.mesh.wire.tags import with_tag
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.clock import HybridClock
+    from flockmq_broker.mesh.spread.streams import KeptStream
+    from flockmq_broker.mesh.wire.bundle import Stream
+    from flockmq_broker.mesh.wire.tags import Authenticator
+
+__all__ = ["Origin"]
+
+
+class Finished(NamedTuple):
+    """A bundle of this device."""
+
+    stored: Stored
+    messages: list[Message]
+    """What this device delivers itself."""
+    following: int = 0
+    """How many pieces of the same large message follow."""
+
+
+class _Open:
+    """The open bundle of a lane."""
+
+    __slots__ = ("age_ms", "clock", "delivered", "lifetime_ms", "messages", "size", "turn")
+
+    def __init__(self) -> None:
+        self.messages: list[Message] = []
+        self.size = 0
+        self.lifetime_ms = 0
+        self.age_ms = 0
+        """How much of its lifetime has passed when it is finished."""
+        self.clock = 0
+        """When it was made, if its message has an earlier stamp."""
+        self.delivered = self.messages
+        """What this device delivers itself."""
+        self.turn = 0
+        """The turn that it was published in, if it waits behind a large message."""
+
+
+class _Large:
+    """A large message, of which some pieces may be finished."""
+
+    __slots__ = ("clock", "digest", "lifetime_ms", "message", "place", "size", "turn")
+
+    def __init__(self, message: Message, lifetime_ms: int, clock: int) -> None:
+        self.message = message
+        self.lifetime_ms = lifetime_ms
+        self.clock = clock
+        """A present stamp when it was published."""
+        self.digest = start_digest(message.properties)
+        """Of the pieces so far, if neighbours need it as a proof. Of all at once it would take 3 ms (measured)."""
+        self.place = 0
+        """The next piece."""
+        self.size = len(message.payload)
+        self.turn = 0
+        """The turn that it was published in, if it is not complete."""
+
+
+class Origin:
+    """Numbers and finishes the bundles of one device."""
+
+    __slots__ = (
+        "_authenticator",
+        "_clock",
+        "_next",
+        "device",
+        "full",
+        "incarnation",
+        "lost",
+        "open",
+        "pauses",
+        "piece_due_ns",
+    )
+
+    def __init__(
+        self,
+        device: str,
+        incarnation: int,
+        clock: HybridClock,
+        authenticator: Authenticator | None = None,
+    ) -> None:
+        self.device = device
+        self._clock = clock
+        self._authenticator = authenticator
+        self.incarnation = incarnation
+        self.lost = False
+        """Whether there were earlier incarnations whose last positions are unknown."""
+        self.open: dict[int, _Open] = {}
+        """The open bundle of each lane."""
+        self.full: list[tuple[int, _Open | _Large]] = []
+        """What is finished before the open bundles: full ones and large messages, the oldest first."""
+        self._next: dict[int, int] = {}
+        self.piece_due_ns = 0
+        """When further pieces of large messages may be finished."""
+        self.pauses = True
+        """Whether there are pauses between the pieces of large messages. Not when the device stops."""
+
+    @property
+    def unfinished_turn(self) -> int:
+        """The first turn with a message that is not complete yet; 0: there is none."""
+        return self.full[0][1].turn if self.full else 0
+
+    @property
+    def unfinished_bytes(self) -> int:
+        """The size of all messages that are not complete yet."""
+        return sum([bundle.size for _, bundle in self.full])
+
+    def last_position(self, lane: int) -> Position:
+        """Return the position of a lane's last bundle in this incarnation."""
+        return (self.incarnation, self._next.get(lane, 1) - 1)
+
+    def add(self, lane: int, message: Message, size: int) -> None:
+        """Add a message of about `size` bytes to its lane's open bundle.
+
+        Messages that expire never share a bundle with ones that do not. A retained value that needs a proof has a
+        bundle of its own, because the bundle is sent along with the value from then on. So does a value stamped ahead
+        of the clock, because its stamp becomes the bundle's.
+        """
+        if size > BUNDLE_BYTES_MAX and is_large(message.payload):
+            self._add_large(lane_of(lane >> 1, kept=True), message)
+            return
+        bundle = self.open.get(lane)
+        lifetime_ms = message.lifetime_ms
+        alone = message.flags & FLAG_RETAINED != 0 and (
+            message.clock > self._clock.last
+            or (self._authenticator is not None and self._authenticator.requires_signature(lane))
+        )
+        if (
+            bundle is None
+            or alone
+            or bundle.size + size > BUNDLE_BYTES_MAX
+            or len(bundle.messages) >= BUNDLE_MESSAGES_MAX
+            or (lifetime_ms > 0) is not (bundle.lifetime_ms > 0)
+        ):
+            if bundle is not None:
+                self.full.append((lane, bundle))
+            bundle = self.open[lane] = _Open()
+        bundle.messages.append(message)
+        bundle.size += size
+        if lifetime_ms > bundle.lifetime_ms:  # noqa: PLR1730 - `max` costs each message 0.25 us more
+            bundle.lifetime_ms = lifetime_ms
+        if alone:
+            self.full.append((lane, self.open.pop(lane)))
+
+    def add_will(self, lane: int, will: Message, published: Message) -> None:
+        """Add a will in a bundle of its own, which shows when it was `published`; its own stamp may be far older."""
+        if (before := self.open.pop(lane, None)) is not None:
+            self.full.append((lane, before))
+        bundle = _Open()
+        bundle.messages.append(will)
+        bundle.delivered = [published]
+        bundle.lifetime_ms = will.lifetime_ms
+        bundle.clock = published.clock
+        self.full.append((lane, bundle))
+
+    def _add_large(self, lane: int, message: Message) -> None:
+        """Add a large message in pieces. If it is retained, its placeholder follows."""
+        lifetime_ms = message.lifetime_ms
+        if not lifetime_ms:
+            is_fresh = not message.qos and not message.retained
+            lifetime_ms = PIECES_FRESH_MS if is_fresh else LIFETIME_MS_MAX
+        if (before := self.open.pop(lane, None)) is not None:
+            self.full.append((lane, before))
+        self.full.append((lane, _Large(message, lifetime_ms, self._clock.last)))
+
+    def add_hidden(
+        self, lane: int, topic: str, payload: bytes, lifetime_ms: int, clock: int
+    ) -> None:
+        """Add a message that all devices forward and none delivers. `clock` is a present stamp."""
+        if (before := self.open.pop(lane, None)) is not None:
+            self.full.append((lane, before))
+        self.full.append((lane, self._hidden(topic, payload, lifetime_ms, clock)))
+
+    def _hidden(self, topic: str, payload: bytes, lifetime_ms: int, clock: int) -> _Open:
+        """Return a bundle with a message that is a second old and has expired, although the bundle has not."""
+        # Not before the boot: if the clock was behind, only stamps from then on are corrected (`retained/restamp.py`).
+        earliest = max(min(self._clock.since, clock), 1)
+        clock = max(clock - (PIECE_AGE_MS << LOGICAL_BITS), earliest)
+        bundle = _Open()
+        bundle.messages.append(Message(clock, 1 << QOS_SHIFT, 1, 0, topic, payload))
+        bundle.lifetime_ms = min(lifetime_ms + PIECE_AGE_MS, LIFETIME_MS_MAX)
+        bundle.age_ms = PIECE_AGE_MS
+        bundle.delivered = []
+        return bundle
+
+    def finish(self, kept: dict[Stream, KeptStream], now_ns: int, turn: int = 0) -> list[Finished]:
+        """Finish all open bundles, but only a few pieces of large messages.
+
+        The first one of a kept stream states the stream's last position, which is in `kept`. `turn` is the number of
+        this turn, for `unfinished_turn`.
+        """
+        bundles = self.full
+        bundles += self.open.items()
+        self.full, self.open = [], {}
+        finished: list[Finished] = []
+        held: set[int] = set()  # lanes in which a large message is not complete
+        room = PIECES_TURN_MAX if now_ns >= self.piece_due_ns or not self.pauses else 0
+        for lane, bundle in bundles:
+            if lane in held:
+                self.full.append((lane, bundle))
+            elif isinstance(bundle, _Large):
+                pieces = self._finish_pieces(lane, bundle, room, kept, now_ns)
+                finished += pieces
+                if pieces:
+                    room -= len(pieces)
+                    self.piece_due_ns = now_ns + PIECES_PAUSE_MS * MS
+                if not pieces or pieces[-1].following:
+                    self.full.append((lane, bundle))
+                    held.add(lane)
+            else:
+                finished.append(self._finish(lane, bundle, kept, now_ns))
+        for _, bundle in self.full:
+            bundle.turn = bundle.turn or turn
+        return finished
+
+    def _finish_pieces(
+        self, lane: int, large: _Large, at_most: int, kept: dict[Stream, KeptStream], now_ns: int
+    ) -> list[Finished]:
+        """Finish the next pieces of a large message. If it is retained, its placeholder follows the last one."""
+        message, total = large.message, pieces_of(large.message)
+        authenticator = self._authenticator
+        signed = authenticator is not None and authenticator.requires_signature(lane)
+        finished: list[Finished] = []
+        while len(finished) < at_most and large.place < total:
+            payload = cut_piece(message, large.place)
+            bundle = self._hidden(PIECES_TOPIC, payload, large.lifetime_ms, large.clock)
+            if message.retained and signed:
+                if not large.place:
+                    large.digest = start_digest(message.properties)
+                else:
+                    large.digest.update(read_piece(payload).data)
+            large.place += 1
+            piece = self._finish(lane, bundle, kept, now_ns)
+            finished.append(piece._replace(following=total - large.place))
+        if large.place == total and finished:
+            if message.retained:
+                last = _Open()
+                last.messages.append(placeholder(message, large.digest.digest() if signed else b""))
+                finished.append(self._finish(lane, last, kept, now_ns))
+            finished[-1] = finished[-1]._replace(messages=[message])
+        return finished
+
+    def _finish(
+        self, lane: int, bundle: _Open, kept: dict[Stream, KeptStream], now_ns: int
+    ) -> Finished:
+        messages = bundle.messages
+        sequence = self._next.get(lane, 1)
+        self._next[lane] = sequence + 1
+        first, before = sequence == 1 and lane & KEPT != 0, START
+        if first and (stream := kept.get((self.device, lane))) is not None:
+            before = stream.position
+        body, compressed = encode_body(messages)
+        lifetime_ms = bundle.lifetime_ms
+        header = Header(
+            self.device,
+            lane,
+            self.incarnation,
+            sequence,
+            len(messages),
+            max(messages[-1].clock, bundle.clock),
+            lifetime_ms,
+            len(body),
+            before if first and before > START else None,
+            first and self.lost and before == START,
+            () if lane & KEPT else tuple({text_hash(m.topic): None for m in messages}),
+            compressed=compressed,
+        )
+        expires_ns = now_ns + (lifetime_ms - bundle.age_ms) * MS if lifetime_ms else None
+        if self._authenticator is None:
+            stored = Stored(header, encode_header(header), body, expires_ns, 0)
+        else:
+            stored = Stored(*with_tag(header, body, self._authenticator), body, expires_ns, 0)
+        stored.is_hidden = bundle.age_ms > 0
+        return Finished(stored, bundle.delivered)
+
+    def start_incarnation(self, incarnation: int) -> None:
+        """Continue in a higher incarnation."""
+        self.incarnation = incarnation
+        self._next = {}
+        for _, bundle in self.full:
+            if isinstance(bundle, _Large):
+                bundle.place = 0
+
+    def restart_above(self, incarnation: int, not_held: list[Stored]) -> list[Stored]:
+        """Raise the incarnation, and return the bundles renumbered in it, in the same order per lane."""
+        self.start_incarnation(incarnation)
+        self.lost = True
+        renumbered = []
+        for stored in not_held:
+            lane = stored.header.lane
+            sequence = self._next.get(lane, 1)
+            self._next[lane] = sequence + 1
+            closes = stored.header.previous if sequence == 1 else START
+            header = stored.header._replace(
+                incarnation=incarnation,
+                sequence=sequence,
+                closes=closes if closes > START else None,
+                closes_lost=sequence == 1 and closes == START,
+            )
+            head = with_tag(header, stored.body, self._authenticator)
+            renumbered.append(Stored(*head, stored.body, stored.expires_ns, 0))
+        return renumbered

@@ -1,0 +1,222 @@
+"""Tracks each stream: kept bundles pass exactly once and in order, fresh ones at most once.
+
+A stream is one lane of one origin. Kept bundles are numbered from 1 within an incarnation, and the first bundle of an
+incarnation names the stream's previous position (`closes`). So a stream is one chain over all incarnations:
+
+    ... (3,40) -> (3,41) -> (7,1 closes 3,41) -> (7,2) ...
+
+One position, (incarnation, sequence), acknowledges everything before it, like a cumulative acknowledgement in TCP.
+
+`KeptStream.accept` takes bundles in any order, and passes those that are next. Others wait in a bounded reorder buffer
+until repair fills the gap, or `jump` gives it up because no neighbour can.
+
+After a boot the stored position shows what was delivered before. Bundles up to `rebuild_upto` that are fetched again
+are history: they are delivered once, marked `rebuild`, and do not change the position.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import DUPLICATE_WINDOW, LOG_BUNDLES_MAX, WAITING_BUNDLES_MAX
+from flockmq_broker.mesh.spread.log import gaps_between
+from flockmq_broker.mesh.wire.bundle import START
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.wire.bundle import Position
+
+__all__ = ["FreshStream", "KeptStream", "SequenceWindow", "Verdict"]
+
+_MASK: Final = (1 << DUPLICATE_WINDOW) - 1
+
+
+class Verdict(Enum):
+    """What `KeptStream.accept` did with a bundle."""
+
+    NEW = auto()
+    REBUILD = auto()
+    FULL = auto()
+    """Too many are waiting. The bundle was not accepted; repair will fetch it again."""
+
+
+class KeptStream:
+    """A kept lane of one origin."""
+
+    __slots__ = (
+        "_rebuilt",
+        "large",
+        "position",
+        "rebuild_upto",
+        "waiting",
+        "waiting_bytes",
+    )
+
+    def __init__(self, position: Position = START, *, rebuild: bool = False) -> None:
+        self.position = position
+        self.waiting: dict[Position, Stored] = {}
+        self.waiting_bytes = 0
+        self.large = (START, START)
+        """The positions before the last large message that has begun, and of its last piece."""
+        self.rebuild_upto = position if rebuild else START
+        self._rebuilt: set[Position] = set()
+
+    @property
+    def position_to_store(self) -> Position:
+        """The position from which to continue after a boot: before a large message that is incomplete."""
+        before, last = self.large
+        return before if before < self.position < last else self.position
+
+    def knows(self, position: Position) -> bool:
+        """Return whether a bundle at this position has been accepted before."""
+        if position > self.position:
+            return position in self.waiting
+        return position > self.rebuild_upto or position in self._rebuilt
+
+    def accept(self, stored: Stored) -> tuple[Verdict, list[Stored]]:
+        """Accept a bundle that is no duplicate. Returns what is passed now, in order."""
+        position = stored.position
+        incarnation, sequence = self.position
+        if not self.waiting and position == (incarnation, sequence + 1):  # as nearly always
+            self.position = position
+            return Verdict.NEW, [stored]
+        if position <= self.position:
+            if len(self._rebuilt) >= LOG_BUNDLES_MAX:
+                return Verdict.FULL, []  # more than any log can hold
+            self._rebuilt.add(position)
+            return Verdict.REBUILD, []
+        if len(self.waiting) >= WAITING_BUNDLES_MAX:
+            farthest = max(self.waiting)
+            if position > farthest:
+                return Verdict.FULL, []
+            self._take(farthest)
+        self.waiting[position] = stored
+        self.waiting_bytes += stored.weight_bytes
+        return Verdict.NEW, self.advance()
+
+    def advance(self) -> list[Stored]:
+        """Pass the waiting bundles that are next, and return them in order. Needed only after `jump`."""
+        passed: list[Stored] = []
+        while self.waiting:
+            incarnation, sequence = self.position
+            position = (incarnation, sequence + 1)
+            if position not in self.waiting:
+                next_incarnation = self._next_incarnation()
+                if next_incarnation is None:
+                    break
+                position = next_incarnation
+            following = self._take(position)
+            self.position = following.position
+            passed.append(following)
+            if following.header.sequence == 1:
+                self._drop_passed()
+        return passed
+
+    def first_waiting(self) -> Stored | None:
+        """Return the first bundle after the nearest gap."""
+        return self.waiting[min(self.waiting)] if self.waiting else None
+
+    def gaps(self, upto: Position, at_most: int) -> list[tuple[Position, Position]]:
+        """Return the gaps up to a position, as (after, up to), the nearest first.
+
+        If the reorder buffer is full, the gap behind its last bundle is left out, since what fills it could not be
+        stored.
+        """
+        if len(self.waiting) >= WAITING_BUNDLES_MAX:
+            upto = min(upto, max(self.waiting))
+        chain = ((self.waiting[p].header.previous, p) for p in sorted(self.waiting))
+        return gaps_between(chain, self.position, upto)[:at_most]
+
+    def jump(self, to: Position) -> Position:
+        """Give up the missing bundles up to `to`, but no waiting ones. Returns the new position."""
+        first = self.first_waiting()
+        if first is not None:
+            to = min(to, first.header.previous)
+        self.position = max(self.position, to)
+        return self.position
+
+    def end_rebuild(self) -> None:
+        """Treat older bundles as duplicates again."""
+        self.rebuild_upto = START
+        self._rebuilt.clear()
+
+    def _drop_passed(self) -> None:
+        """Remove waiting bundles before the position: leftovers of an incarnation that ended without them."""
+        for position in [p for p in self.waiting if p <= self.position]:
+            self._take(position)
+
+    def _take(self, position: Position) -> Stored:
+        stored = self.waiting.pop(position)
+        self.waiting_bytes -= stored.weight_bytes
+        return stored
+
+    def _next_incarnation(self) -> Position | None:
+        """Return the waiting first bundle of the next incarnation, if it closes this one at or before the position."""
+        firsts = [p for p in self.waiting if p[1] == 1 and p[0] > self.position[0]]
+        if not firsts:
+            return None
+        first = min(firsts)
+        header = self.waiting[first].header
+        if header.closes is not None and not header.closes_lost and header.closes > self.position:
+            return None
+        return first
+
+
+class SequenceWindow:
+    """Recognises duplicates by their numbers, with a sliding window as in IPsec (RFC 4303, section 3.4.3).
+
+    The window has the newest number, and one bit for each of the last DUPLICATE_WINDOW numbers. The caller decides
+    about older ones. Numbers start at 1. A number far ahead, forged or not, costs no more than any other.
+    """
+
+    __slots__ = ("_bits", "newest")
+
+    def __init__(self) -> None:
+        self.newest = 0
+        self._bits = 0
+
+    def reaches(self, number: int) -> bool:
+        """Return whether a number is new enough to be recognised as a duplicate."""
+        return self.newest - number < DUPLICATE_WINDOW
+
+    def has(self, number: int) -> bool:
+        """Return whether a number was received, if it is within the window."""
+        return number <= self.newest and bool(self._bits >> (self.newest - number) & 1)
+
+    def add(self, number: int) -> None:
+        """Record a received number."""
+        ahead = number - self.newest
+        if ahead <= 0:
+            self._bits |= 1 << -ahead
+            return
+        # Shifting by a forged number could create a huge integer.
+        kept = self._bits << ahead if ahead < DUPLICATE_WINDOW else 0
+        self.newest, self._bits = number, (kept | 1) & _MASK
+
+
+class FreshStream:
+    """A fresh lane of one origin."""
+
+    __slots__ = ("_window", "incarnation")
+
+    def __init__(self) -> None:
+        self.incarnation = 0
+        self._window = SequenceWindow()
+
+    @property
+    def position(self) -> Position:
+        """The newest position received."""
+        return (self.incarnation, self._window.newest)
+
+    def knows(self, incarnation: int, sequence: int) -> bool:
+        """Return whether a bundle was received before, or is too old to be recognised."""
+        if incarnation != self.incarnation:
+            return incarnation < self.incarnation
+        return not self._window.reaches(sequence) or self._window.has(sequence)
+
+    def accept(self, incarnation: int, sequence: int) -> None:
+        """Accept a bundle that is no duplicate."""
+        if incarnation > self.incarnation:
+            self.incarnation, self._window = incarnation, SequenceWindow()
+        self._window.add(sequence)

@@ -1,0 +1,299 @@
+"""Epidemic broadcast trees (Plumtree): pushes bundles to some neighbours, and announces them to the others.
+
+Source: Leitao, Pereira and Rodrigues, "Epidemic Broadcast Trees" (2007), with a tree per origin as in riak_core.
+
+For each origin a neighbour is eager, and is sent its bundles at once, or lazy, and is sent announcements (IHAVE). All
+start eager. The neighbour that delivers a bundle first stays eager. One that pushes a duplicate becomes lazy; a PRUNE
+makes it treat this device as lazy too. If an announced bundle does not arrive within three round trips, the tree is
+broken: GRAFT makes the announcer eager again, and kept bundles are also requested. When the link to an origin's parent
+goes down, all other neighbours are grafted at once, and the duplicates that follow prune the superfluous ones.
+
+Differences from the paper:
+
+- Urgent lanes are flooded over every link and change no tree.
+- Bundles that were resent on request are announced and not pushed, and change no tree. So after a network split each
+  device fetches its history once, from one neighbour.
+- Fresh bundles are announced too, although they are not resent. Otherwise an origin that only sends heartbeats would
+  seem dead when its tree breaks.
+- Announcements are batched for IHAVE_DELAY_MS, and omitted if the neighbour has meanwhile shown that it has the bundle.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import (
+    GRAFT_PRUNE_ORIGINS_MAX,
+    GRAFT_RETRY_MS,
+    GRAFT_TIMEOUT_MS,
+    IHAVE_DELAY_MS,
+    IHAVE_ENTRIES_MAX,
+    IHAVE_FRESH_ALONE_MS,
+    IHAVE_FRESH_DELAY_MS,
+    INCARNATION_KNOWN_MAX,
+    MS,
+    OPTIMISE_HOPS,
+    STREAMS_MAX,
+    WORK_GRAFT,
+)
+from flockmq_broker.mesh.wire.bundle import INTEGER_MAX, KEPT, PRIORITIES, START, is_device_id
+from flockmq_broker.mesh.wire.control import GraftPrune, IHave
+from flockmq_broker.mesh.wire.frame import RESENT, FrameInvalid
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.wire.bundle import Header, Position, Stream
+
+__all__ = ["Tree"]
+
+_URGENT: Final = 1
+_TELEMETRY_FRESH: Final = 6
+"""The lane of fresh telemetry."""
+_NO_PEERS: Final[frozenset[str]] = frozenset()
+
+
+class _Missing:
+    """A fresh stream of which a neighbour has announced bundles that have not arrived."""
+
+    __slots__ = ("announcers", "due_ns", "position")
+
+    def __init__(self, position: Position, due_ns: int) -> None:
+        self.position = position
+        self.due_ns = due_ns
+        self.announcers: list[str] = []
+
+
+class Tree:
+    """The broadcast trees of all origins, as seen by one device."""
+
+    __slots__ = ("_lazy", "_missing", "_paths", "_state")
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._lazy: dict[str, set[str]] = {}
+        """By origin: the lazy neighbours. All others are eager."""
+        self._paths: dict[str, tuple[str, int]] = {}
+        """By origin: the parent, which pushed its latest bundle first, and the number of links that the bundle had
+        crossed."""
+        self._missing: dict[Stream, _Missing] = {}
+
+    # Pushing.
+
+    def forward(self, stored: Stored, now_ns: int, exclude: Peer | None = None) -> None:
+        """Push a bundle to the eager neighbours and announce it to the lazy ones, except `exclude`."""
+        header, hops = stored.header, stored.hops
+        flooded = header.lane >> 1 == _URGENT
+        lazy = _NO_PEERS if flooded else self._lazy.get(header.origin, _NO_PEERS)
+        resent = hops == RESENT
+        for name, peer in self._state.peers.items():
+            if peer is exclude or peer.hello is None:
+                continue
+            if not (resent or peer.suspended or name in lazy):
+                peer.outbox.add(stored)
+            elif header.lane & KEPT or not flooded:
+                ready_ns = now_ns + (0 if resent else self._announce_ms(name, header.lane)) * MS
+                alone_ms = IHAVE_FRESH_ALONE_MS if header.lane == _TELEMETRY_FRESH else 0
+                peer.queue_ihave(stored.stream, hops, ready_ns, ready_ns + alone_ms * MS)
+                self._state.timers_changed = True
+
+    def push_to_all(self, origin: str) -> None:
+        """Make all neighbours eager for an origin, until duplicates prune them again."""
+        self._lazy.pop(origin, None)
+
+    def _announce_ms(self, name: str, lane: int) -> int:
+        """Return how long to batch announcements to a neighbour.
+
+        Of two neighbours the one with the smaller id sends first, which often saves the other's announcement.
+        """
+        wait_ms = IHAVE_FRESH_DELAY_MS if lane == _TELEMETRY_FRESH else IHAVE_DELAY_MS
+        return wait_ms if self._state.device < name else wait_ms * 3 // 2
+
+    def on_first_copy(self, peer: Peer, stored: Stored) -> None:
+        """Make the neighbour that delivered a new bundle first the parent in its origin's tree."""
+        header, hops = stored.header, stored.hops
+        if hops == RESENT:
+            return
+        if header.origin == self._state.device:
+            self._state.suspects_duplicate_name = True
+        route = self._state.routes.hops.get(header.origin)
+        if route is None or route[0] != peer.name:
+            self._state.routes.note_first(header.origin, peer.name)
+        if header.lane >> 1 == _URGENT:
+            return
+        self._paths[header.origin] = (peer.name, hops)
+        if header.origin in self._lazy:
+            self._set_eager(header.origin, peer.name)
+
+    def on_duplicate(self, peer: Peer, header: Header) -> None:
+        """Make a neighbour that pushed a duplicate lazy.
+
+        If this device pushed the bundle to it as well, the neighbour sees a duplicate too, and no PRUNE is needed.
+        """
+        if header.origin == self._state.device and header.position > self._position(header.stream):
+            self._state.suspects_duplicate_name = True
+        if header.lane >> 1 != _URGENT:
+            was_lazy = peer.name in self._lazy.get(header.origin, _NO_PEERS)
+            self._set_lazy(header.origin, peer, notify=was_lazy)
+
+    def _set_eager(self, origin: str, name: str) -> None:
+        lazy = self._lazy.get(origin)
+        if lazy is not None:
+            lazy.discard(name)
+            if not lazy:
+                del self._lazy[origin]
+
+    def _set_lazy(self, origin: str, peer: Peer, *, notify: bool) -> None:
+        self._lazy.setdefault(origin, set()).add(peer.name)
+        if notify:
+            self._state.counters["prunes"] += 1
+            peer.queue_tree_change(origin, eager=False)
+
+    def graft(self, origin: str, peer: Peer) -> None:
+        """Ask a neighbour to push the origin's bundles again."""
+        self._state.counters["grafts"] += 1
+        self._set_eager(origin, peer.name)
+        peer.queue_tree_change(origin, eager=True)
+
+    # Neighbours and their GRAFT and PRUNE messages.
+
+    def forget_peer(self, name: str) -> None:
+        """Graft all other neighbours to the trees in which a lost neighbour was the parent."""
+        for origin, lazy in list(self._lazy.items()):
+            lazy.discard(name)
+            if not lazy:
+                del self._lazy[origin]
+        orphans = [origin for origin, path in self._paths.items() if path[0] == name]
+        for origin in orphans:
+            del self._paths[origin]
+            for peer in self._state.peers.values():
+                if peer.hello is not None and peer.name != origin:
+                    self.graft(origin, peer)
+
+    def on_grafts_and_prunes(self, peer: Peer, changes: GraftPrune, now_ns: int) -> None:
+        """Make a neighbour eager or lazy, as it asks.
+
+        Raises:
+            FrameInvalid: It has asked for too many changes.
+        """
+        count = len(changes.grafts) + len(changes.prunes)
+        peer.work_budget.charge(WORK_GRAFT * count, "grafts and prunes", now_ns)
+        for origin in changes.grafts:
+            self._set_eager(origin, peer.name)
+        for origin in changes.prunes:
+            if self._state.knows_origin(origin):
+                self._set_lazy(origin, peer, notify=False)
+
+    # Announcements (IHAVE).
+
+    def queue_announcements(self, peer: Peer, now_ns: int) -> None:
+        """Queue the GRAFT, PRUNE and IHAVE messages for a neighbour that are due."""
+        if peer.tree_changes:
+            changes = list(peer.tree_changes.items())
+            peer.tree_changes.clear()
+            for at in range(0, len(changes), GRAFT_PRUNE_ORIGINS_MAX):
+                part = changes[at : at + GRAFT_PRUNE_ORIGINS_MAX]
+                grafts = [origin for origin, eager in part if eager]
+                peer.send(GraftPrune(grafts, [origin for origin, eager in part if not eager]))
+        peer.check_ihaves(now_ns)
+        if peer.ihave_due:
+            self._announce(peer)
+
+    def _announce(self, peer: Peer) -> None:
+        """Announce the bundles that the neighbour is not known to have."""
+        rows = []
+        for stream, hops in peer.take_ihaves().items():
+            position = self._position(stream)
+            if position > peer.progress.position(stream):
+                rows.append((*stream, *position, hops))
+        self._state.counters["announced"] += len(rows)
+        for at in range(0, len(rows), IHAVE_ENTRIES_MAX):
+            peer.send(IHave(rows[at : at + IHAVE_ENTRIES_MAX]))
+
+    def on_announcement(self, peer: Peer, announcements: IHave, now_ns: int) -> None:
+        """Process the announcements of a neighbour.
+
+        Raises:
+            FrameInvalid: An announced bundle cannot exist.
+        """
+        state = self._state
+        for origin, lane, incarnation, sequence, hops in announcements.entries:
+            if (
+                not is_device_id(origin)
+                or not 0 <= lane < PRIORITIES * 2
+                or not 0 < incarnation < 2 * INCARNATION_KNOWN_MAX
+                or not 0 < sequence < INTEGER_MAX
+                or not 0 <= hops <= RESENT
+            ):
+                raise FrameInvalid("announcement with an invalid stream or position")
+        for origin, lane, incarnation, sequence, hops in announcements.entries:
+            stream, position = (origin, lane), (incarnation, sequence)
+            if not state.has_room(stream):
+                continue
+            peer.progress.advance(stream, position)
+            state.routes.note_duplicate(origin, peer.name)
+            if position <= self._position(stream):
+                self._optimise(peer, origin, hops)
+                continue
+            if origin == state.device:
+                self._state.suspects_duplicate_name = True
+            if lane & KEPT:
+                state.repair.note_announced(peer, stream, now_ns, resent=hops == RESENT)
+            elif origin != state.device:
+                self._note_missing(peer, stream, position, now_ns)
+
+    def _note_missing(self, peer: Peer, stream: Stream, position: Position, now_ns: int) -> None:
+        """Start the timer for an announced fresh bundle that has not arrived."""
+        missing = self._missing.get(stream)
+        if missing is None:
+            if len(self._missing) >= STREAMS_MAX:
+                return
+            due_ns = now_ns + max(GRAFT_TIMEOUT_MS * MS, 3 * (peer.rtt_ns or 0))
+            missing = self._missing[stream] = _Missing(position, due_ns)
+        missing.position = max(missing.position, position)
+        if peer.name not in missing.announcers:
+            missing.announcers.append(peer.name)
+
+    def _position(self, stream: Stream) -> Position:
+        """Return the position of a stream here: passed if it is kept, the newest if it is fresh."""
+        if stream[1] & KEPT:
+            kept = self._state.kept.get(stream)
+            return kept.position if kept is not None else START
+        if stream[0] == self._state.device:
+            return self._state.origin.last_position(stream[1])
+        fresh = self._state.fresh.get(stream)
+        return fresh.position if fresh is not None else START
+
+    def _optimise(self, peer: Peer, origin: str, hops: int) -> None:
+        """Replace the parent if a lazy neighbour received the same bundle over far fewer links."""
+        path = self._paths.get(origin)
+        if path is None or hops + OPTIMISE_HOPS > path[1] or path[0] == peer.name:
+            return
+        parent = self._state.peers.get(path[0])
+        self._paths[origin] = (peer.name, hops + 1)
+        self.graft(origin, peer)
+        if parent is not None:
+            self._set_lazy(origin, parent, notify=True)
+        self._state.counters["optimised"] += 1
+
+    # Timers.
+
+    def next_ns(self) -> int | None:
+        """Return when to call `handle_timer` next; None if nothing is missing."""
+        if not self._missing:
+            return None
+        return min(missing.due_ns for missing in self._missing.values())
+
+    def handle_timer(self, now_ns: int) -> None:
+        """Graft the announcers of fresh bundles that have not arrived in time."""
+        for stream in [s for s, missing in self._missing.items() if missing.due_ns <= now_ns]:
+            missing = self._missing[stream]
+            names = [name for name in missing.announcers if name in self._state.peers]
+            if self._position(stream) >= missing.position or not names:
+                del self._missing[stream]
+                continue
+            peer = self._state.peers[names[0]]
+            missing.announcers = names[1:]
+            missing.due_ns = now_ns + max(GRAFT_RETRY_MS * MS, peer.rtt_ns or 0)
+            self.graft(stream[0], peer)

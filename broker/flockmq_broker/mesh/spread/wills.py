@@ -1,0 +1,113 @@
+"""Recognises wills that several devices publish: neighbours of a lost device that cannot reach each other.
+
+Each part of a divided network must hear of a lost client, but no subscriber twice. All devices publish a will with the
+same number, which its client's device has given it.
+
+- A retained will has the stamp of the value that it replaces, but for the last bits, which come from the number. So
+  devices that knew the same value choose the same stamp, and what the client publishes later, anywhere, replaces it.
+- The `rank` of any other will is its number. Devices remember the numbers of those that they have delivered.
+
+A will is alone in its bundle, whose clock shows when it was published. Earlier releases deliver each copy.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_broker.mesh.clock import LARGE_MARK, LOGICAL_BITS, is_will, will_stamp
+from flockmq_broker.mesh.events import Replaced
+from flockmq_broker.mesh.limits import WILLS_KNOWN_MAX
+from flockmq_broker.mesh.wire.expiry import expiry_ms
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.retained.retained_map import Entry
+    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.wire.bundle import Message
+
+__all__ = ["PublishedWills", "as_published", "is_copy"]
+
+
+class PublishedWills:
+    """The wills that one device has published or received."""
+
+    __slots__ = ("_state", "guarded_topics")
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self.guarded_topics: Counter[str] = Counter()
+        """Topics for which `Replaced` is reported, and how often each is needed. The driver changes them."""
+
+    def published(self, topic_hash: int) -> int:
+        """Return the stamp of a topic's retained value, or of its deletion; 0 if another device has published it."""
+        topic = self._state.retained.find(topic_hash)
+        held = None if topic is None else self._state.retained.get(topic)
+        return held.clock if held is not None and held.origin == self._state.device else 0
+
+    def has(self, topic: str, payload: bytes, number: int) -> bool:
+        """Return whether another device has published a will, and nothing has replaced it."""
+        state, held = self._state, self._state.retained.get(topic)
+        return number in state.wills or (
+            held is not None
+            and is_will(held.clock)
+            and held.clock & LARGE_MARK == will_stamp(0, number)
+            and held.payload == payload
+            and held.origin != state.device
+        )
+
+    def stamp(self, will: Message, number: int) -> Message:
+        """Return a will of this device as it is sent."""
+        clock = will.clock - (1 << LOGICAL_BITS)
+        if not will.retained:
+            self._note(number)
+            return msgspec.structs.replace(will, clock=will_stamp(clock, number), rank=number)
+        held = self._state.retained.get(will.topic)
+        if held is not None and held.rank == will.rank:
+            # The expiry of a value may be counted from its stamp.
+            clock = max(held.clock, clock) if expiry_ms(will.properties) else held.clock
+        return msgspec.structs.replace(will, clock=will_stamp(clock, number))
+
+    def is_new(self, will: Message) -> bool:
+        """Return whether a will has not been delivered yet, as far as its number shows."""
+        return will.retained or self._note(will.rank)
+
+    def replaced(self, message: Message) -> Replaced | None:
+        """Return the event for another device's value, if it replaces a guarded one, or is a will for an own one."""
+        state, topic = self._state, message.topic
+        former = state.retained.get(topic)
+        by_will = is_will(message.clock)
+        is_overruled = by_will and former is not None and former.origin == state.device
+        if topic in state.retained.missing or not (topic in self.guarded_topics or is_overruled):
+            return None
+        expires_ns = state.retained.expires_ns(topic)
+        return Replaced(topic, message.payload, former, expires_ns, by_will)
+
+    def _note(self, number: int) -> bool:
+        """Note that a will that is not retained was delivered. Returns False if that is known."""
+        known = self._state.wills
+        if number in known:
+            return False
+        known[number] = None
+        self._state.changes.wills.append(number)
+        if len(known) > WILLS_KNOWN_MAX:
+            known.popitem(last=False)
+        return True
+
+
+def as_published(will: Message, clock: int) -> Message:
+    """Return a received will with the clock at which it was published."""
+    return msgspec.structs.replace(will, clock=clock, rank=will.rank if will.retained else 0)
+
+
+def is_copy(before: Entry | None, after: Entry | None) -> bool:
+    """Return whether a will has replaced the same one of another device."""
+    return (
+        before is not None
+        and after is not None
+        and is_will(after.clock)
+        and before.clock & LARGE_MARK == after.clock & LARGE_MARK
+        and before.payload == after.payload
+        and before.origin != after.origin
+    )

@@ -1,0 +1,383 @@
+"""The shared state of one mesh: streams, values, neighbours, and the events and changes of this turn.
+
+`Intake` updates it for bundles, `ControlHandler` for control records, and `Mesh` for the driver. State that only one
+part uses is kept there, such as the lazy sets in `Tree`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict, deque
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from flockmq_broker.mesh.clock import HybridClock
+from flockmq_broker.mesh.events import (
+    Changes,
+    CloseLink,
+    Deliver,
+    Event,
+    ProtocolViolation,
+    RelayedBundle,
+    Restored,
+)
+from flockmq_broker.mesh.limits import (
+    CONGESTED_BUNDLES,
+    CONGESTED_BYTES,
+    INCARNATION_KNOWN_MAX,
+    MS,
+    REBUILD_MS,
+    STREAMS_MAX,
+)
+from flockmq_broker.mesh.origin_clocks import OriginClocks
+from flockmq_broker.mesh.peer.peer import FormerPeers
+from flockmq_broker.mesh.repair.rebuild import Rebuild
+from flockmq_broker.mesh.repair.repair import Repair
+from flockmq_broker.mesh.repair.vector import Vector
+from flockmq_broker.mesh.retained.horizon import Horizon
+from flockmq_broker.mesh.retained.retained_map import Proof, RetainedMap
+from flockmq_broker.mesh.spread.log import Log
+from flockmq_broker.mesh.spread.origin import Origin
+from flockmq_broker.mesh.spread.routes import Routes
+from flockmq_broker.mesh.spread.streams import FreshStream, KeptStream
+from flockmq_broker.mesh.spread.unicast_in_flight import Flights
+from flockmq_broker.mesh.trust.certificate_requests import CertificateRequests
+from flockmq_broker.mesh.trust.refused_messages import RefusedMessages
+from flockmq_broker.mesh.wire.bundle import PRIORITIES, START
+from flockmq_broker.mesh.wire.expiry import expiry_ms
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_broker.mesh.peer.peer import Peer, PeerStatistics
+    from flockmq_broker.mesh.spread.log import Stored
+    from flockmq_broker.mesh.spread.streams import SequenceWindow
+    from flockmq_broker.mesh.wire.bundle import Header, Message, Position, Stream, UnicastId
+    from flockmq_broker.mesh.wire.tags import Authenticator
+
+__all__ = ["MeshStatistics", "RandomChoice", "RelayedUnicast", "State"]
+
+_BYTES_PER_BUNDLE: Final = CONGESTED_BYTES // CONGESTED_BUNDLES
+"""The size at which a small bundle counts, so that many small ones also show as congestion."""
+
+
+class RandomChoice(Protocol):
+    """The only source of randomness in the mesh, such as `random.Random(seed)`."""
+
+    def choice(self, seq: Sequence[str]) -> str:
+        """Return a random element."""
+        ...
+
+
+class RelayedUnicast(NamedTuple):
+    """A unicast bundle that this device has relayed."""
+
+    source: str
+    """The neighbour that sent it; answers are returned there."""
+    next_hop: str
+    hops: int
+    expires_ns: int
+
+
+@dataclass(frozen=True, slots=True)
+class MeshStatistics:
+    """The counters of a mesh since its start."""
+
+    device: str
+    incarnation: int
+    joining: bool
+    counters: dict[str, int]
+    refused_tags: dict[str, int]
+    """By reason: bundles refused for their tags, where the neighbour that sent them is not to blame."""
+    refused_messages: dict[str, int]
+    """By origin: messages that it was not permitted to publish."""
+    last_refused_message: str
+    flights: int
+    """Unicast bundles of this device that are not acknowledged yet."""
+    streams: int
+    log_bundles: int
+    log_bytes: int
+    retained: int
+    peers: tuple[PeerStatistics, ...]
+
+
+class State:
+    """Holds what one device knows about streams, retained values and neighbours."""
+
+    def __init__(
+        self,
+        device: str,
+        choice: RandomChoice,
+        restored: Restored,
+        now_ns: int,
+        authenticator: Authenticator | None = None,
+        earliest_ms: int = 0,
+    ) -> None:
+        self.device = device
+        self.authenticator = authenticator
+        """Creates and checks integrity tags; None if bundles have none."""
+        self.certificate_requests = CertificateRequests(authenticator)
+        self.random = choice
+        self.clock = HybridClock(restored.clock_bound, restored.clock_run, earliest_ms)
+        self.horizon = Horizon(restored.known_since, restored.clock_bound, now_ns)
+        self.origin = Origin(device, restored.incarnation, self.clock, authenticator)
+        self.log = Log()
+        self.all_are_there = False
+        """Whether it is known that no device of the fleet is absent."""
+        self.kept: dict[Stream, KeptStream] = {}
+        """Reliable streams (QoS 1 and 2): delivered in order, exactly once."""
+        self.fresh: dict[Stream, FreshStream] = {}
+        """Best-effort streams (QoS 0)."""
+        self.newest_clocks: OrderedDict[tuple[str, str, int], int] = OrderedDict()
+        """By topic (`shortened`), origin and incarnation: the clock of the newest fresh message delivered."""
+        self.origin_clocks = OriginClocks(restored.heard, now_ns)
+        self.incarnations: dict[str, int] = {}
+        """By origin: the highest known incarnation."""
+        self.wills: OrderedDict[int, None] = OrderedDict.fromkeys(restored.wills)
+        """Numbers of the wills that were delivered and are not retained. Two neighbours of a lost device may publish
+        the same one."""
+        self.retained = RetainedMap()
+        self.retained_local = RetainedMap()
+        """Retained values of topics that stay on this device."""
+        self.value_requests: dict[str, bytes] = {}
+        """By device: its request for large retained values, to be answered in this turn."""
+        self.peers: dict[str, Peer] = {}
+        self.former_peers = FormerPeers()
+        self.stream_names: dict[Stream, Stream] = {}
+        """Interned stream names, shared by the vectors of all neighbours."""
+        self.vector = Vector(self.kept, self.log)
+        self.repair = Repair(self.kept, self.peers)
+        self.rebuild = Rebuild(self.kept, self.log)
+        self.routes = Routes(self.peers)
+        self.flights = Flights()
+        self.unicast_windows: OrderedDict[tuple[str, int], SequenceWindow] = OrderedDict()
+        """By origin and incarnation: the numbers of unicast bundles that arrived here, to recognise duplicates."""
+        self.relayed_unicast: OrderedDict[UnicastId, RelayedUnicast] = OrderedDict()
+        """Unicast bundles that this device has relayed, so that answers find their way back."""
+        self.events: deque[Event] = deque()
+        self.changes = Changes()
+        self.keeps_relayed = restored.keeps_relayed
+        """Whether the bundles of other devices are stored on disk too."""
+        self.counters: Counter[str] = Counter()
+        self.refused_tags: Counter[str] = Counter()
+        """By reason: bundles dropped for their tags where no neighbour is to blame."""
+        self.refused_messages = RefusedMessages()
+        self.waiting_bytes = 0
+        """Bytes of the bundles that wait for an earlier one, over all streams."""
+        self.backlog_bytes = 0
+        """The longest queue of a neighbour that still reads."""
+        self.timers_changed = True
+        """Whether a timer may end sooner than known. Bundles that follow each other change none."""
+        self.suspects_duplicate_name = False
+        """Whether a bundle arrived under this device's name that it did not publish."""
+        self.incarnation_sent = False
+        """Whether a neighbour may know this incarnation."""
+        self.joining = restored.first_boot
+        self.join_until_ns: int | None = None
+        self.rebuilding = True
+        """Whether history is still requested from neighbours; ends REBUILD_MS after the first link."""
+        self.rebuild_until_ns: int | None = None
+
+    def purge_tombstones(self, now_ns: int) -> None:
+        """Remove the tombstones that are older than the horizon."""
+        clock = self.clock.read(now_ns)
+        # After a clock was years ahead, tombstones up to now are gone, but not those of the years to come.
+        self.retained.floor = min(self.retained.floor, clock)
+        floor = self.horizon.floor(clock, now_ns)
+        for topic in self.retained.purge(floor):
+            self.changes.retain(topic, None)
+
+    def expire_retained(self, now_ns: int) -> None:
+        """Delete the retained values whose message expiry interval has passed."""
+        for topic in self.retained.expire(now_ns):
+            self.changes.retain(topic, self.retained.get(topic))
+            if (proof := self.retained.proof(topic)) is not None:
+                self.changes.proofs[topic] = proof  # the store drops it with the old value
+        for topic in self.retained_local.expire(now_ns):
+            self.retained_local.drop(topic)  # no other device could bring the value back
+
+    def retained_lifetime(self, topic: str, properties: bytes, lifetime_ms: int, clock: int) -> int:
+        """Return the lifetime of a retained publish. Its properties still say when it expires.
+
+        It is 0 if the value needs a proof, since bundles that expire prove nothing, or if its stamp is ahead of the
+        clock, since the stamps of bundles that expire show that to others (`origin_clocks.py`).
+        """
+        authenticator = self.authenticator
+        needs_proof = authenticator is not None and authenticator.needs_proof(topic)
+        is_ahead = clock > self.clock.last
+        return 0 if is_ahead or (properties and needs_proof) else lifetime_ms
+
+    def made_ns(self, message: Message, now_ns: int) -> int:
+        """Return when a message was published by its stamp, on the monotonic clock; 0 if it has no expiry interval."""
+        if not expiry_ms(message.properties):
+            return 0
+        return now_ns + min(0, self.clock.ahead_ms(message.clock, now_ns)) * MS
+
+    def has_expired(self, message: Message, now_ns: int) -> bool:
+        """Return whether the message expiry interval has passed since the stamp of a message."""
+        lifetime_ms = expiry_ms(message.properties)
+        return 0 < lifetime_ms <= -self.clock.ahead_ms(message.clock, now_ns)
+
+    def start_stream(self, stream: Stream, position: Position) -> None:
+        """Start a stream at a position. Everything up to it is history, which is requested as `rebuild`."""
+        self.kept[stream] = KeptStream(position, rebuild=self.rebuilding)
+        if self.rebuilding:
+            self.rebuild.note(stream)
+        # Bundles that waited may have left the log already.
+        self.log.floors[stream] = max(position, self.log.floors.get(stream, position))
+        self.note_incarnation(stream[0], position[0])
+        self.mark_advanced(stream)
+
+    def mark_advanced(self, stream: Stream) -> None:
+        """Note that a stream's position has changed."""
+        self.vector.changed[stream] = None
+        kept = self.kept[stream]
+        is_whole = kept.position >= kept.large[1]  # unless a large message has begun
+        self.changes.passed[stream] = kept.position if is_whole else kept.position_to_store
+
+    def on_peer_established(self, now_ns: int) -> None:
+        """Note that a neighbour has introduced itself."""
+        self.incarnation_sent = True
+        if self.rebuilding and self.rebuild_until_ns is None:
+            self.rebuild_until_ns = now_ns + REBUILD_MS * MS
+
+    def has_room(self, stream: Stream) -> bool:
+        """Return whether a stream is known, or there is room for a new one."""
+        return (
+            stream in self.kept
+            or stream in self.fresh
+            or len(self.kept) + len(self.fresh) < STREAMS_MAX
+        )
+
+    def note_incarnation(self, origin: str, incarnation: int) -> None:
+        """Note an origin's incarnation. When full, drops the oldest entry, which its streams still show."""
+        if incarnation > self.incarnations.get(origin, 0):
+            if origin not in self.incarnations and len(self.incarnations) >= STREAMS_MAX:
+                del self.incarnations[next(iter(self.incarnations))]
+            self.incarnations[origin] = incarnation
+
+    def knows_origin(self, origin: str) -> bool:
+        """Return whether an origin is known, or is this device."""
+        if origin in self.incarnations or origin == self.device:
+            return True
+        return self.known_incarnation(origin) > 0
+
+    def start_incarnation(self, incarnation: int) -> None:
+        """Start a higher incarnation, as after a boot; its first bundles close the present one."""
+        self.counters["incarnation_raised"] += 1
+        self.origin.start_incarnation(incarnation)
+        self.note_incarnation(self.device, incarnation)
+        self.changes.incarnation = incarnation
+
+    def known_incarnation(self, origin: str) -> int:
+        """Return the highest known incarnation of an origin, within the limit of a hello; 0 for none."""
+        known = self.incarnations.get(origin, 0)
+        for lane in range(2 * PRIORITIES):
+            kept, fresh = self.kept.get((origin, lane)), self.fresh.get((origin, lane))
+            known = max(known, kept.position[0] if kept else 0, fresh.incarnation if fresh else 0)
+        return min(known, INCARNATION_KNOWN_MAX)
+
+    def report_bad_frame(self, peer: Peer, reason: str, now_ns: int) -> None:
+        """Count and report a bad frame of a neighbour; too many close its link."""
+        self.counters["bad_frames"] += 1
+        self.events.append(ProtocolViolation(peer.name, reason))
+        if peer.count_bad_frame(now_ns):
+            self.close_link(peer, f"too many bad frames, the last: {reason}")
+
+    def close_link(self, peer: Peer, reason: str) -> None:
+        """Request that the driver closes a link; further frames from it are ignored."""
+        if not peer.closing:
+            peer.closing = True
+            self.counters["links_closed"] += 1
+            self.events.append(CloseLink(peer.name, reason))
+
+    def add_to_log(self, stored: Stored) -> None:
+        """Add a kept bundle to the log. Streams that lose an old bundle for it get a higher floor."""
+        for stream in self.log.add(stored):
+            if stream in self.kept:
+                self.vector.changed[stream] = None
+        if stored.header.origin == self.device:
+            return
+        if self.all_are_there and self.log.is_heavy(stored.stream):
+            self._lighten_log(stored.stream)
+        if self.keeps_relayed:
+            expires = 0 if stored.expires_ns is None else self.clock.read(stored.expires_ns)
+            self.changes.relayed.append(RelayedBundle(stored.head, stored.body, expires))
+
+    def _lighten_log(self, stream: Stream) -> None:
+        """Let one device not fill the log with bundles that nobody lacks. A link that went down may return."""
+        kept = self.kept.get(stream)
+        if kept is None or len(self.former_peers):
+            return
+        upto = kept.position
+        for peer in self.peers.values():
+            if peer.name != stream[0]:
+                upto = min(upto, peer.progress.entries.get(stream, (START, START))[0])
+        self.log.lighten(stream, upto)
+        self.vector.changed[stream] = None
+
+    def store_proofs(self, stored: Stored, messages: list[Message]) -> None:
+        """Store a bundle as the proof of its retained value, if neighbours need one to accept the value.
+
+        Only bundles with a single message are stored, so that a proof costs no more than its value. Origins put such
+        values into bundles of their own (`spread/origin.py`).
+        """
+        header = stored.header
+        if self.authenticator is None or header.messages > 1 or header.lifetime_ms:
+            return
+        if not self.authenticator.requires_signature(header.lane):
+            return
+        proof = Proof(stored.head, stored.body)
+        for message in messages:
+            if message.retained:
+                version = (message.rank, message.clock, header.origin)
+                if self.retained.prove(message.topic, version, proof):
+                    self.changes.proofs[message.topic] = proof
+
+    def measure_backlog(self) -> bool:
+        """Update `backlog_bytes`, the longest queue of a neighbour that reads. Returns whether that is congestion."""
+        most_bytes = 0
+        for peer in self.peers.values():
+            outbox = peer.outbox
+            if outbox.count and not peer.suspended:
+                small_bytes = outbox.count * _BYTES_PER_BUNDLE
+                most_bytes = max(most_bytes, outbox.size_bytes, small_bytes)
+        if most_bytes < self.backlog_bytes:
+            self.timers_changed = True  # there may be room to grant credit
+        self.backlog_bytes = most_bytes
+        return most_bytes >= CONGESTED_BYTES
+
+    def deliver(
+        self,
+        origin: str,
+        incarnation: int,
+        messages: list[Message],
+        *,
+        rebuild: bool = False,
+        made_ns: int = 0,
+        late: bool = False,
+        header: Header | None = None,
+    ) -> None:
+        """Deliver messages to this device's subscribers."""
+        if messages:
+            self.counters["rebuilt" if rebuild else "delivered"] += len(messages)
+            self.events.append(
+                Deliver(origin, incarnation, messages, rebuild, made_ns, late, header)
+            )
+
+    def statistics(self) -> MeshStatistics:
+        """Return the counters since the start."""
+        return MeshStatistics(
+            device=self.device,
+            incarnation=self.origin.incarnation,
+            joining=self.joining,
+            counters={**dict(sorted(self.counters.items())), "wants": self.repair.wants},
+            refused_tags=dict(sorted(self.refused_tags.items())),
+            refused_messages=dict(sorted(self.refused_messages.by_origin.items())),
+            last_refused_message=self.refused_messages.last,
+            flights=len(self.flights),
+            streams=len(self.kept) + len(self.fresh),
+            log_bundles=len(self.log),
+            log_bytes=self.log.size_bytes,
+            retained=self.retained.live,
+            peers=tuple(self.peers[name].statistics() for name in sorted(self.peers)),
+        )

@@ -1,0 +1,616 @@
+"""The sans-I/O core of a device's mesh: takes publishes and frames, returns deliveries, frames and changes to store.
+
+The driver works in turns. `publish` and `receive` change state at once. At the end of a turn the driver calls
+`finish_bundles`, writes `frames_to_send` to each link, commits `take_changes()`, processes the `events`, and then
+acknowledges. This order is the guarantee: nothing is delivered or acknowledged before what must survive is stored.
+
+Frames need not wait for the disk. A device that fails between the two has sent bundles that it forgets. Its own bundles
+were not acknowledged, and its next incarnation continues where its disk ends. Bundles of others are requested again,
+since their position is stored with the delivery. Only if `must_store_before_sending` is set, changes are committed
+before frames are sent: a client repeats a message at QoS 2 that the device has forgotten, and its neighbours would take
+that for another one.
+
+A new bundle is logged (if kept), forwarded to the other neighbours, and delivered to this device's subscribers once all
+before it in its stream have been.
+
+Assumes one driver, a monotonic `now_ns`, and a `RandomChoice` as the only source of randomness. On failure: a
+neighbour's errors become events and counters; an exception from this module is a bug in it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.events import Changes, MeshFull, Restored
+from flockmq_broker.mesh.limits import (
+    BEHIND_BYTES,
+    CLIENTS_BLOCKED_BYTES,
+    CONGESTED_BYTES,
+    INCARNATION_KNOWN_MAX,
+    JOIN_WAIT_MS,
+    MS,
+    PUBLISH_REFUSED_BYTES,
+    TOPIC_CHARACTERS_MAX,
+    TURN_BYTES_MAX,
+)
+from flockmq_broker.mesh.peer.control_handler import ControlHandler
+from flockmq_broker.mesh.peer.name_search import NameSearch
+from flockmq_broker.mesh.peer.peer import Peer
+from flockmq_broker.mesh.repair.restore import Recall, restore
+from flockmq_broker.mesh.retained.missing_values import MissingValues
+from flockmq_broker.mesh.retained.reconcile import Reconciler
+from flockmq_broker.mesh.retained.retained_map import RetainedMap, entry_of
+from flockmq_broker.mesh.spread.intake import Intake
+from flockmq_broker.mesh.spread.large_messages import check_size
+from flockmq_broker.mesh.spread.last_arrival import last_arrivals
+from flockmq_broker.mesh.spread.tree import Tree
+from flockmq_broker.mesh.spread.unicast import Unicast, check_unicast
+from flockmq_broker.mesh.state import State
+from flockmq_broker.mesh.timers import Timers
+from flockmq_broker.mesh.trust.guard import Guard
+from flockmq_broker.mesh.wire import frame
+from flockmq_broker.mesh.wire.bundle import (
+    KEPT,
+    QOS_SHIFT,
+    VIA_SHIFT,
+    Message,
+    estimate_body_bytes,
+    is_private,
+    message_of,
+)
+from flockmq_broker.mesh.wire.control import Certificates, decode_control
+from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.packing import unpack
+from flockmq_broker.mesh.wire.pieces import is_large
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_broker.mesh.spread.last_arrival import Arrival
+    from flockmq_broker.mesh.state import MeshStatistics, RandomChoice
+    from flockmq_broker.mesh.wire.tags import Authenticator
+
+__all__ = ["Mesh"]
+
+_URGENT: Final = 1
+_NO_CHANGES: Final = Changes()
+
+
+class Mesh:
+    """The mesh of one device.
+
+    Args:
+        device: This device's id, `[a-z0-9-]{1,32}`: neighbours take no other.
+        choice: The source of randomness, such as `random.Random(seed)`.
+        now_ns: Monotonic time.
+        wall_ms: The wall clock, in milliseconds since 1970.
+        restored: The stored state; None for a device without any.
+        authenticator: Creates and checks integrity tags; None for a mesh without tags.
+        boot: The boot number, from `new_boot`, which distinguishes this process from another device with the same
+            name. 0 turns that check off.
+        earliest_ms: A time that is known to have passed, such as a date that the fleet's authority has signed. An
+            earlier wall clock is wrong.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        choice: RandomChoice,
+        *,
+        now_ns: int,
+        wall_ms: int,
+        restored: Restored | None = None,
+        authenticator: Authenticator | None = None,
+        boot: int = 0,
+        earliest_ms: int = 0,
+    ) -> None:
+        restored = restored or Restored()
+        self._state = State(device, choice, restored, now_ns, authenticator, earliest_ms)
+        self._name_search = NameSearch(self._state, boot)
+        self._tree = Tree(self._state)
+        guard = Guard(self._state)
+        self._intake = Intake(self._state, self._tree, guard)
+        self.wills = self._intake.wills
+        self.events = self._state.events
+        """What the driver has to process, in order."""
+        self._reconciler = Reconciler(self._state, self._intake, guard)
+        self._control_handler = ControlHandler(
+            self._state, self._intake, self._tree, guard, self._reconciler
+        )
+        self._missing_values = MissingValues(self._state, self._intake, guard)
+        self._unicast = Unicast(self._state, guard, self._name_search, self._missing_values)
+        self._open_bytes = 0
+        self._once_only = False  # whether a message at QoS 2 may not be stored yet
+        self.must_store_before_sending = False
+        """Whether changes must be committed before this turn's frames are sent; set by `finish_bundles`.
+
+        An incarnation must never be used twice, and a digest must not claim bundles that a crash would lose.
+        """
+        self.is_congested = False
+        """Whether a neighbour that still reads has such a long queue that publishers should wait."""
+        self._next_timer_ns = 0
+        self._is_set_back = False
+        self._local_open: list[Message] = []
+        self._timers = Timers(
+            self._state,
+            self._intake,
+            self._control_handler,
+            self._reconciler,
+            self._unicast,
+            self._tree,
+            self._missing_values,
+            now_ns,
+        )
+        self._state.clock.set_wall_clock(wall_ms, now_ns, synchronised=False)
+        self._state.clock.resume(now_ns)
+        restore(self._state, guard, restored, now_ns)
+        self._recall = Recall(self._state, self._intake, guard, now_ns)
+
+    # Input from the driver.
+
+    def set_wall_clock(
+        self, wall_ms: int, now_ns: int, *, synchronised: bool, slept_ms: int = 0
+    ) -> None:
+        """Set the wall clock; `slept_ms` is how long the machine was suspended since the last call."""
+        behind_ms = self._state.clock.set_wall_clock(
+            wall_ms, now_ns, synchronised=synchronised, slept_ms=slept_ms
+        )
+        if slept_ms:
+            self.retained.pass_time(slept_ms)
+            self.retained_local.pass_time(slept_ms)
+        self._control_handler.on_clock_corrected(behind_ms, now_ns)
+        self._start_again_if_set_back(now_ns)
+
+    def _start_again_if_set_back(self, now_ns: int) -> None:
+        """Start a new incarnation if the clock was set back, so that stamps may start again from the present.
+
+        Not while messages wait that have later stamps: `finish_bundles` tries it again.
+        """
+        state = self._state
+        self._is_set_back = state.clock.is_set_back(now_ns)
+        if (
+            self._is_set_back
+            and self.incarnation <= INCARNATION_KNOWN_MAX
+            and not (state.origin.open or state.origin.full)
+            and all(flight.stored is not None for flight in state.flights.in_flight())
+        ):
+            state.clock.start_again()
+            state.start_incarnation(self.incarnation + 1)
+
+    def publish(
+        self,
+        topic: str,
+        payload: bytes,
+        now_ns: int,
+        *,
+        qos: int = 0,
+        retained: bool = False,
+        priority: int = 2,
+        lifetime_ms: int = 0,
+        rank: int = 0,
+        local: bool = False,
+        to: str = "",
+        via: int = 0,
+        properties: bytes = b"",
+        will: int = 0,
+    ) -> int:
+        """Publish a message, and return its hybrid clock. It is sent and delivered after the next `finish_bundles`.
+
+        Args:
+            topic: A valid topic name.
+            payload: At most LARGE_MESSAGE_BYTES_MAX (see `check_size`). An empty retained payload deletes the value.
+            now_ns: Monotonic time.
+            qos: 0 is fresh, 1 and 2 are kept. Unicast uses at least 1.
+            retained: Whether it becomes the topic's retained value.
+            priority: 0 control, 1 urgent, 2 normal, 3 telemetry, 4 bulk.
+            lifetime_ms: 0 if it does not expire.
+            rank: Compared before the clock when retained values are ordered. A deletion takes the old value's rank.
+            local: Whether it stays on this device.
+            to: The destination of a unicast message, which needs a lifetime and may end as `Undelivered`.
+            via: The mark of the bridge that it came through, below 2**28; 0 for none.
+            properties: Its MQTT 5 properties, at most PROPERTIES_BYTES_MAX.
+            will: The number of a client's will, below 2**63; 0: it is none.
+
+        Raises:
+            MeshFull: A limit is reached, and the message was not accepted.
+            ValueError: The topic needs `local`; or unicast is retained, or has an invalid lifetime or destination.
+        """
+        state = self._state
+        if not local and is_private(topic):
+            raise ValueError(f"{topic!r} must not leave its device")
+        size = estimate_body_bytes(topic, payload, properties)
+        open_bytes = self._open_bytes + size
+        crowded = open_bytes > TURN_BYTES_MAX or state.backlog_bytes >= PUBLISH_REFUSED_BYTES
+        if crowded or size > TOPIC_CHARACTERS_MAX:  # a smaller message is within all limits
+            check_size(topic, payload, may_be_large=local or (priority > _URGENT and not to))
+            self._check_room(size, kept=not (local or to) and (qos > 0 or is_large(payload)))
+        if to:
+            check_unicast(to, lifetime_ms, retained=retained)
+            qos = max(qos, 1)
+        clock = state.clock.tick(now_ns)
+        if retained:
+            rank = self._retained_rank(topic, payload, properties, rank, local=local)
+            if not local:
+                clock = self._intake.next_clock(topic, payload, rank, now_ns)
+            lifetime_ms = state.retained_lifetime(topic, properties, lifetime_ms, clock)
+        flags = via << VIA_SHIFT | qos << QOS_SHIFT | retained
+        message = message_of(clock, flags, lifetime_ms, rank, topic, payload, properties)
+        if to and to != state.device:
+            state.timers_changed = True
+            state.flights.add(to, priority, message, size, now_ns)
+            return clock
+        self._open_bytes = open_bytes
+        self._once_only |= qos > 1
+        lane = priority << 1 | (KEPT if qos else 0)
+        if local or to:
+            self._add_local(message, now_ns)
+        elif will:
+            self._intake.publish_will(lane, message, will, now_ns)
+        elif not retained or self._intake.retain_own(message, now_ns):
+            state.origin.add(lane, message, size)
+        return clock
+
+    def _add_local(self, message: Message, now_ns: int) -> None:
+        """Add a message that stays on this device."""
+        if message.retained:
+            held = self._state.retained_local
+            if (before := held.get(message.topic)) is not None and before.clock >= message.clock:
+                held.drop(message.topic)  # the clock was set back
+            held.merge(message.topic, entry_of(self._state.device, message))
+            held.schedule_expiry(message.topic, now_ns)
+        self._local_open.append(message)
+
+    def _retained_rank(
+        self, topic: str, payload: bytes, properties: bytes, rank: int, *, local: bool
+    ) -> int:
+        """Check the room for a retained publish, and return its rank; a deletion takes that of the old value."""
+        held = self._state.retained_local if local else self._state.retained
+        if not held.has_room(topic, payload, properties):
+            raise MeshFull("the retained map is full; delete topics by an empty retained publish")
+        present = None if payload else held.get(topic)
+        return rank if present is None else present.rank
+
+    def _check_room(self, size: int, *, kept: bool) -> None:
+        """Raise MeshFull if there is no room for a message; `kept` is set if all devices keep it."""
+        if self._open_bytes + size > TURN_BYTES_MAX:
+            raise MeshFull(f"more than {TURN_BYTES_MAX} bytes published in one turn")
+        backlog_bytes = self._state.backlog_bytes
+        if kept and backlog_bytes >= PUBLISH_REFUSED_BYTES:
+            self._state.counters["refused"] += 1
+            raise MeshFull(
+                f"a neighbour is {backlog_bytes >> 10} KiB behind; publish when it has caught up"
+            )
+
+    def receive(self, name: str, data: bytes, now_ns: int) -> None:
+        """Process a frame from a neighbour: pass each record to the part that handles it. Never raises.
+
+        Frames count only while their link is up and not about to be closed. Before a neighbour's hello, all other
+        records are ignored. An invalid record ends its frame. It is counted and reported as an event, and too many of
+        them close the link.
+        """
+        state = self._state
+        peer = state.peers.get(name)
+        if peer is None:
+            state.counters["frames_without_link"] += 1
+            return
+        if peer.closing:
+            state.counters["frames_after_close"] += 1
+            return
+        peer.last_received_ns = now_ns
+        peer.frames_in += 1
+        peer.bytes_in += len(data)
+        try:
+            for kind, body in frame.decode_frame(data):
+                self._receive_record(peer, kind, body, now_ns)
+                if state.peers[name].closing:  # the rest may be as expensive to check
+                    return
+        except FrameInvalid as error:
+            state.report_bad_frame(peer, str(error), now_ns)
+
+    def _receive_record(self, peer: Peer, kind: int, body: bytes, now_ns: int) -> None:
+        if kind == frame.PART:
+            whole = peer.part_assembler.add(body)
+            if whole is None:
+                return
+            kind, body = whole
+        if kind == frame.BOOT_ID:
+            self._name_search.on_boot_id(peer, body)
+            return
+        if peer.hello is None and kind != frame.HELLO:
+            self._state.counters["records_before_hello"] += 1
+            return
+        if kind in (frame.BUNDLE, frame.UNICAST, frame.PACKED):
+            credit = peer.credit
+            credit.received_bytes += frame.RECORD_BYTES + len(body)
+            if credit.received_bytes >= credit.low_at_bytes:
+                self._state.timers_changed = True  # it may need more
+            if kind == frame.PACKED:
+                kind, body = unpack(body)
+        if kind == frame.BUNDLE:
+            self._intake.receive_bundle(peer, body, now_ns)
+            return
+        self._state.timers_changed = True
+        if kind in (frame.UNICAST, frame.ACK, frame.NO_ROUTE):
+            self._unicast.receive(peer, kind, body, now_ns)
+        elif kind == frame.CERTIFICATES:
+            self._receive_certificates(peer, body, now_ns)
+        else:
+            self._control_handler.handle(peer, kind, body, now_ns)
+
+    def _receive_certificates(self, peer: Peer, body: bytes, now_ns: int) -> None:
+        """Process certificates, and then the records that waited for them."""
+        certificates = decode_control(frame.CERTIFICATES, body)
+        assert isinstance(certificates, Certificates)
+        for parked in self._state.certificate_requests.on_certificates(peer, certificates, now_ns):
+            sender = self._state.peers.get(parked.sender)
+            if sender is None:
+                continue
+            try:
+                if parked.kind == frame.BUNDLE:
+                    self._intake.receive_bundle(sender, parked.data, parked.since_ns)
+                elif parked.kind == frame.PROOFS:
+                    self._control_handler.handle(sender, parked.kind, parked.data, now_ns)
+                else:
+                    self._unicast.receive(sender, parked.kind, parked.data, parked.since_ns)
+            except FrameInvalid as error:
+                self._state.report_bad_frame(sender, str(error), now_ns)
+
+    def finish_bundles(self, now_ns: int, turn: int = 0) -> int:
+        """End the turn: bundle the published messages, queue them for the neighbours, and deliver them here.
+
+        Large messages take several turns. `turn` is the number of this one. Returns the first one with a message that
+        is not complete yet; 0: there is none. What was published in it and later must not be acknowledged.
+        """
+        state = self._state
+        if state.suspects_duplicate_name:
+            self._name_search.search_own_name(now_ns)
+        self._open_bytes = unfinished_turn = 0
+        if self._local_open:
+            state.deliver(state.device, state.origin.incarnation, self._local_open)
+            self._local_open = []
+        if state.value_requests:
+            self._missing_values.answer_requests(now_ns)
+        if state.flights.opened or state.routes.new:
+            self._unicast.send_new(now_ns)
+            state.timers_changed = True
+        if state.origin.open or state.origin.full:
+            for finished in state.origin.finish(state.kept, now_ns, turn):
+                self._intake.accept_own(finished, now_ns)
+            if state.origin.full:  # there are large messages
+                self._open_bytes = state.origin.unfinished_bytes
+                unfinished_turn = state.origin.unfinished_turn
+                state.timers_changed = True
+        if self._is_set_back:
+            self._start_again_if_set_back(now_ns)
+        if self._recall.pending:
+            self._recall.deliver_some()
+        self.is_congested = state.measure_backlog()
+        changes = state.changes
+        self.must_store_before_sending = (
+            self._once_only or changes.incarnation is not None or bool(changes.relayed)
+        )
+        return unfinished_turn
+
+    def link_up(self, name: str, now_ns: int, steady_bytes: int = 0) -> None:
+        """Add a neighbour whose link has come up, and send it a hello. For `steady_bytes` see `peer/outbox.py`."""
+        state = self._state
+        state.timers_changed = True
+        if name in state.peers:
+            self.link_down(name, now_ns)
+        peer = state.peers[name] = Peer(name, now_ns, steady_bytes)
+        self._control_handler.send_hello(peer, now_ns)
+        self._name_search.send_boot_id(peer)
+        self._missing_values.on_link_up()
+        if state.joining and state.join_until_ns is None:
+            state.join_until_ns = now_ns + JOIN_WAIT_MS * MS
+
+    def link_down(self, name: str, now_ns: int) -> None:
+        """Remove a neighbour whose link has gone down."""
+        state = self._state
+        peer = state.peers.pop(name, None)
+        if peer is not None:
+            state.timers_changed = True
+            state.former_peers.add(peer, state.repair.ahead_in(peer))
+            state.repair.forget_peer(name)
+            state.rebuild.forget_peer(name)
+            state.routes.forget_peer(name)
+            self._unicast.reroute_from(name, now_ns)
+            self._name_search.on_link_down(name)
+            self._tree.forget_peer(name)
+
+    def search_name(self, device: str, boot: int, now_ns: int) -> None:
+        """Search for another device with the name of one that wants a link; a `NameSearchResult` event follows."""
+        self._name_search.search(device, boot, now_ns)
+
+    def cancel_name_search(self, device: str, boot: int) -> None:
+        """Cancel a search, whose result is no longer needed."""
+        self._name_search.cancel(device, boot)
+
+    @property
+    def boot(self) -> int:
+        """Return this process's boot number."""
+        return self._name_search.boot
+
+    def boot_of(self, name: str) -> int:
+        """Return the boot number of a neighbour; 0 if it is unknown or has none."""
+        return self._name_search.boot_of(name)
+
+    def takes_direct(self, name: str) -> bool:
+        """Return whether a neighbour takes direct messages: it has answered, and is newer than release 0.1.0."""
+        peer = self._state.peers.get(name)
+        return peer is not None and peer.rtt_ns is not None and self.boot_of(name) != 0
+
+    def is_established(self, name: str) -> bool:
+        """Return whether a neighbour's end of the link is up."""
+        peer = self._state.peers.get(name)
+        return peer is not None and peer.established
+
+    def on_direct(self, name: str, frame_bytes: int, now_ns: int) -> None:
+        """Count a direct message from a neighbour, which shows that it is alive."""
+        peer = self._state.peers.get(name)
+        if peer is not None:
+            peer.last_received_ns = now_ns
+            peer.frames_in += 1
+            peer.bytes_in += frame_bytes
+
+    def on_direct_sent(self, name: str, frame_bytes: int) -> None:
+        """Count a direct message to a neighbour."""
+        peer = self._state.peers.get(name)
+        if peer is not None:
+            peer.frame_builder.frames_sent += 1
+            peer.frame_builder.bytes_sent += frame_bytes
+
+    @property
+    def has_neighbours(self) -> bool:
+        """Return whether any neighbour is linked and reads."""
+        return any(peer.accepts_bundles for peer in self._state.peers.values())
+
+    def raise_incarnation_above(self, incarnation: int) -> None:
+        """Start an incarnation above this one, to refute a report about it, unless the current one is higher."""
+        if self.incarnation <= incarnation <= INCARNATION_KNOWN_MAX:
+            self._state.start_incarnation(incarnation + 1)
+
+    def handle_timer(self, now_ns: int) -> None:
+        """Run all timers that are due. The driver calls this at `next_timer`."""
+        self._timers.run_due(now_ns)
+        self._state.timers_changed = True
+
+    # Output to the driver.
+
+    def next_timer(self) -> int:
+        """Return when to call `handle_timer` next, in monotonic nanoseconds."""
+        if self._state.timers_changed:
+            self._next_timer_ns = 0 if self._recall.pending else self._timers.next_due_ns()
+            self._state.timers_changed = self._recall.pending
+        return self._next_timer_ns
+
+    def set_all_there(self, *, are_there: bool) -> None:
+        """Say whether every device of the fleet is alive. Only then the log keeps less of one that publishes much."""
+        self._state.all_are_there = are_there
+
+    def hurry(self) -> None:
+        """Make no pauses between the pieces of large messages any more, since the device stops."""
+        self._state.origin.pauses = False
+
+    def take_changes(self) -> Changes | None:
+        """Return the changes that must be committed before this turn's events are processed; None if there are none."""
+        state, changes = self._state, self._state.changes
+        self._once_only = self._once_only and bool(state.origin.full)  # large messages
+        if state.origin_clocks.has_unstored:
+            changes.heard = state.origin_clocks.take_unstored()
+        has_others = changes != _NO_CHANGES
+        changes.clock_bound = state.clock.bound_to_store(with_others=has_others)
+        if changes.clock_bound is not None:
+            if (horizon := state.horizon).known_since != horizon.stored:
+                changes.known_since = horizon.stored = horizon.known_since
+            changes.clock_run = state.clock.offset_to_store()
+        elif not has_others:
+            return None
+        state.changes = Changes()
+        return changes
+
+    def peers_to_serve(self, now_ns: int) -> list[str]:
+        """Return the neighbours for which `frames_to_send` is to be called in this turn."""
+        served = []
+        for name, peer in self._state.peers.items():
+            if peer.outbox.count or peer.is_due(now_ns):
+                served.append(name)
+        return served
+
+    def frames_to_send(self, name: str, budget_bytes: int, now_ns: int) -> list[bytes]:
+        """Return frames for a neighbour, of about `budget_bytes` in total."""
+        state = self._state
+        peer = state.peers.get(name)
+        if peer is None:
+            return []
+        if peer.update_stall(budget_bytes, now_ns):
+            state.counters["resumed"] += 1
+        if peer.stalled_ns is not None:
+            state.timers_changed = True
+        frames: list[bytes] = []
+        if budget_bytes > 0:
+            if peer.tree_changes or peer.ihave_due or peer.ihave_due_ns is not None:
+                self._tree.queue_announcements(peer, now_ns)
+            if peer.digest_due and peer.established:
+                peer.digest_due = False
+                state.purge_tombstones(now_ns)
+                settled = not state.joining
+                for digest in state.vector.digests(peer, state.retained, settled=settled):
+                    peer.send(digest)
+            frames = peer.frame_builder.build(budget_bytes, state.log, state.retained, now_ns)
+            if self.is_congested:
+                self.is_congested = state.measure_backlog()
+        peer.outbox.is_behind = peer.outbox.size_bytes > BEHIND_BYTES
+        return frames
+
+    @property
+    def retained(self) -> RetainedMap:
+        """Return the retained values that all devices share."""
+        return self._state.retained
+
+    @property
+    def retained_local(self) -> RetainedMap:
+        """Return the retained values of topics that stay on this device."""
+        return self._state.retained_local
+
+    @property
+    def incarnation(self) -> int:
+        """Return the current incarnation."""
+        return self._state.origin.incarnation
+
+    @property
+    def joining(self) -> bool:
+        """Return whether this device started without stored state and has not yet synced with a neighbour."""
+        return self._state.joining
+
+    def expire_retained(self, now_ns: int) -> None:
+        """Delete the retained values whose message expiry interval has passed. A timer does this once a second."""
+        self._state.expire_retained(now_ns)
+
+    def has_room_for_clients(self, *, kept: bool) -> bool:
+        """Return whether MQTT clients may publish. The remaining room is reserved for this device's own programs.
+
+        Fresh messages are refused first, since clients need no acknowledgement for them.
+        """
+        limit_bytes = CLIENTS_BLOCKED_BYTES if kept else CONGESTED_BYTES
+        return self._state.backlog_bytes + self._open_bytes < limit_bytes
+
+    def last_arrivals(self, topic: str) -> Iterator[Arrival | None]:
+        """Search for the last messages on a topic that have reached this device; see `spread/last_arrival.py`."""
+        return last_arrivals(self._state, topic)
+
+    def clock(self, now_ns: int) -> int:
+        """Return the present time as a hybrid clock stamp."""
+        return self._state.clock.read(now_ns)
+
+    def positions(self) -> dict[tuple[str, int], tuple[int, int]]:
+        """Return the position in each kept stream."""
+        return {stream: kept.position for stream, kept in self._state.kept.items()}
+
+    def push_to_all(self) -> None:
+        """Send this device's next bundles to each neighbour itself, so that none depends on a relay that may fail."""
+        self._tree.push_to_all(self._state.device)
+
+    def has_values_of(self, name: str, now_ns: int) -> bool:
+        """Return whether a neighbour's last digest showed the same retained values. If not, it is asked again."""
+        peer = self._state.peers.get(name)
+        if peer is None or not peer.progress.digests_received:
+            return False
+        if peer.exchange.difference:
+            peer.request_digest(now_ns)
+        return not peer.exchange.difference
+
+    def is_passed_on(self, now_ns: int) -> bool:
+        """Return whether a neighbour has all that this device has published. Those that may have it are asked."""
+        state = self._state
+        own = [each for each in state.kept.items() if each[0][0] == state.device]
+        for peer in state.peers.values():
+            if peer.established and not peer.outbox.count:
+                if all(peer.progress.position(stream) >= kept.position for stream, kept in own):
+                    return True
+                peer.request_digest(now_ns)
+        return False
+
+    def statistics(self) -> MeshStatistics:
+        """Return the counters since the start."""
+        return self._state.statistics()

@@ -1,0 +1,218 @@
+"""Runs everything that the mesh does by time, and finds the earliest next timer.
+
+Neighbours come first (time-outs, pings, stalls, announcements, credit), then digests, repair, retained maps and
+unicast. Housekeeping runs every HOUSEKEEPING_MS. Each part knows its own next timer; the driver has only one, for the
+earliest.
+
+The driver calls `run_due` soon after `next_due_ns`. A late call delays the work, but breaks no guarantee and closes no
+link.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import (
+    CONGESTED_BYTES,
+    DIGEST_INTERVAL_MAX_MS,
+    DIGEST_INTERVAL_MIN_MS,
+    DIGEST_INTERVAL_MS,
+    DIGEST_LINKS_MAX,
+    HOUSEKEEPING_MS,
+    LINK_TIMEOUT_MS,
+    MS,
+)
+from flockmq_broker.mesh.wire import frame
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.control_handler import ControlHandler
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.retained.missing_values import MissingValues
+    from flockmq_broker.mesh.retained.reconcile import Reconciler
+    from flockmq_broker.mesh.spread.intake import Intake
+    from flockmq_broker.mesh.spread.tree import Tree
+    from flockmq_broker.mesh.spread.unicast import Unicast
+    from flockmq_broker.mesh.state import State
+
+__all__ = ["DigestInterval", "Timers"]
+
+_PAUSED_NS: Final = LINK_TIMEOUT_MS * MS // 4
+"""If housekeeping is this late, the driver did not run: a paused container, or a suspended laptop."""
+
+
+class DigestInterval:
+    """Adapts the interval and fan-out of digests to the observed loss.
+
+    If digests revealed a gap since the last round, the interval is halved and one more neighbour is included. Otherwise
+    the interval grows by an eighth and one neighbour less is included. While a queue is long, digests are sent at the
+    longest interval, since they would delay that queue.
+
+    A later bundle of the same stream reveals a lost one without any digest. Digests are needed for the last bundle
+    before a pause.
+    """
+
+    __slots__ = ("_found", "fanout", "interval_ms")
+
+    def __init__(self) -> None:
+        self.interval_ms = DIGEST_INTERVAL_MS
+        self.fanout = 1
+        """Neighbours that are sent a digest in each round."""
+        self._found = 0
+
+    def adapt(self, found: int, backlog_bytes: int) -> None:
+        """Update interval and fan-out; `found` counts all gaps found by digests so far."""
+        lost, self._found = found > self._found, found
+        if backlog_bytes > CONGESTED_BYTES // 4:
+            self.interval_ms, self.fanout = DIGEST_INTERVAL_MAX_MS, 1
+        elif lost:
+            self.interval_ms = max(DIGEST_INTERVAL_MIN_MS, self.interval_ms // 2)
+            self.fanout = min(DIGEST_LINKS_MAX, self.fanout + 1)
+        else:
+            self.interval_ms = min(DIGEST_INTERVAL_MAX_MS, self.interval_ms + self.interval_ms // 8)
+            self.fanout = max(1, self.fanout - 1)
+
+
+class Timers:
+    """Runs the timers of one mesh."""
+
+    __slots__ = (
+        "_control_handler",
+        "_digest_interval",
+        "_intake",
+        "_missing_values",
+        "_next_housekeeping_ns",
+        "_reconciler",
+        "_state",
+        "_tree",
+        "_unicast",
+        "next_digest_ns",
+    )
+
+    def __init__(
+        self,
+        state: State,
+        intake: Intake,
+        control_handler: ControlHandler,
+        reconciler: Reconciler,
+        unicast: Unicast,
+        tree: Tree,
+        missing_values: MissingValues,
+        now_ns: int,
+    ) -> None:
+        self._state = state
+        self._intake = intake
+        self._control_handler = control_handler
+        self._reconciler = reconciler
+        self._unicast = unicast
+        self._tree = tree
+        self._missing_values = missing_values
+        self._digest_interval = DigestInterval()
+        self.next_digest_ns = now_ns + DIGEST_INTERVAL_MS * MS
+        self._next_housekeeping_ns = now_ns + HOUSEKEEPING_MS * MS
+
+    def next_due_ns(self) -> int:
+        """Return when to call `run_due` next."""
+        state = self._state
+        next_ns = min(self.next_digest_ns, self._next_housekeeping_ns)
+        room_bytes = CONGESTED_BYTES - state.backlog_bytes
+        for peer in state.peers.values():
+            next_ns = peer.next_due_ns(room_bytes, next_ns)
+        if state.origin.full:  # there are large messages
+            next_ns = min(next_ns, state.origin.piece_due_ns)
+        for at_ns in (state.repair.next_ns(), self._tree.next_ns(), state.flights.next_ns()):
+            if at_ns is not None and at_ns < next_ns:
+                next_ns = at_ns
+        return next_ns
+
+    def run_due(self, now_ns: int) -> None:
+        """Run everything that is due."""
+        state = self._state
+        was_paused = now_ns - self._next_housekeeping_ns > _PAUSED_NS
+        for peer in state.peers.values():
+            if was_paused:  # it may have sent frames meanwhile
+                peer.last_received_ns = now_ns
+            if now_ns - peer.last_received_ns >= LINK_TIMEOUT_MS * MS:
+                hint = "" if peer.established else " from the start; is it a flockmq device?"
+                state.close_link(peer, f"silent for {LINK_TIMEOUT_MS} ms{hint}")
+            if now_ns >= peer.ping_due_ns:
+                peer.send_ping(now_ns)
+                if not peer.established:
+                    self._control_handler.send_hello(peer, now_ns)
+            stall_ends_ns = None if was_paused else peer.suspend_at_ns
+            if stall_ends_ns is not None and now_ns >= stall_ends_ns:
+                peer.suspend()
+                state.counters["suspended"] += 1
+                self._unicast.reroute_from(peer.name, now_ns)
+            if peer.ihave_due_ns is not None and now_ns >= peer.ihave_due_ns:
+                peer.check_ihaves(now_ns)
+            if peer.digest_request_ns is not None and now_ns >= peer.digest_request_ns:
+                peer.request_digest(now_ns)
+            self._grant(peer)
+        if now_ns >= self.next_digest_ns:
+            self._schedule_digests(now_ns)
+        self._tree.handle_timer(now_ns)
+        self._repair(now_ns)
+        self._reconciler.on_timer(now_ns)
+        self._unicast.resend_due(now_ns)
+        if now_ns >= self._next_housekeeping_ns:
+            self._next_housekeeping_ns = now_ns + HOUSEKEEPING_MS * MS
+            self._run_housekeeping(now_ns)
+
+    def _grant(self, peer: Peer) -> None:
+        """Grant a neighbour more credit, unless another one that reads has a long queue."""
+        room_bytes = CONGESTED_BYTES - self._state.backlog_bytes
+        if peer.credit.should_grant(room_bytes):
+            peer.credit.grant(room_bytes)
+            peer.send_record(frame.encode_credit(peer.credit.granted_bytes))
+
+    def _schedule_digests(self, now_ns: int) -> None:
+        """Choose random neighbours to send a digest to."""
+        state = self._state
+        self._digest_interval.adapt(state.repair.found, state.backlog_bytes)
+        self.next_digest_ns = now_ns + self._digest_interval.interval_ms * MS
+        names = sorted(name for name, peer in state.peers.items() if peer.established)
+        for _ in range(min(self._digest_interval.fanout, len(names))):
+            name = state.random.choice(names)
+            names.remove(name)
+            state.peers[name].digest_due = True
+
+    def _repair(self, now_ns: int) -> None:
+        state = self._state
+        repair_ns = state.repair.next_ns()
+        if repair_ns is None or now_ns < repair_ns:
+            return
+        todo = state.repair.due(now_ns)
+        for name, rows in todo.ranges.items():
+            for request in state.repair.pages(rows):
+                state.peers[name].send(request)
+        for origin, name in todo.grafts:
+            self._tree.graft(origin, state.peers[name])
+        for stream, position in todo.lost:
+            self._intake.skip_gap(stream, position, now_ns)
+
+    def _count_steady(self) -> None:
+        """Count what steady links could not hide, and the seconds in which more waited than one carries in a second."""
+        counters, late = self._state.counters, False
+        for peer in self._state.peers.values():
+            if peer.steady_bytes:
+                if exceeded := peer.frame_builder.exceeded:
+                    counters["steady_exceeded"] += exceeded
+                    peer.frame_builder.exceeded = 0
+                late = late or peer.outbox.size_bytes > peer.steady_bytes
+        if late:
+            counters["steady_late_s"] += 1
+
+    def _run_housekeeping(self, now_ns: int) -> None:
+        state = self._state
+        self._count_steady()
+        state.log.expire(now_ns)
+        if state.join_until_ns is not None and now_ns >= state.join_until_ns:
+            state.joining = False
+        if state.rebuild_until_ns is not None and now_ns >= state.rebuild_until_ns:
+            state.rebuilding, state.rebuild_until_ns = False, None
+            state.rebuild.clear()
+            for stream in state.kept.values():
+                stream.end_rebuild()
+        state.purge_tombstones(now_ns)
+        state.expire_retained(now_ns)
+        self._missing_values.on_timer(now_ns)

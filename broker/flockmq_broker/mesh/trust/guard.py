@@ -1,0 +1,189 @@
+"""Checks received bundles: are they authentic, may their origin publish these messages, and are they replays?
+
+**Authenticity.** The integrity tag (`wire/tags.py`) is checked before a bundle changes any state, except what is known
+of the neighbour that sent it. Relays must check what they forward, so a neighbour that sends a forged bundle has sent a
+bad frame. If it may simply know other keys than this device, the bundle is dropped and counted.
+
+**Permissions.** The topic contract defines what a device may publish (`Authenticator.authorise`). A message that its
+origin may not publish is delivered nowhere and changes nothing. Its bundle is forwarded all the same, because the
+sequence must stay complete, and every receiver refuses the same messages.
+
+**Replays.** In a known stream, positions tell old bundles from new ones. Elsewhere the age of a bundle follows from its
+origin's own stamps (`mesh/origin_clocks.py`), which the tag covers; the remaining lifetime is not covered. A bundle
+that is REPLAY_MARGIN_MS past its lifetime fills its place in the sequence and is not delivered. A fresh bundle of that
+age, or of an earlier incarnation than one already known, is dropped. For a device without stored state, bundles made
+that long before it joined are history, not news. This device's own clock is not involved, so a wrong clock on either
+side loses no message.
+
+Without an `Authenticator` nothing is checked here, since stamps could be forged too.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.limits import MS, REPLAY_MARGIN_MS
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES
+from flockmq_broker.mesh.wire.frame import FrameInvalid
+from flockmq_broker.mesh.wire.tags import covered_bytes
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.peer.peer import Peer
+    from flockmq_broker.mesh.state import State
+    from flockmq_broker.mesh.wire.bundle import Header, Message
+    from flockmq_broker.mesh.wire.control import Hello
+
+__all__ = ["Guard"]
+
+_KEPT_LANES: Final = tuple(lane for lane in range(2 * PRIORITIES) if lane & KEPT)
+
+
+class Guard:
+    """Checks the bundles that one device receives."""
+
+    __slots__ = ("_authenticator", "_clocks", "_joined_ns", "_state", "checks")
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._authenticator = state.authenticator
+        self.checks = state.authenticator is not None
+        """Whether there is anything to check. If not, callers may save the call."""
+        self._clocks = state.origin_clocks
+        self._joined_ns: int | None = None
+        """When this device met its first neighbour, if it started without stored state."""
+
+    def is_authentic(
+        self,
+        peer: Peer,
+        kind: int,
+        data: bytes,
+        header: Header,
+        head: bytes,
+        body: bytes,
+        now_ns: int,
+    ) -> bool:
+        """Check a bundle's tag. If this returns False, the bundle was dropped or waits for a certificate.
+
+        Args:
+            peer: The neighbour that sent it.
+            kind: The kind of its record.
+            data: The body of its record.
+            header: The bundle's header.
+            head: The header's bytes.
+            body: The bundle's body; empty if it has expired.
+            now_ns: Monotonic time.
+
+        Raises:
+            FrameInvalid: The bundle is forged, and the neighbour should have noticed.
+        """
+        authenticator, state = self._authenticator, self._state
+        if authenticator is None:
+            return True
+        fault = authenticator.check_tag(header, covered_bytes(header, head), body)
+        if fault is None:
+            return True
+        if fault.signer:
+            state.counters["tags_waiting"] += 1
+            state.certificate_requests.park(peer, fault.signer, kind, data, now_ns)
+            return False
+        state.counters["tags_refused"] += 1
+        if fault.blamed:
+            raise FrameInvalid(f"bundle of {header.origin}: {fault.reason}")
+        state.refused_tags[fault.reason] += 1
+        return False
+
+    # Permissions.
+
+    def check_permissions(
+        self, peer: Peer, header: Header, messages: list[Message], now_ns: int
+    ) -> list[Message]:
+        """Return the messages of an authentic bundle that its origin may publish, and count the others.
+
+        The neighbour is blamed only if it is the origin itself and has signed the bundle.
+
+        Raises:
+            FrameInvalid: A message belongs on a signed lane; the neighbour should have noticed.
+        """
+        authenticator = self._authenticator
+        if authenticator is None or (result := authenticator.authorise(header, messages)) is None:
+            return messages
+        origin, state = header.origin, self._state
+        if result.misplaced:
+            state.counters["tags_refused"] += 1
+            raise FrameInvalid(f"bundle of {origin}: {result.misplaced!r} must be on a signed lane")
+        topic = result.refused[0].topic
+        self.count_refused(origin, topic, len(result.refused))
+        if origin == peer.name and self.requires_signature(header.lane):
+            state.report_bad_frame(peer, f"it may not publish on {topic!r}", now_ns)
+        return result.allowed
+
+    def permitted(self, header: Header, messages: list[Message]) -> list[Message]:
+        """Return the permitted messages of a bundle that was checked and counted before."""
+        authenticator = self._authenticator
+        if authenticator is None or (result := authenticator.authorise(header, messages)) is None:
+            return messages
+        return result.allowed
+
+    def may_publish(self, origin: str, topic: str, payload: bytes, rank: int) -> bool:
+        """Return whether a device may set this retained value; count it if not."""
+        if self._authenticator is None or self._authenticator.may_publish(
+            origin, topic, payload, rank
+        ):
+            return True
+        self.count_refused(origin, topic)
+        return False
+
+    def count_refused(self, origin: str, topic: str, count: int = 1) -> None:
+        """Count refused messages of an origin."""
+        self._state.counters["messages_refused"] += count
+        self._state.refused_messages.add(origin, topic, count)
+
+    def requires_signature(self, lane: int) -> bool:
+        """Return whether bundles on a lane must be signed by their origin."""
+        return self._authenticator is not None and self._authenticator.requires_signature(lane)
+
+    # Replays.
+
+    def is_expired(self, header: Header, remaining_ms: int, now_ns: int) -> bool:
+        """Return whether a bundle has expired by its origin's stamps, despite its remaining lifetime."""
+        if self._authenticator is None or not header.lifetime_ms:
+            return False
+        age_ms = self._clocks.observe(header.origin, header.incarnation, header.clock, now_ns)
+        return remaining_ms > 0 and self._is_old(header, age_ms)
+
+    def is_replayed(self, header: Header, now_ns: int) -> bool:
+        """Return whether the first fresh bundle of a stream since this boot is a replay.
+
+        A replayed heartbeat must not make a dead device appear alive.
+        """
+        if self._authenticator is None:
+            return False
+        origin, incarnation = header.origin, header.incarnation
+        known = (self._state.kept.get((origin, lane)) for lane in _KEPT_LANES)
+        if any(stream and stream.position[0] > incarnation for stream in known):
+            return True
+        if self._clocks.incarnation(origin) > incarnation:
+            return True
+        # A bundle with a lifetime was checked by `is_expired`.
+        return not header.lifetime_ms and self._is_old(header, self._clocks.age_ms(header, now_ns))
+
+    def on_hello(self, hello: Hello, now_ns: int) -> None:
+        """Note the clock of a neighbour that introduced itself."""
+        if self._authenticator is None:
+            return
+        self._clocks.observe(hello.device, hello.incarnation, hello.clock, now_ns)
+        if self._state.joining and self._joined_ns is None:
+            self._joined_ns = now_ns
+
+    def predates_join(self, header: Header, now_ns: int) -> bool:
+        """Return whether a bundle was made so long before this device joined that it is history, not news."""
+        if self._joined_ns is None:
+            return False
+        here_ms = (now_ns - self._joined_ns) // MS
+        return self._clocks.age_ms(header, now_ns) > here_ms + REPLAY_MARGIN_MS
+
+    def _is_old(self, header: Header, age_ms: int) -> bool:
+        if age_ms <= header.lifetime_ms + REPLAY_MARGIN_MS:
+            return False
+        self._state.counters["replayed"] += 1
+        return True

@@ -1,0 +1,340 @@
+"""Control messages between neighbours: everything they send apart from bundles.
+
+Each message is a msgpack array of its fields, in the order below. Later versions may append fields. This module limits
+the number of entries; the handler of a message checks their values. A message that does not decode, or is too long,
+raises `FrameInvalid`.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from flockmq_broker.mesh.limits import (
+    CERTIFICATE_BYTES_MAX,
+    CERTIFICATES_PER_RECORD_MAX,
+    DIGEST_ENTRIES_MAX,
+    GRAFT_PRUNE_ORIGINS_MAX,
+    IHAVE_ENTRIES_MAX,
+    PROPERTIES_BYTES_MAX,
+    RANGE_LIST_MAX,
+    RANGES_MAX,
+    REQUEST_RANGES_MAX,
+)
+from flockmq_broker.mesh.wire.frame import (
+    ACK,
+    BOOT_ID,
+    BUNDLE_REQUEST,
+    CERTIFICATE_REQUEST,
+    CERTIFICATES,
+    DIGEST,
+    ENTRIES,
+    ENTRY_REQUEST,
+    GRAFT_PRUNE,
+    HELLO,
+    IHAVE,
+    NO_ROUTE,
+    PING,
+    PROOFS,
+    RANGES,
+    FrameInvalid,
+    encode_record,
+)
+
+__all__ = [
+    "Ack",
+    "BootId",
+    "BundleRange",
+    "BundleRequest",
+    "CertificateRequest",
+    "Certificates",
+    "Control",
+    "Digest",
+    "DigestEntry",
+    "Entries",
+    "EntryRequest",
+    "EntryRow",
+    "GraftPrune",
+    "Hello",
+    "IHave",
+    "NoRoute",
+    "Ping",
+    "Proofs",
+    "Ranges",
+    "decode_control",
+    "encode_control",
+    "encode_control_body",
+    "pack_sums",
+    "unpack_sums",
+]
+
+Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+Signer = Annotated[int, msgspec.Meta(ge=1, le=(1 << 63) - 1)]
+"""A public key, identified by 63 bits of its hash."""
+
+DigestEntry = tuple[str, int, int, int, int, int]
+"""origin, lane, position (incarnation, sequence), floor (incarnation, sequence): the log is complete above the
+floor."""
+BundleRange = tuple[str, int, int, int, int, int]
+"""origin, lane, after (incarnation, sequence), up to and including (incarnation, sequence)."""
+EntryRow = tuple[str, bytes, int, int, int, str]
+"""topic, payload (empty for a deletion), qos, rank, clock, origin."""
+
+_SUMS: Final = struct.Struct(">16Q")
+
+
+class Hello(msgspec.Struct, array_like=True, frozen=True):
+    """Introduces a device: the first record on a link, in both directions. Other records are ignored before it."""
+
+    protocol: int
+    device: str
+    incarnation: int
+    known: int
+    """The receiver's highest incarnation known to the sender; 0 for none."""
+    clock: int
+    heard: bool
+    """Whether the sender has received the receiver's hello; if not, the receiver sends it again."""
+    unpacks: bool = False
+    """Whether the sender takes PACKED records. Releases up to 0.2.0 do not."""
+
+
+class BootId(msgspec.Struct, array_like=True, frozen=True):
+    """Identifies the sender's process. Sent after the hello, or alone while the receiver's name is checked."""
+
+    boot: Count
+    """A number that is unique for each start of a device."""
+    taken: bool
+    """Whether another device already has the receiver's name; there will be no link then."""
+
+
+class Digest(msgspec.Struct, array_like=True, frozen=True):
+    """The sender's version vector for anti-entropy: all streams (`full`), or those changed since its last digest."""
+
+    full: bool
+    settled: bool
+    """Whether the sender has the fleet's history, or has stopped waiting for it."""
+    more: bool
+    """Whether another record continues this digest."""
+    vector_hash: int
+    """Hash over all the sender's streams; shows the receiver that it missed a digest."""
+    retained_hash: int
+    floor: int
+    """The clock below which the sender has purged its tombstones."""
+    entries: list[DigestEntry]
+
+
+class BundleRequest(msgspec.Struct, array_like=True, frozen=True):
+    """Requests logged bundles."""
+
+    ranges: list[BundleRange]
+
+
+class Ranges(msgspec.Struct, array_like=True, frozen=True):
+    """Ranges of the sender's retained map that may differ, by prefixes of the topic hash: (digits, prefix, ...)."""
+
+    floor: int
+    """The sender's tombstone floor at the time of this list."""
+    sums: list[tuple[int, int, bytes]]
+    """Fingerprints of the sixteen subranges, 8 bytes each, big-endian."""
+    lists: list[tuple[int, int, list[tuple[int, int, int, str]]]]
+    """All entries of the sender in the range: topic hash, rank, clock, origin."""
+
+    def __len__(self) -> int:
+        return len(self.sums) + len(self.lists)
+
+
+class Entries(msgspec.Struct, array_like=True, frozen=True):
+    """Retained values and tombstones."""
+
+    entries: list[EntryRow]
+    properties: list[
+        tuple[str, Annotated[bytes, msgspec.Meta(max_length=PROPERTIES_BYTES_MAX)]]
+    ] = []
+    """Topics and MQTT 5 properties of the values that have any. Release 0.1.0 ignores them."""
+
+
+class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
+    """Requests retained values by topic hash."""
+
+    floor: int
+    """As in `Ranges`."""
+    unknown: list[int]
+    """Topics that the sender does not have; they may have been deleted there."""
+    newer: list[int]
+    """Topics of which the sender has an older version."""
+
+
+class IHave(msgspec.Struct, array_like=True, frozen=True):
+    """IHAVE of Plumtree: announces bundles by (origin, lane, incarnation, sequence, hops).
+
+    The sequence is the delivered position of a kept stream, and the newest one of a fresh stream.
+    """
+
+    entries: list[tuple[str, int, int, int, int]]
+
+
+class GraftPrune(msgspec.Struct, array_like=True, frozen=True):
+    """GRAFT and PRUNE of Plumtree: asks the receiver to push an origin's bundles, or only to announce them."""
+
+    grafts: list[str]
+    prunes: list[str]
+
+
+class Ping(msgspec.Struct, array_like=True, frozen=True):
+    """Requests a PONG with the same stamp. Also repeats the credit counters, in case a record was lost."""
+
+    stamp: Count
+    spent_bytes: Count
+    """Bytes of bundle records that the sender of the ping has sent since the link came up."""
+    granted_bytes: Count
+    """Bytes that the receiver of the ping may send in total."""
+
+
+class Ack(msgspec.Struct, array_like=True, frozen=True):
+    """Acknowledges a unicast bundle, and each of its copies. Relayed back to the origin."""
+
+    origin: str
+    incarnation: int
+    to: str
+    number: int
+    expired: bool
+    """Whether it arrived too late and was not delivered."""
+    hops: int
+
+
+class NoRoute(msgspec.Struct, array_like=True, frozen=True):
+    """Reports that a unicast bundle cannot be forwarded. Sent back along the path that it took."""
+
+    origin: str
+    incarnation: int
+    to: str
+    number: int
+    retry: bool
+    """Whether the sender knows another route by now, so the bundle can be sent to it again."""
+
+
+class CertificateRequest(msgspec.Struct, array_like=True, frozen=True):
+    """Requests the certificates of keys that signed bundles from the receiver."""
+
+    signers: list[Signer]
+
+
+class Certificates(msgspec.Struct, array_like=True, frozen=True):
+    """Answers a `CertificateRequest`: certificates with their keys."""
+
+    certificates: list[
+        tuple[Signer, Annotated[bytes, msgspec.Meta(max_length=CERTIFICATE_BYTES_MAX)]]
+    ]
+
+
+class Proofs(msgspec.Struct, array_like=True, frozen=True):
+    """Retained values with proof: topic, and header and body of the bundle in which the value was published."""
+
+    values: list[tuple[str, bytes, bytes]]
+
+
+Control = (
+    Hello
+    | BootId
+    | Digest
+    | BundleRequest
+    | Ranges
+    | Entries
+    | EntryRequest
+    | IHave
+    | GraftPrune
+    | Ping
+    | Ack
+    | NoRoute
+    | CertificateRequest
+    | Certificates
+    | Proofs
+)
+_KINDS: Final[dict[type, int]] = {
+    Hello: HELLO,
+    BootId: BOOT_ID,
+    Digest: DIGEST,
+    BundleRequest: BUNDLE_REQUEST,
+    Ranges: RANGES,
+    Entries: ENTRIES,
+    EntryRequest: ENTRY_REQUEST,
+    IHave: IHAVE,
+    GraftPrune: GRAFT_PRUNE,
+    Ping: PING,
+    Ack: ACK,
+    NoRoute: NO_ROUTE,
+    CertificateRequest: CERTIFICATE_REQUEST,
+    Certificates: CERTIFICATES,
+    Proofs: PROOFS,
+}
+_encoder: Final = msgspec.msgpack.Encoder()
+_decoders: Final[dict[int, msgspec.msgpack.Decoder[Any]]] = {
+    kind: msgspec.msgpack.Decoder(of) for of, kind in _KINDS.items()
+}
+
+
+def encode_control(control: Control) -> bytes:
+    """Encode a control message as a record."""
+    return encode_record(_KINDS[type(control)], _encoder.encode(control))
+
+
+def encode_control_body(control: Control) -> bytes:
+    """Encode the body of a control message's record, to be decoded again later."""
+    return _encoder.encode(control)
+
+
+def decode_control(kind: int, body: bytes) -> Control:
+    """Decode a control message.
+
+    Raises:
+        FrameInvalid: It does not decode, or has too many entries.
+    """
+    try:
+        control: Control = _decoders[kind].decode(body)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise FrameInvalid(f"record {kind} does not decode: {error}") from None
+    match control:
+        case Digest(entries=rows) if len(rows) > DIGEST_ENTRIES_MAX:
+            raise FrameInvalid("digest with too many entries")
+        case BundleRequest(ranges=rows) if len(rows) > REQUEST_RANGES_MAX:
+            raise FrameInvalid("bundle request with too many ranges")
+        case Ranges() if len(control) > RANGES_MAX:
+            raise FrameInvalid("too many ranges")
+        case Ranges(lists=lists) if any(len(rows) > RANGE_LIST_MAX for *_, rows in lists):
+            raise FrameInvalid("range list with too many entries")
+        case EntryRequest(unknown=unknown, newer=newer) if (
+            max(len(unknown), len(newer)) > RANGES_MAX
+        ):
+            raise FrameInvalid("entry request with too many topics")
+        case IHave(entries=rows) if len(rows) > IHAVE_ENTRIES_MAX:
+            raise FrameInvalid("announcement with too many entries")
+        case GraftPrune(grafts=grafts, prunes=prunes) if (
+            len(grafts) + len(prunes) > GRAFT_PRUNE_ORIGINS_MAX
+        ):
+            raise FrameInvalid("grafts and prunes for too many origins")
+        case CertificateRequest(signers=rows) if len(rows) > CERTIFICATES_PER_RECORD_MAX:
+            raise FrameInvalid("certificate request with too many keys")
+        case Proofs(values=rows) if len(rows) > RANGES_MAX:
+            raise FrameInvalid("too many retained values with proofs")
+        case Certificates(certificates=rows) if len(rows) > CERTIFICATES_PER_RECORD_MAX:
+            raise FrameInvalid("too many certificates")
+        case _:
+            return control
+
+
+def pack_sums(sums: list[int]) -> bytes:
+    """Encode sixteen fingerprints."""
+    return _SUMS.pack(*sums)
+
+
+def unpack_sums(packed: bytes) -> tuple[int, ...]:
+    """Decode sixteen fingerprints.
+
+    Raises:
+        FrameInvalid: The size is wrong.
+    """
+    if len(packed) != _SUMS.size:
+        raise FrameInvalid("not sixteen fingerprints")
+    return _SUMS.unpack(packed)

@@ -1,0 +1,245 @@
+"""Frames: the payload of one MQTT publish between two neighbours.
+
+A frame is `u8 version, u32 crc32 of the rest, records`. A record is `u8 kind, u32 length, body`. Unknown kinds are
+ignored, so newer devices can add some. A record larger than a frame is sent as PARTs. Any error raises `FrameInvalid`
+for the whole frame; repair fetches the lost bundles again.
+
+This module also encodes bundle and credit records. Control messages are in `control.py`, parts in `parts.py`.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final
+from zlib import crc32
+
+from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, RECORDS_MAX
+from flockmq_broker.mesh.wire.bundle import BundleInvalid, Header, decode_header
+
+__all__ = [
+    "RESENT",
+    "FrameInvalid",
+    "decode_bundle",
+    "decode_credit",
+    "decode_frame",
+    "decode_link_message",
+    "decode_record",
+    "encode_bundle",
+    "encode_credit",
+    "encode_frame",
+    "encode_link_message",
+    "encode_padding",
+    "encode_record",
+]
+
+VERSION: Final = 1
+"""The version of the frame layout, in every frame."""
+PROTOCOL: Final = 1
+"""The version of the rules that devices follow, in hellos."""
+
+HELLO: Final = 1
+PING: Final = 2
+PONG: Final = 3
+BUNDLE: Final = 4
+PART: Final = 5
+DIGEST: Final = 6
+BUNDLE_REQUEST: Final = 7
+RANGES: Final = 8
+ENTRIES: Final = 9
+ENTRY_REQUEST: Final = 10
+DIGEST_REQUEST: Final = 11
+IHAVE: Final = 12
+GRAFT_PRUNE: Final = 13
+CREDIT: Final = 14
+UNICAST: Final = 16
+ACK: Final = 17
+NO_ROUTE: Final = 18
+CERTIFICATE_REQUEST: Final = 19
+CERTIFICATES: Final = 20
+PROOFS: Final = 21
+BOOT_ID: Final = 22
+DIRECT: Final = 23
+WILLS: Final = 24
+PADDING: Final = 25
+PACKED: Final = 26
+
+RESENT: Final = 255
+"""Value of `hops` in a bundle that was resent on request: it does not describe a path from the origin."""
+NO_EXPIRY: Final = 0xFFFFFFFF
+"""Value of `remaining_ms` in a bundle that does not expire."""
+
+DEFERRABLE_LIFETIME_MS: Final = 3_000
+"""Lifetime of a heartbeat. Telemetry with a shorter one does not wait."""
+_HEAD: Final = struct.Struct(">BI")
+_RECORD: Final = struct.Struct(">BI")
+BUNDLE_FIELDS: Final = struct.Struct(">IBH")
+"""What precedes the header in BUNDLE, UNICAST and PACKED records: remaining_ms, hops, and the header's length."""
+_BUNDLE_RECORD: Final = struct.Struct(">BIIBH")
+_CREDIT: Final = struct.Struct(">Q")
+_LANE_AT: Final = BUNDLE_FIELDS.size + 1
+_LIFETIME_AT: Final = BUNDLE_FIELDS.size + 24
+"""Offsets of header fields within such records; see bundle.py."""
+_TELEMETRY: Final = bytes((3 * 2,))
+_BULK_PRIORITY: Final = 4
+_LONG: Final = DEFERRABLE_LIFETIME_MS.to_bytes(4, "big")
+HEAD_BYTES: Final = _HEAD.size
+RECORD_BYTES: Final = _RECORD.size
+LINK_MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX - HEAD_BYTES - RECORD_BYTES
+"""The longest link message. Longer direct messages go through the mesh, where urgent ones pass them."""
+
+
+class FrameInvalid(ValueError):
+    """Raised when a frame or one of its records is invalid. The text says what is wrong."""
+
+
+def encode_record(kind: int, body: bytes) -> bytes:
+    """Encode a record."""
+    return _RECORD.pack(kind, len(body)) + body
+
+
+def encode_frame(records: list[bytes]) -> bytes:
+    """Encode a frame."""
+    body = b"".join(records)
+    return _HEAD.pack(VERSION, crc32(body)) + body
+
+
+def decode_frame(frame: bytes) -> list[tuple[int, bytes]]:
+    """Decode a frame into (kind, body) records.
+
+    Raises:
+        FrameInvalid: It is too long, truncated, damaged, or of another version.
+    """
+    if len(frame) > FRAME_BYTES_MAX:
+        raise FrameInvalid(f"frame of {len(frame)} bytes is over the limit of {FRAME_BYTES_MAX}")
+    if len(frame) < HEAD_BYTES:
+        raise FrameInvalid("frame truncated")
+    version, checksum = _HEAD.unpack_from(frame)
+    if version != VERSION:
+        raise FrameInvalid(f"frame has version {version}, expected {VERSION}")
+    if crc32(memoryview(frame)[HEAD_BYTES:]) != checksum:
+        raise FrameInvalid("frame checksum does not match")
+    records: list[tuple[int, bytes]] = []
+    at, end = HEAD_BYTES, len(frame)
+    while at < end:
+        if at + RECORD_BYTES > end or len(records) >= RECORDS_MAX:
+            raise FrameInvalid("record truncated, or too many records")
+        kind, length = _RECORD.unpack_from(frame, at)
+        at += RECORD_BYTES
+        if at + length > end:
+            raise FrameInvalid("record longer than its frame")
+        records.append((kind, frame[at : at + length]))
+        at += length
+    return records
+
+
+def encode_bundle(
+    head: bytes, body: bytes, remaining_ms: int, hops: int, kind: int = BUNDLE
+) -> bytes:
+    """Encode a BUNDLE, UNICAST or PACKED record. The body of an expired bundle is empty."""
+    length = BUNDLE_FIELDS.size + len(head) + len(body)
+    return _BUNDLE_RECORD.pack(kind, length, remaining_ms, hops, len(head)) + head + body
+
+
+def decode_bundle(data: bytes, kind: int = BUNDLE) -> tuple[Header, bytes, bytes, int, int]:
+    """Decode a BUNDLE or UNICAST record.
+
+    Returns:
+        Header, header bytes, body bytes (empty if expired), remaining_ms (NO_EXPIRY if it does not expire) and hops.
+
+    Raises:
+        FrameInvalid: The record does not hold a valid bundle.
+    """
+    if len(data) < BUNDLE_FIELDS.size:
+        raise FrameInvalid("bundle truncated")
+    remaining_ms, hops, head_bytes = BUNDLE_FIELDS.unpack_from(data)
+    at = BUNDLE_FIELDS.size + head_bytes
+    head, body = data[BUNDLE_FIELDS.size : at], data[at:]
+    try:
+        header = decode_header(head)
+    except BundleInvalid as error:
+        raise FrameInvalid(str(error)) from None
+    if (kind == UNICAST) is not bool(header.to):
+        raise FrameInvalid("a unicast bundle in a BUNDLE record, or the reverse")
+    if (remaining_ms == NO_EXPIRY) is not (header.lifetime_ms == 0):
+        raise FrameInvalid("remaining lifetime contradicts the bundle's lifetime")
+    if remaining_ms != NO_EXPIRY and remaining_ms > header.lifetime_ms:
+        raise FrameInvalid("remaining lifetime exceeds the bundle's lifetime")
+    if len(body) != (header.body_bytes if remaining_ms else 0):
+        raise FrameInvalid("bundle body length contradicts its header")
+    return header, head, body, remaining_ms, hops
+
+
+def is_telemetry(frame: bytes) -> bool:
+    """Return whether a frame may wait: it has only fresh telemetry with a long lifetime, and announcements.
+
+    Reads a few fields in place, since this runs for every frame. The checksum is not checked.
+    """
+    at, end = HEAD_BYTES, len(frame)
+    while at + RECORD_BYTES <= end:
+        kind, body = frame[at], at + RECORD_BYTES
+        if kind in (BUNDLE, PACKED):
+            # mypyc does not support named slices of bytes.
+            if frame[body + _LANE_AT : body + _LANE_AT + 1] != _TELEMETRY:
+                return False
+            lifetime = frame[body + _LIFETIME_AT : body + _LIFETIME_AT + 4]
+            if any(lifetime) and lifetime < _LONG:
+                return False
+        elif kind != IHAVE:
+            return False
+        at = body + _RECORD.unpack_from(frame, at)[1]
+    return at == end
+
+
+def is_bulk(record: bytes) -> bool:
+    """Return whether a record is a bundle of the least priority: a part of a model, or of a large retained value."""
+    at = RECORD_BYTES + _LANE_AT
+    return record[0] in (BUNDLE, UNICAST, PACKED) and record[at] >> 1 == _BULK_PRIORITY
+
+
+def encode_link_message(kind: int, message: bytes) -> bytes:
+    """Encode a frame with a DIRECT or WILLS record, which concerns the two neighbours and not the mesh."""
+    return encode_frame([encode_record(kind, message)])
+
+
+def encode_padding(count: int) -> bytes:
+    """Encode a frame that says nothing, with this many bytes in its record."""
+    return encode_frame([encode_record(PADDING, bytes(count))])
+
+
+def decode_link_message(frame: bytes) -> tuple[int, bytes] | None:
+    """Return kind and body of the link message or padding in a frame; None if it has neither, or is invalid."""
+    if not DIRECT <= int.from_bytes(frame[HEAD_BYTES : HEAD_BYTES + 1]) <= PADDING:
+        return None
+    try:
+        records = decode_frame(frame)
+    except FrameInvalid:
+        return None
+    return records[0] if len(records) == 1 else None
+
+
+def encode_credit(granted_bytes: int) -> bytes:
+    """Encode how many bytes of bundle records the receiver may send in total since the link came up."""
+    return encode_record(CREDIT, _CREDIT.pack(granted_bytes))
+
+
+def decode_credit(body: bytes) -> int:
+    """Decode the bytes granted by a CREDIT record.
+
+    Raises:
+        FrameInvalid: The record has the wrong size.
+    """
+    if len(body) != _CREDIT.size:
+        raise FrameInvalid("credit record of an invalid size")
+    granted_bytes: int = _CREDIT.unpack(body)[0]
+    return granted_bytes
+
+
+def decode_record(data: bytes) -> tuple[int, bytes]:
+    """Decode a record that fills `data` exactly into (kind, body).
+
+    Raises:
+        FrameInvalid: The length is wrong.
+    """
+    if len(data) < RECORD_BYTES or _RECORD.unpack_from(data)[1] != len(data) - RECORD_BYTES:
+        raise FrameInvalid("reassembled parts have the wrong length for a record")
+    return data[0], data[RECORD_BYTES:]

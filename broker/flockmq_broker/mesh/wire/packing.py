@@ -1,0 +1,92 @@
+"""Packs small bundles for one link: without what the neighbour knows already, or can compute.
+
+The body of most bundles is one or two JSON messages of a device: too short to compress by itself, and nearly the same
+each time. LZ4 with a dictionary of their topics and fields halves it. The bundle's header, which has some of the same
+names and stamps, continues the dictionary. Its integrity tag holds a digest of the body, which the receiver computes
+anyway.
+
+The receiver restores the same bytes, so relays, logs and tags know nothing of this. A bundle may be packed on one link
+and not on the next, where a device of an earlier release is. It is packed once for all neighbours.
+
+What programs publish on topics of their own is not in the dictionary, and not worth the time. Longer bodies are
+compressed by their origin (`compression.py`).
+
+Input is untrusted: the length of a body is checked before anything is allocated.
+"""
+
+from __future__ import annotations
+
+import struct
+from hashlib import sha256
+from typing import Final
+
+import lz4.block
+
+from flockmq_broker.mesh.limits import PACKED_BODY_BYTES_MAX
+from flockmq_broker.mesh.wire.bundle import is_unicast, read_body_bytes
+from flockmq_broker.mesh.wire.frame import BUNDLE, BUNDLE_FIELDS, UNICAST, FrameInvalid
+
+__all__ = ["DICTIONARY", "pack", "unpack"]
+
+DICTIONARY: Final = (
+    b'"person":{"car":"zones":{"lines":{"entry":{"in":0,"out":0}}'
+    b'/hourly/{"from_ms":1,"count":0,"noise":0.0}'
+    b'/wanted/{"filters":["flock/v1/"],"since":"1"}'
+    b'/alert/{"rule":"","device":"","name":"","state":"off","id":"","value":0.0,"by":"","at_ms":1,"webhook":"done"}'
+    b'/status/{"state":"lost","incarnation":1,"refutation":0,"at_ms":1,"by":""}'
+    b'/bridge/{"state":"active","connected":true}{"state":"standby","connected":true}'
+    b'/link/{"state":"up","rtt_ms":0.0,"at_ms":1}'
+    b'/count/{"replicas":{"1":[0,0]}}'
+    b'/resources/{"cpu_percent":0.0,"rss_mb":0.0,"loop_lag_ms":0.0,"temperature_c":null,"at_ms":1,"cores":4,'
+    b'"memory_free_mb":0.0,"serves":[{"id":"","name":"","version":"","ms":0.0,"waiting":0}],"release":"0.3.0",'
+    b'"runtime":"ai_edge_litert","sensors":{"sensor":"delivering"},"rules":["'
+    b'/heartbeat/{"at_ms":1,"incarnation":1,"uptime_s":0.0,"links":4,"sequence":1}'
+    b'/sensor/{"tick_s":0.0,"phase":0,"standing":[0,0,0,0],"vehicles":[0,0,0,0],"speed_mps":[0.0,0.0,0.0,0.0],"at_ms":1}'
+    b'/inference/{"name":"","version":"1","tick_s":0.0,"horizon_s":0.0,"forecast":[0.0],"latency_ms":0.0,'
+    b'"state_age_ms":0.0,"at_ms":1,"by":"","kind":"student","outputs":{"":[[0.0]]},"label":""}'
+    b'/obstacle/{"kind":"vehicle","state":"gone","approach":"","distance_m":0.0,"version":1,"at_ms":1,"ttl_ms":60000,'
+    b'"x_m":0.0,"y_m":0.0,"z_m":0.0,"frame":"","zones":[""]}flock/v1/{"kind":"person","state":"present","approach":"'
+)
+"""With which small bundles are packed: the topics and fields that devices publish most.
+
+It is part of the protocol and never changes: devices of all releases must have the same one. A new one would need a
+record kind of its own. Fields that are not in it still travel, as they are.
+"""
+
+
+def pack(head: bytes, body: bytes) -> tuple[bytes, bytes] | None:
+    """Return header and body of a bundle that `is_packable`, as sent in a PACKED record; None if that is no shorter."""
+    before, _, behind = head.rpartition(sha256(body).digest())
+    if before and behind:
+        head = before + behind
+    else:
+        behind = b""
+    block: bytes = lz4.block.compress(body, store_size=False, dict=DICTIONARY + head)
+    return (head, bytes((len(behind),)) + block) if len(block) < len(body) else None
+
+
+def unpack(data: bytes) -> tuple[int, bytes]:
+    """Return the kind and body of the record that a PACKED record stands for.
+
+    Raises:
+        FrameInvalid: It does not hold a packed bundle.
+    """
+    try:
+        remaining_ms, hops, head_bytes = BUNDLE_FIELDS.unpack_from(data)
+        at = BUNDLE_FIELDS.size + head_bytes
+        head, behind = data[BUNDLE_FIELDS.size : at], data[at]
+        body_bytes = read_body_bytes(head)
+    except (struct.error, IndexError):
+        raise FrameInvalid("packed bundle truncated") from None
+    if not 0 < body_bytes <= PACKED_BODY_BYTES_MAX:
+        raise FrameInvalid(f"packed bundle with a body of {body_bytes} bytes")
+    try:
+        body: bytes = lz4.block.decompress(
+            memoryview(data)[at + 1 :], uncompressed_size=body_bytes, dict=DICTIONARY + head
+        )
+    except lz4.block.LZ4BlockError as error:
+        raise FrameInvalid(f"packed bundle is damaged: {error}") from None
+    if behind:
+        head = head[:-behind] + sha256(body).digest() + head[-behind:]
+    fields = BUNDLE_FIELDS.pack(remaining_ms, hops, len(head))
+    return UNICAST if is_unicast(head) else BUNDLE, b"".join((fields, head, body))

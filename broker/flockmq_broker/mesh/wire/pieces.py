@@ -1,0 +1,204 @@
+"""Large messages: cut into pieces, which earlier releases forward without delivering them, and joined again.
+
+A piece is a message that has expired when it is sent, in a bundle that has not (`spread/origin.py`).
+docs/developers/protocol.md has the format under "Large messages".
+"""
+
+from __future__ import annotations
+
+import struct
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from flockmq_broker.mesh.limits import (
+    CLOCK_MAX,
+    LARGE_MESSAGE_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    PIECE_BYTES,
+)
+from flockmq_broker.mesh.wire.bundle import (
+    FLAG_RETAINED,
+    QOS_SHIFT,
+    BundleInvalid,
+    Message,
+    MessageWithProperties,
+    is_compressed,
+    is_private,
+)
+from flockmq_broker.mesh.wire.compression import decompress
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+__all__ = [
+    "PIECES_MAX",
+    "PIECES_TOPIC",
+    "REQUESTS_TOPIC",
+    "Piece",
+    "cut",
+    "cut_piece",
+    "digest_of",
+    "is_hidden",
+    "is_large",
+    "join",
+    "pieces_of",
+    "placeholder",
+    "read_digest",
+    "read_piece",
+    "read_pieces",
+    "seems_piece",
+    "start_digest",
+]
+
+PIECES_TOPIC: Final = "flock/v1/pieces"
+REQUESTS_TOPIC: Final = "flock/v1/piece-requests"
+_PIECES_TOPIC: Final = PIECES_TOPIC.encode()
+_TOPIC_END: Final = 64
+"""A bundle's first topic follows after 30 bytes at most, and 8 more if it is compressed."""
+_HEAD: Final = struct.Struct(">HH")
+PIECES_MAX: Final = 1 - (-LARGE_MESSAGE_BYTES_MAX // PIECE_BYTES)
+
+
+class Piece(NamedTuple):
+    """A piece of a message."""
+
+    place: int
+    """From 0, which has everything but the payload."""
+    total: int
+    data: memoryview
+
+
+class _Placeholder(MessageWithProperties, array_like=True, gc=False, frozen=True):
+    """The deletion that takes the place of a large retained value where that is missing."""
+
+    digest: bytes = b""
+    """That of the value, with which the signature of the bundle proves it. Earlier releases ignore this field."""
+
+
+class _Carrier(msgspec.Struct, array_like=True, gc=False):
+    """The message in the bundle of a piece, whose payload is not copied."""
+
+    clock: int
+    flags: int
+    lifetime_ms: int
+    rank: int
+    topic: str
+    payload: memoryview
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(MessageWithProperties).decode
+_decode_carriers: Final = msgspec.msgpack.Decoder(list[_Carrier]).decode
+_decode_placeholders: Final = msgspec.msgpack.Decoder(list[_Placeholder]).decode
+
+
+def is_large(payload: bytes) -> bool:
+    """Return whether a payload is too long for one bundle."""
+    return len(payload) > MESSAGE_BYTES_MAX
+
+
+def is_hidden(message: Message) -> bool:
+    """Return whether an expired message is one that no device delivers. MQTT clients cannot set such a lifetime."""
+    return message.lifetime_ms == 1 and message.topic in (PIECES_TOPIC, REQUESTS_TOPIC)
+
+
+def seems_piece(body: bytes) -> bool:
+    """Return whether the body of a bundle has a piece, without decoding it. Compression leaves the topic as it is."""
+    return _PIECES_TOPIC in body[:_TOPIC_END]
+
+
+def pieces_of(message: Message) -> int:
+    """Return into how many pieces a message is cut."""
+    return 1 - (-len(message.payload) // PIECE_BYTES)
+
+
+def cut_piece(message: Message, place: int) -> bytes:
+    """Return the payload of a message's piece: at place 0 the message without its payload, then the parts of that."""
+    head = _HEAD.pack(place, pieces_of(message))
+    if not place:
+        return head + _encode(msgspec.structs.replace(message, payload=b""))
+    end = place * PIECE_BYTES
+    return b"".join([head, memoryview(message.payload)[end - PIECE_BYTES : end]])
+
+
+def cut(message: Message) -> list[bytes]:
+    """Return the payloads of all pieces of a message."""
+    return [cut_piece(message, place) for place in range(pieces_of(message))]
+
+
+def read_piece(payload: bytes | memoryview) -> Piece:
+    """Read the payload of a piece.
+
+    Raises:
+        BundleInvalid: It is none.
+    """
+    if len(payload) <= _HEAD.size:
+        raise BundleInvalid("piece without content")
+    place, total = _HEAD.unpack_from(payload)
+    if not place < total <= PIECES_MAX:
+        raise BundleInvalid("piece with an invalid place or total")
+    return Piece(place, total, memoryview(payload)[_HEAD.size :])
+
+
+def read_pieces(bundles: Sequence[tuple[bytes, bytes]]) -> list[Piece]:
+    """Read the pieces in valid bundles, given as header and body. The result refers to these bodies.
+
+    Raises:
+        BundleInvalid: One has no piece.
+    """
+    bodies = [decompress(body) if is_compressed(head) else body for head, body in bundles]
+    return [read_piece(_decode_carriers(body)[0].payload) for body in bodies]
+
+
+def join(pieces: Sequence[Piece]) -> Message:
+    """Return the message that was cut into these pieces.
+
+    Raises:
+        BundleInvalid: They are not all pieces of one message, or it is invalid.
+    """
+    total = len(pieces)
+    if [(place, of) for place, of, _ in pieces] != [(place, total) for place in range(total)]:
+        raise BundleInvalid("pieces of different messages")
+    payload = b"".join([piece.data for piece in pieces[1:]])
+    if not MESSAGE_BYTES_MAX < len(payload) <= LARGE_MESSAGE_BYTES_MAX:
+        raise BundleInvalid(f"large message of {len(payload)} bytes")
+    try:
+        rest = _decode(pieces[0].data)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise BundleInvalid(f"large message does not decode: {error}") from None
+    if any(character in rest.topic for character in "\0+#") or is_private(rest.topic):
+        raise BundleInvalid("large message on an invalid topic")
+    if rest.qos > 2 or rest.clock >= CLOCK_MAX:
+        raise BundleInvalid("large message with an invalid QoS or clock")
+    return msgspec.structs.replace(rest, payload=payload)
+
+
+def start_digest(properties: bytes) -> blake2b:
+    """Return the digest of a large value, for its payload to be added."""
+    return blake2b(len(properties).to_bytes(4, "big") + properties, digest_size=32)
+
+
+def digest_of(payload: bytes, properties: bytes = b"") -> bytes:
+    """Return the digest of a large value."""
+    digest = start_digest(properties)
+    digest.update(payload)
+    return digest.digest()
+
+
+def placeholder(message: Message, digest: bytes) -> Message:
+    """Return the placeholder for a large retained message; `digest` is empty where values need no proof."""
+    clock, rank, topic = message.clock, message.rank, message.topic
+    flags = 1 << QOS_SHIFT | FLAG_RETAINED
+    if not digest:
+        return Message(clock, flags, 0, rank, topic, b"")
+    return _Placeholder(clock, flags, 0, rank, topic, b"", b"", digest)
+
+
+def read_digest(body: bytes, *, compressed: bool) -> bytes:
+    """Return the digest in the body of a valid bundle that has a placeholder; empty if there is none."""
+    try:
+        return _decode_placeholders(decompress(body) if compressed else body)[-1].digest
+    except msgspec.DecodeError:  # other devices ignore this field, so nobody has checked it
+        return b""

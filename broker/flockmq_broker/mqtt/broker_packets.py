@@ -1,0 +1,102 @@
+"""Parses a broker's answers: CONNACK, PUBACK, SUBACK and DISCONNECT. PUBLISH is in `packets.py`.
+
+On failure: `MalformedPacket`. Source: MQTT 5.0 (OASIS), section 3.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from flockmq_broker.base.errors import MalformedPacket
+from flockmq_broker.mqtt import properties
+from flockmq_broker.mqtt.packets import parse_packet_id
+from flockmq_broker.mqtt.reason_codes import SUCCESS
+
+__all__ = ["Connack", "Disconnect", "read_connack", "read_disconnect", "read_puback", "read_suback"]
+
+NO_LIMIT: Final = 0xFFFFFFFF
+"""Longer than any packet."""
+
+_CONNACK: Final = frozenset(
+    {
+        properties.SESSION_EXPIRY,
+        properties.RECEIVE_MAXIMUM,
+        properties.MAXIMUM_QOS,
+        properties.RETAIN_AVAILABLE,
+        properties.MAXIMUM_PACKET_SIZE,
+        properties.ASSIGNED_CLIENT_ID,
+        properties.TOPIC_ALIAS_MAXIMUM,
+        properties.REASON_STRING,
+        properties.WILDCARD_SUBSCRIPTION_AVAILABLE,
+        properties.SUBSCRIPTION_ID_AVAILABLE,
+        properties.SHARED_SUBSCRIPTION_AVAILABLE,
+        properties.SERVER_KEEP_ALIVE,
+        properties.RESPONSE_INFORMATION,
+        properties.SERVER_REFERENCE,
+        properties.AUTHENTICATION_METHOD,
+        properties.AUTHENTICATION_DATA,
+    }
+)
+_DISCONNECT: Final = frozenset({properties.REASON_STRING, properties.SERVER_REFERENCE})
+
+
+class Connack(NamedTuple):
+    """A broker's answer to CONNECT, with its limits. The defaults are those of the standard."""
+
+    reason_code: int = SUCCESS
+    session_present: bool = False
+    receive_maximum: int = 0xFFFF
+    """How many messages at QoS 1 it accepts before it acknowledges one."""
+    packet_bytes_max: int = NO_LIMIT
+    """The longest packet that it accepts, with its header."""
+    retain_available: bool = True
+    """Whether it accepts retained messages."""
+    maximum_qos: int = 2
+    """The highest QoS at which it accepts messages."""
+    reason: str = ""
+    """Its reason string, if any."""
+    has_identifiers: bool = True
+    """Whether it supports subscription identifiers."""
+
+
+class Disconnect(NamedTuple):
+    """Why a broker disconnects."""
+
+    reason_code: int = SUCCESS
+    reason: str = ""
+    """Its reason string, if any."""
+
+
+def read_connack(body: bytes) -> Connack:
+    """Parse a CONNACK of MQTT 5."""
+    if len(body) < 3:
+        raise MalformedPacket("an incomplete CONNACK")
+    found = properties.parse_properties(properties.take_block(body, 2)[0], _CONNACK)
+    return Connack(
+        body[1],
+        body[0] == 1,
+        properties.number_of(found, properties.RECEIVE_MAXIMUM, 0xFFFF),
+        properties.number_of(found, properties.MAXIMUM_PACKET_SIZE, NO_LIMIT),
+        properties.number_of(found, properties.RETAIN_AVAILABLE, 1) == 1,
+        properties.number_of(found, properties.MAXIMUM_QOS, 2),
+        str(found.get(properties.REASON_STRING, "")),
+        properties.number_of(found, properties.SUBSCRIPTION_ID_AVAILABLE, 1) == 1,
+    )
+
+
+def read_puback(body: bytes) -> tuple[int, int]:
+    """Return the packet id and the reason code of a PUBACK."""
+    return parse_packet_id(body[:2]), body[2] if len(body) > 2 else SUCCESS
+
+
+def read_suback(body: bytes, *, mqtt5: bool) -> bytes:
+    """Return the reason codes of a SUBACK, one for each filter."""
+    return body[properties.take_block(body, 2)[1] if mqtt5 else 2 :]
+
+
+def read_disconnect(body: bytes) -> Disconnect:
+    """Parse a broker's DISCONNECT."""
+    if len(body) < 2:
+        return Disconnect(body[0] if body else SUCCESS)
+    found = properties.parse_properties(properties.take_block(body, 1)[0], _DISCONNECT)
+    return Disconnect(body[0], str(found.get(properties.REASON_STRING, "")))

@@ -1,0 +1,54 @@
+"""Checks of topics and topic filters. Source: MQTT 3.1.1, section 4.7."""
+
+from itertools import zip_longest
+from typing import Final
+
+from flockmq_broker.mqtt.limits import TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX
+from flockmq_broker.topics.topic_names import unfit_character
+
+_SHOWN_CHARACTERS: Final = 80
+
+
+def is_well_formed(topic_filter: str) -> bool:
+    """Return whether a string is a topic filter: not empty, and with wildcards only where they are allowed."""
+    if not topic_filter or "\0" in topic_filter:
+        return False
+    if "#" in topic_filter[:-1] or (
+        topic_filter.endswith("#") and topic_filter[-2:-1] not in {"", "/"}
+    ):
+        return False
+    # Without a loop over the levels, since a filter with 65,535 of them would take 10 ms.
+    alone = f"/{topic_filter.replace('/', '//')}/".count("/+/")
+    return topic_filter.count("+") == alone
+
+
+def is_valid_filter(topic_filter: str) -> bool:
+    """Return whether a filter is within the limits, and could match a topic here."""
+    return (
+        len(topic_filter.encode()) <= TOPIC_BYTES_MAX
+        and topic_filter.count("/") < TOPIC_LEVELS_MAX
+        and is_well_formed(topic_filter)
+        and not unfit_character(topic_filter)
+    )
+
+
+def overlap(one: str, other: str) -> bool:
+    """Return whether a topic can match both filters."""
+    for left, right in zip_longest(one.split("/"), other.split("/")):
+        if "#" in {left, right}:
+            return True
+        if None in {left, right} or (left != right and "+" not in {left, right}):
+            return False
+    return True
+
+
+def unfit_topic(topic: str) -> str:
+    """Return why a topic must not reach clients, if it has a control character; otherwise an empty string."""
+    unfit = unfit_character(topic)
+    shown = repr(topic[:_SHOWN_CHARACTERS])
+    return f"a topic with the control character {unfit}: {shown}" if unfit else ""
+
+
+def first_level(topic: str) -> str:
+    """Return the part of a topic or filter before the first slash."""
+    return topic.partition("/")[0]

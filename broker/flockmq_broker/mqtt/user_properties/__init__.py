@@ -1,0 +1,1 @@
+"""The MQTT 5 user properties that flockmq defines."""

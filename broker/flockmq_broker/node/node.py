@@ -1,0 +1,527 @@
+"""One device of the mesh: connects the mesh, its links, an embedded broker and a store, and is the API for programs.
+
+Decides: nothing of the protocol. `publisher.py` takes what programs and MQTT clients of this device publish,
+`links/manager.py` receives from neighbours, and `turn.py` sends, stores, delivers and acknowledges.
+
+Assumes: one event loop, which all methods are called in. On failure: while the disk cannot be written, the node goes on
+without acknowledging anything, reports it in its statistics, and tries again with the next turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from random import Random
+from typing import TYPE_CHECKING, Any
+
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.runtime.wall_clock import keep_wall_clock, set_wall_clock, wall_ms
+from flockmq_broker.base.values.payload import payload_bytes
+from flockmq_broker.mesh.peer.name_search import BOOT_RANDOM_BITS, new_boot
+from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.node.problems import Problems
+from flockmq_broker.node.publisher import Publisher
+from flockmq_broker.node.site_filter import Border
+from flockmq_broker.node.statistics import NodeStatistics, Progress, RetainedStatistics
+from flockmq_broker.node.turn import Turn, TurnSchedule
+from flockmq_broker.server.clients.broker import EmbeddedBroker
+from flockmq_broker.server.clients.client_list import list_clients, writers_of
+from flockmq_broker.server.links.fault_switch import FaultSwitch
+from flockmq_broker.server.links.manager import Links
+from flockmq_broker.server.migration.coordinator import Moving
+from flockmq_broker.server.migration.host import Host
+from flockmq_broker.storage.delivery_log.retention import Upkeep
+from flockmq_broker.storage.store.commits import Commits, Durability
+from flockmq_broker.topics.contract import CALL_DEADLINE_MS
+from flockmq_broker.topics.delivered import Delivered
+from flockmq_broker.topics.retained_values import retained_values
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+
+    from flockmq_broker.base.values.payload import Payload
+    from flockmq_broker.bridge.connection import BridgeAt
+    from flockmq_broker.bridge.hubs.hub import HubAt
+    from flockmq_broker.mesh.events import Event, Undelivered
+    from flockmq_broker.mesh.retained.retained_map import Entry
+    from flockmq_broker.node.publisher import FindCurrent
+    from flockmq_broker.node.tracing.answer import Answer
+    from flockmq_broker.security.trust import TlsAt
+    from flockmq_broker.security.users.users_file import UsersAt
+    from flockmq_broker.server.admission.external_servers import Admission
+    from flockmq_broker.server.clients.client_list import ClientRow
+    from flockmq_broker.server.ingress import KnownWills
+    from flockmq_broker.server.links.link import Neighbour
+    from flockmq_broker.storage.store.state_store import Store
+
+__all__ = ["Delivered", "Node", "NodeStatistics", "RetainedStatistics"]
+
+
+class Node:
+    """One device on the mesh.
+
+    Args:
+        device: This device's id.
+        store: Where its state is kept.
+        host: Address that its broker listens on.
+        port: Port; 0 picks a free one.
+        websocket_port: Port for MQTT over WebSocket; None: not offered.
+        tls: Where to listen for TLS, and which certificates to accept; None: no TLS, and links are plain MQTT.
+        users: Who may connect to its broker with name and password; None: names are ignored.
+        plugins: amqtt's authentication and topic-access plugins for plain clients: options by the path of the class.
+        neighbours: Devices to dial.
+        hubs: Third-party brokers at which to meet other devices.
+        bridges: Foreign brokers whose own clients are joined to the mesh.
+        durability: What a publish survives once it is acknowledged.
+        seed: Seeds the random choices (digest partners, back-off); by default drawn from the system.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        store: Store,
+        *,
+        host: str = "127.0.0.1",
+        port: int = 1883,
+        websocket_port: int | None = None,
+        tls: TlsAt | None = None,
+        users: UsersAt | None = None,
+        plugins: Mapping[str, Mapping[str, object]] | None = None,
+        neighbours: Sequence[Neighbour] = (),
+        hubs: Sequence[HubAt] = (),
+        bridges: Sequence[BridgeAt] = (),
+        durability: Durability = Durability.POWER,
+        seed: int | None = None,
+    ) -> None:
+        self.device = device
+        self._schedule = TurnSchedule()
+        self.fault_switch = FaultSwitch()
+        self._problems = Problems(device)
+        self._commits = Commits(store, durability, self._schedule.request, self._problems.report)
+        authenticator = tls.seals if tls is not None else None
+        random = Random(seed)  # noqa: S311 - jitter and digest partners, nothing secret
+        self._mesh = Mesh(
+            device,
+            random,
+            now_ns=time.monotonic_ns(),
+            wall_ms=wall_ms(),
+            restored=store.boot(),
+            authenticator=authenticator,
+            boot=new_boot(wall_ms(), secrets.randbits(BOOT_RANDOM_BITS)),
+            earliest_ms=tls.trust.signed_ms if tls is not None else 0,
+        )
+        set_wall_clock(self._mesh)
+        self._neighbours = list(neighbours)
+        self.links = Links(
+            device, self._mesh, self.fault_switch, random, tls, self._schedule.request
+        )
+        self._publisher = Publisher(
+            device, self._mesh, self._schedule.request, self._problems, authenticator
+        )
+        self._broker = EmbeddedBroker(
+            self._publisher,
+            self.links,
+            device,
+            host=host,
+            port=port,
+            websocket_port=websocket_port,
+            tls=tls,
+            users=users,
+            plugins=plugins,
+            sessions=store.sessions,
+            log=store.log,
+        )
+        self._upkeep = Upkeep(self._broker.log, self._commits.saved, self.request_flush)
+        self.border = Border(self._mesh.retained, self._broker, self.clock, self.request_flush)
+        self._publisher.serve(self._broker)
+        self._turn = Turn(
+            device,
+            self._schedule,
+            self._mesh,
+            self.links,
+            self._broker,
+            self._publisher,
+            self._commits,
+            self._problems,
+        )
+        self._moving = self._let_sessions_move(store.log.values)
+        if hubs or bridges:
+            from flockmq_broker.bridge.connection import Bridge  # noqa: PLC0415 - most devices have none
+            from flockmq_broker.bridge.hubs.hub import Hub  # noqa: PLC0415 - the same
+        self._hubs = [Hub(device, at, self.links, random) for at in hubs]
+        self._bridges = [Bridge(device, at, self, random, secured=bool(tls)) for at in bridges]
+        self.watch_links(self._on_link)
+        self.callers: dict[str, Callable[..., Awaitable[Any]]] = {}
+        """By site: `Calls.call` of the first `Calls` of this node, with which its bridges fetch readings."""
+        self._tasks: list[asyncio.Task[None]] = []
+        self.old_values: set[int] | None = None
+        """Clocks of retained values that a bridge finds at its broker, however old, for whoever sets and empties it."""
+
+    # Start and stop.
+
+    async def start(self) -> None:
+        """Open the listeners and dial the neighbours.
+
+        Raises:
+            PortInUse: Another program listens there.
+        """
+        self.border.look(starts=True)
+        self._moving.start()
+        await self._broker.start()
+        self.links.own_ports = self._broker.ports
+        for neighbour in self._neighbours:
+            self.dial(neighbour)
+        for hub in self._hubs:
+            self._spawn(hub.run(), "hub")
+        for bridge in self._bridges:
+            self._spawn(bridge.run(), "bridge")
+        self._spawn(keep_wall_clock(self._mesh, self._broker.on_clock_set), "clock")
+        self._spawn(self._commits.keep(), "disk")
+        self._spawn(self._upkeep.keep(), "delivery log")
+        self._spawn(self._broker.keep_users(), "users")
+        self._spawn(self.border.keep(), "border")
+        self.request_flush()
+
+    async def stop(self) -> None:
+        """Store what was published, and close everything."""
+        self._tasks += await self._moving.stop()
+        for bridge in self._bridges:
+            bridge.leave()
+        self._broker.report_shared_messages()
+        self._turn.finish()  # other devices learn what they may take over
+        self._turn.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.links.close()
+        await self._broker.shutdown()
+        await self._commits.close(self._turn.finish)
+
+    def dial(self, neighbour: Neighbour) -> None:
+        """Keep a link to this neighbour up from now on."""
+        self.links.dial(neighbour)
+
+    @property
+    def port(self) -> int:
+        """The port that the broker listens on."""
+        return self._broker.port
+
+    @property
+    def websocket_port(self) -> int:
+        """The port that the broker listens on for WebSocket."""
+        return self._broker.websocket_port
+
+    @property
+    def link_port(self) -> int:
+        """The port that neighbours dial: the TLS port if there is one."""
+        return self._broker.link_port
+
+    @property
+    def clients(self) -> EmbeddedBroker:
+        """The broker of this device's MQTT clients. After its `route`, call `request_flush`."""
+        return self._broker
+
+    @property
+    def admission(self) -> Admission:
+        """What decides who may use this device, for other servers on it."""
+        return self._broker.admission
+
+    def set_all_there(self, *, are_there: bool) -> None:
+        """See `Mesh.set_all_there`."""
+        self._mesh.set_all_there(are_there=are_there)
+
+    def keep_no_copies(self) -> None:
+        """Keep no copies of neighbours' sessions, since this node is only a visitor."""
+        self._moving.keeps_copies = False
+
+    def judge_again(self) -> None:
+        """Close connections and links whose certificates are no longer valid."""
+        self._broker.judge_again()
+        self.links.judge_again()
+
+    # For programs in this process.
+
+    def subscribe(
+        self, callback: Callable[[list[Delivered]], None], *, prefixes: tuple[str, ...] = ()
+    ) -> None:
+        """Call back with every message that the mesh delivers, own ones included, in batches and in order.
+
+        With `prefixes`, only with those whose topics begin with one of them. The others then cost next to nothing.
+        """
+        self._turn.subscribe(callback, prefixes)
+
+    def watch_links(self, callback: Callable[[str, bool], None]) -> None:
+        """Call back with the neighbour and True when a link comes up, and False when it goes down."""
+        self.links.watch(callback)
+
+    def watch_undelivered(self, callback: Callable[[Undelivered], None]) -> None:
+        """Call back with each own unicast message that was not acknowledged by its deadline."""
+        self._turn.watch_undelivered(callback)
+
+    def watch_events(self, callback: Callable[[Event], None]) -> None:
+        """Call back with each event of the mesh before it is routed. What that logs is in the turn's commit."""
+        self._turn.event_watchers.append(callback)
+
+    def watch_syncs(self, callback: Callable[[float], None]) -> None:
+        """Call back with the duration of each disk sync, in seconds."""
+        self._commits.on_synced = callback
+
+    @property
+    def has_stopped(self) -> bool:
+        """Whether `stop` was called."""
+        return self._turn.closed
+
+    def report_jobs(self) -> None:
+        """Store which jobs of work queues are done, and tell each neighbour. Now: the program may block or die next."""
+        if self.has_stopped:
+            return
+        if self.has_neighbours():
+            self._mesh.push_to_all()
+            self._broker.report_shared_messages()
+        self._turn.flush()
+
+    def publish_nowait(
+        self,
+        topic: str,
+        payload: Payload,
+        *,
+        qos: int = 0,
+        retained: bool = False,
+        via: int = 0,
+        deadline_ms: int = CALL_DEADLINE_MS,
+        properties: bytes = b"",
+        will: int = 0,
+    ) -> int:
+        """Publish a message, which is sent at the end of this turn, and return its hybrid clock.
+
+        Args:
+            topic: A topic name.
+            payload: At most 1 MiB, and 256 KiB for unicast and topics of high priority. Bytes and text are sent as they
+                are, and anything else as JSON.
+            qos: 0, 1 or 2. Ignored for topics whose QoS the topic contract fixes.
+            retained: Whether to retain it, unless the contract decides. A value that does not fit into the retained map
+                reaches subscribers, but not those that subscribe later.
+            via: The mark of the bridge that it came in through.
+            deadline_ms: How long to try to deliver unicast, at most 600,000.
+            properties: Its MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py).
+            will: The number of a client's will; 0: it is none.
+
+        Raises:
+            Refused: A limit is reached; try again later.
+            NotBelieved: No device would accept it: a manifest that no operator has signed, or another device's status.
+            ValueError: The topic name, the QoS, or the deadline of unicast is invalid, or the payload contains NaN.
+            TypeError: The payload cannot be written as JSON.
+        """
+        return self._publisher.publish(
+            topic,
+            payload if type(payload) is bytes else payload_bytes(payload),
+            qos,
+            retained=bool(retained),
+            via=via,
+            deadline_ms=deadline_ms,
+            properties=properties,
+            will=will,
+        )
+
+    async def publish(
+        self,
+        topic: str,
+        payload: Payload,
+        *,
+        qos: int = 0,
+        retained: bool = False,
+        deadline_ms: int = CALL_DEADLINE_MS,
+    ) -> int:
+        """Publish a message as `publish_nowait` does, and return once it is stored.
+
+        It then survives a power cut, unless `durability` says less. Waits while a neighbour that reads is far behind,
+        and for a while if a reader of the delivery log is that gets this topic.
+
+        Raises:
+            StoreFailed: The disk could not be written.
+        """
+        clock = self.publish_nowait(
+            topic, payload, qos=qos, retained=retained, deadline_ms=deadline_ms
+        )
+        await self.committed()
+        await self._turn.wait_while_congested()
+        if qos:
+            await self._broker.log.pace.wait(topic)
+        return clock
+
+    async def committed(self) -> None:
+        """Return when everything published so far is acknowledged.
+
+        Raises:
+            StoreFailed: The disk could not be written or synced, or the node was stopped.
+        """
+        await self._commits.committed()
+
+    def clock(self) -> int:
+        """Return the current hybrid clock: milliseconds since 1970 << 16."""
+        return self._mesh.clock(time.monotonic_ns())
+
+    @property
+    def incarnation(self) -> int:
+        """A number that is higher after each boot."""
+        return self._mesh.incarnation
+
+    def rise_above(self, incarnation: int) -> None:
+        """Start an incarnation above this one, unless the current one is."""
+        self._mesh.raise_incarnation_above(incarnation)
+        self.request_flush()
+
+    @property
+    def joining(self) -> bool:
+        """Whether this device started without stored state and has not yet synced with a peer."""
+        return self._mesh.joining
+
+    def statistics(self) -> NodeStatistics:
+        """Return what was counted so far."""
+        commits, problems, retained = self._commits, self._problems, self._mesh.retained
+        return NodeStatistics(
+            mesh=self._mesh.statistics(),
+            broker=self._broker.statistics(),
+            commits=commits.commits,
+            commits_failed=commits.failed,
+            syncs=commits.syncs,
+            syncs_failed=commits.syncs_failed,
+            store_problem=commits.problem,
+            damaged_files=commits.damaged_files,
+            gaps=problems.gaps,
+            last_gap=problems.last_gap,
+            retained=problems.retained_statistics(retained),
+            last_problem=problems.last_problem or self.links.refused,
+            last_problem_ago_s=problems.last_problem_ago_s,
+            name_problem=problems.name_problem,
+            dial_failures=self.links.failures(),
+            closed_links=dict(problems.closed_links),
+            hubs=tuple(hub.statistics() for hub in self._hubs),
+            bridges=tuple(bridge.statistics() for bridge in self._bridges),
+        )
+
+    def progress(self) -> Progress:
+        """Return how far this node has come."""
+        mesh = self._mesh
+        neighbours = frozenset(filter(mesh.is_established, self.links.reachable()))
+        return Progress(neighbours, mesh.positions(), mesh.retained.hash)
+
+    def has_values_of(self, neighbour: str) -> bool:
+        """Return whether this node is known to have a neighbour's retained values. If not, that is asked."""
+        self.request_flush()
+        return self._mesh.has_values_of(neighbour, time.monotonic_ns())
+
+    def is_passed_on(self) -> bool:
+        """Return whether a neighbour has all that this device has published. If that is not known, it is asked."""
+        self.request_flush()
+        return self.links.is_all_written() and self._mesh.is_passed_on(time.monotonic_ns())
+
+    async def trace(self, topic: str) -> Answer:
+        """Return what this device does with messages on a topic, and why somebody does not get them.
+
+        Raises:
+            TopicError: It is no valid topic name.
+        """
+        from flockmq_broker.node.tracing.trace import trace_topic  # noqa: PLC0415 - rarely needed
+
+        return await trace_topic(
+            topic, self._mesh, self._broker, self._bridges, self.border.gateways, self.statistics()
+        )
+
+    def list_clients(self) -> list[ClientRow]:
+        """Return this device's MQTT clients."""
+        return list_clients(self._broker.sessions.values())
+
+    def writers_of(self, topic: str) -> list[str]:
+        """Return which of this device's clients have published on a topic lately."""
+        return writers_of(self._broker.sessions.values(), topic)
+
+    # For bridges, and other parts that act like a client.
+
+    def client_publish(
+        self,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        *,
+        retained: bool,
+        properties: bytes = b"",
+        will: int = 0,
+    ) -> int:
+        """Publish for an MQTT client, and return its clock."""
+        return self._publisher.client_publish(
+            topic, payload, qos, retained=retained, properties=properties, will=will
+        )
+
+    def request_flush(self) -> None:
+        """End this turn with a flush."""
+        self._schedule.request()
+
+    def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
+        """Return what a client gets when it subscribes: retained values, and those of `show_current`."""
+        return self._publisher.retained_matching(topic_filter)
+
+    def retained_properties(self, topic: str) -> bytes:
+        """Return the MQTT 5 properties of a retained value; empty if there are none."""
+        return self._publisher.retained_properties(topic)
+
+    def show_current(self, find: FindCurrent) -> None:
+        """Send clients that subscribe what `find` returns for their filter, as if it were retained."""
+        self._publisher.find_current = find
+
+    def retained_entry(self, topic: str) -> Entry | None:
+        """Return a retained value with its version, also one that stays on this device; None if there never was one."""
+        return self._mesh.retained.get(topic) or self._mesh.retained_local.get(topic)
+
+    def retained_value(self, topic: str) -> bytes | None:
+        """Return the retained payload that all devices share, empty if it was deleted, None if there never was one."""
+        return entry.payload if (entry := self._mesh.retained.get(topic)) else None
+
+    def retained_clock(self, topic: str) -> int:
+        """Return when a retained value that all devices share was written; 0 if there never was one."""
+        return entry.clock if (entry := self._mesh.retained.get(topic)) else 0
+
+    def awaits_value(self, topic: str) -> bool:
+        """Return whether there is a large retained value that has not arrived here yet."""
+        return topic in self._mesh.retained.missing
+
+    def retained_entries(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
+        """Return topic, payload and QoS of the retained values that all devices share, deleted ones with b""."""
+        site = self._broker.site
+        return retained_values(self._mesh.retained, topic_filter, site=site, deleted=True)
+
+    def retained_count(self) -> int:
+        """Return how many values are retained, including those that stay on this device."""
+        return self._publisher.retained_count()
+
+    @property
+    def known_wills(self) -> KnownWills:
+        """What the mesh knows about wills. Programs of release 0.3.0 may read it."""
+        return self._publisher.known_wills
+
+    def has_neighbours(self) -> bool:
+        """Return whether there is a link now."""
+        return self._publisher.links > 0
+
+    # Inside.
+
+    def _let_sessions_move(self, stored: dict[str, bytes]) -> Moving:
+        router, problems = self._broker.router, self._problems
+        saved = self._commits.saved
+        host = Host(router, self._mesh, stored, self._turn.settle, saved, lambda: problems.gaps)
+        router.moves = moving = Moving(host)
+        self._publisher.on_compared = moving.on_compared
+        self.watch_links(moving.on_link)
+        return moving
+
+    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called for each link
+        self._publisher.links += 1 if up else -1
+        if up and self._mesh.joining:
+            self._broker.shares.on_joining()
+        self._broker.on_link(peer, up=up)
+        for hub in () if up else self._hubs:
+            hub.link_lost(peer)
+
+    def _spawn(self, coroutine: Coroutine[None, None, None], name: str) -> None:
+        self._tasks.append(start_task(coroutine, f"{self.device} {name}"))

@@ -1,0 +1,129 @@
+"""Remembers and logs what went wrong at one device: the last problem, losses, closed links.
+
+A repeated problem is logged once.
+"""
+
+from __future__ import annotations
+
+import time
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.eviction import crowd_of
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.retained.capacity import PROGRAMS, share_of
+from flockmq_broker.node.statistics import RetainedStatistics
+from flockmq_broker.server.links.manager import LINKS_MAX
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import CloseLink, DuplicateName, Gap
+    from flockmq_broker.mesh.retained.retained_map import RetainedMap
+
+__all__ = ["Problems"]
+
+logger = get_logger(__name__)
+
+NAMESAKE_S: Final = 15.0
+"""How long another device with this one's name is reported after its last attempt to link. It tries every 5 s."""
+RENAME: Final = (
+    "give {} a name of its own: --name of `flockmq broker`, or device in device.toml, with a certificate of that name "
+    "if the fleet has identities (`flockmq fleet enroll`)"
+)
+SAMPLED: Final = 20
+"""Of so many retained topics, one is looked at to find out who fills the map: 20,000 take 5 ms to sort."""
+LOG_S: Final = 60.0
+"""Minimum time between log lines about values that did not fit, since a program may publish many."""
+
+
+class Problems:
+    """The problems of one device."""
+
+    def __init__(self, device: str) -> None:
+        self.last_problem = self.last_gap = ""
+        self._last_s = 0.0
+        self.gaps = 0
+        self.closed_links: dict[str, str] = {}
+        """Why each link was closed, by neighbour, the newest last."""
+        self.last_not_retained = ""
+        """The last topic whose value did not fit."""
+        self.not_retained_count = 0
+        """Retained values of this device that did not fit."""
+        self._logged = 0
+        self._log_s = -LOG_S
+        self._device = device
+        self._namesake = ""
+        self._namesake_s = 0.0
+
+    def report(self, text: str) -> None:
+        """Log a fault of a neighbour or the disk."""
+        if text != self.last_problem:
+            logger.warning("%s: %s", self._device, text)
+        self.last_problem, self._last_s = text, time.monotonic()
+
+    @property
+    def last_problem_ago_s(self) -> float | None:
+        """Seconds since the last problem; None if there was none."""
+        return time.monotonic() - self._last_s if self.last_problem else None
+
+    def report_namesake(self, event: DuplicateName) -> None:
+        """Report that another device has this one's name."""
+        source = f" (reported by {event.peer})" if event.peer else ""
+        if event.must_leave:
+            text = f"another device called {self._device} is there already{source}, so this one gets no links"
+            text = f"{text}; {RENAME.format('this one')}"
+        else:
+            text = f"another device called {self._device} asks for links{source}, and gets none while this one is up"
+            text = f"{text}; {RENAME.format('that one')}"
+        self._namesake, self._namesake_s = text, time.monotonic()
+        self.report(text)
+
+    @property
+    def name_problem(self) -> str:
+        """Describes the other device with this one's name, and what to do; empty if there is none."""
+        is_recent = time.monotonic() - self._namesake_s < NAMESAKE_S
+        return self._namesake if is_recent else ""
+
+    def report_not_retained(self, topic: str) -> None:
+        """Count a retained value of this device that did not fit."""
+        self.last_not_retained = topic
+        self.not_retained_count += 1
+        now_s = time.monotonic()
+        if now_s >= self._log_s + LOG_S:
+            logger.warning(
+                "%s: the retained table is full, values that reached only present subscribers: %d, the last on %s; "
+                "delete topics that are no longer needed by publishing an empty retained message",
+                self._device,
+                self.not_retained_count - self._logged,
+                topic,
+            )
+            self._logged, self._log_s = self.not_retained_count, now_s
+
+    def retained_statistics(self, values: RetainedMap) -> RetainedStatistics:
+        """Return how full the retained map is, and what did not fit."""
+        shares, crowd = values.shares(), ""
+        programs = shares[PROGRAMS]
+        if programs.topics * 10 > programs.topics_max * 9 or (
+            programs.size_bytes * 10 > programs.bytes_max * 9
+        ):
+            some = islice(values.items(), 0, None, SAMPLED)
+            crowd = crowd_of(
+                topic for topic, value in some if value.payload and share_of(topic) == PROGRAMS
+            )
+        return RetainedStatistics(
+            shares, self.not_retained_count, self.last_not_retained, values.discarded, crowd
+        )
+
+    def report_gap(self, gap: Gap) -> None:
+        """Report a loss that no neighbour can repair."""
+        self.gaps += 1
+        where = f"lane {gap.lane} after {gap.after} up to {gap.upto}"
+        self.last_gap = f"messages of {gap.origin} on {where}; no neighbour has them any more"
+        self.report(f"lost: {self.last_gap}")
+
+    def report_closed_link(self, closed: CloseLink) -> None:
+        """Record why this device closed a link."""
+        self.report(f"link to {closed.peer} closed: {closed.reason}")
+        self.closed_links.pop(closed.peer, None)
+        self.closed_links[closed.peer] = closed.reason
+        if len(self.closed_links) > LINKS_MAX:
+            del self.closed_links[next(iter(self.closed_links))]

@@ -1,0 +1,291 @@
+"""Stands between the embedded broker and the mesh: publishes, delivers to MQTT sessions, and finds retained values.
+
+Decides: whether there is room, and whether other devices would accept the message. The topic contract decides how it is
+sent (`topics/contract.py`).
+
+This device's own publishes at QoS 0 and 1 go to its sessions at once, just as frames go to neighbours before the
+commit: until it is acknowledged, a publisher repeats a message anyway, and QoS 1 allows duplicates. Everything that
+must first be decided or stored waits until the mesh delivers it at the end of the turn: retained values (an older one
+is not delivered), QoS 2, and all messages of other devices. Once one own message of a turn waits, later ones wait as
+well, which keeps the order.
+
+A client's QoS 0 message that only sessions of this device can receive bypasses the mesh. It is fresh, so no device asks
+for it later.
+
+The mesh must deliver own messages with the clock that `Mesh.publish` returned. It does so at the end of the turn in
+which they were published, unless they wait for a large one.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from flockmq_broker.base.errors import NotBelieved, Refused, TooLong
+from flockmq_broker.mesh.events import MeshFull, MessageTooLong
+from flockmq_broker.mesh.limits import LIFETIME_MS_MAX, MS
+from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
+from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry
+from flockmq_broker.security.acl.permissions import needs_signature, refusal_of
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+from flockmq_broker.topics.contract import (
+    CALL_DEADLINE_MS,
+    Priority,
+    Route,
+    is_kept_reading,
+    parse,
+    place,
+)
+from flockmq_broker.topics.retained_values import retained_values
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from flockmq_broker.mesh.events import Deliver
+    from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.mesh.wire.tags import Authenticator
+    from flockmq_broker.node.problems import Problems
+    from flockmq_broker.server.clients.broker import EmbeddedBroker
+    from flockmq_broker.server.ingress import KnownWills
+
+__all__ = ["FindCurrent", "Publisher"]
+
+FindCurrent: TypeAlias = "Callable[[str], Iterable[tuple[str, bytes, int]]]"
+"""Returns topic, payload and QoS of the values that match a filter."""
+
+_LOCAL: Final = Route.LOCAL
+_UNICAST: Final = Route.UNICAST
+_CONTROL: Final = Priority.CONTROL
+"""Bound here because a member of an enumeration takes 70 ns to look up, and each publish needs these."""
+_CONTRACT: Final = ("flock/", "mesh/")
+"""For these topics the topic contract decides QoS and route, not the client."""
+
+
+class Publisher:
+    """Publishes for the programs and clients of one node; it is the `Ingress` of the broker that it serves.
+
+    `authenticator` is None in a fleet without identities.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        mesh: Mesh,
+        request_flush: Callable[[], None],
+        problems: Problems,
+        authenticator: Authenticator | None,
+    ) -> None:
+        self._device = device
+        self._mesh = mesh
+        self.request_flush = request_flush
+        self._problems = problems
+        self._authenticator = authenticator
+        self._routed: set[int] = set()
+        """Clocks of own messages that sessions already have."""
+        self._waits = False
+        """Whether an own message of this turn waits for its end, and so all later ones."""
+        self.has_published = False
+        """Whether `on_turn_end` has anything to do."""
+        self.find_current: FindCurrent = lambda _: ()
+        """What clients get beside the retained values when they subscribe."""
+        self.on_compared: Callable[[str, int], None] = lambda *_: None
+        """Called with topic and clock of a retained value that has come by comparing maps, before it is delivered."""
+        self.links = 0
+        """How many neighbours are linked."""
+        self.listeners = 0
+        """How many callbacks programs of this process have registered."""
+
+    def serve(self, broker: EmbeddedBroker) -> None:
+        """Deliver to this broker. Must be called before anything is published."""
+        self._broker = broker
+        self._filters = broker.filters
+        self._shares = broker.shares
+
+    def publish(
+        self,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        *,
+        retained: bool,
+        via: int = 0,
+        deadline_ms: int = CALL_DEADLINE_MS,
+        properties: bytes = b"",
+        will: int = 0,
+    ) -> int:
+        """Publish a message: see `Node.publish_nowait`."""
+        if qos not in {0, 1, 2}:
+            raise ValueError(f"QoS is 0, 1 or 2, not {qos!r}")
+        is_kept = qos > 0
+        qos, retained, route, priority, lifetime_ms, rank = place(topic, payload, qos, retained)
+        if priority is _CONTROL or (retained and needs_signature(topic)):
+            self._check_signed(topic, payload, rank)
+        if qos and self._shares.has_to_tell and not topic.startswith(_CONTRACT):
+            self._shares.tell_division()
+        if properties and not lifetime_ms:
+            lifetime_ms = min(expiry_ms(properties), LIFETIME_MS_MAX)
+        elif properties and is_kept and is_kept_reading(topic, expiry_ms(properties)):
+            qos, lifetime_ms = 1, min(expiry_ms(properties), LIFETIME_MS_MAX)
+        if retained:
+            retained = self._has_room(topic, payload, properties, qos, via, local=route is _LOCAL)
+        unicast = route is _UNICAST
+        try:
+            clock = self._mesh.publish(
+                topic,
+                payload,
+                time.monotonic_ns(),
+                qos=qos,
+                retained=retained,
+                priority=priority,
+                lifetime_ms=deadline_ms if unicast else lifetime_ms,
+                rank=rank,
+                local=route is _LOCAL,
+                to=parse(topic)["to"] if unicast else "",
+                via=via,
+                properties=properties,
+                will=will,
+            )
+        except MeshFull as error:
+            refusal = TooLong if isinstance(error, MessageTooLong) else Refused
+            raise refusal(str(error)) from None
+        if retained and not payload and route is _LOCAL:
+            self._mesh.retained_local.drop(topic)  # no other device could bring the value back
+        self.has_published = True
+        if self._waits or retained or qos > 1 or unicast or not self._filters.count:
+            self._waits = True
+        else:
+            self._routed.add(clock)
+            source = self._device, clock, False
+            self._broker.route(topic, payload, qos, properties=properties, source=source, via=via)
+        self.request_flush()
+        return clock
+
+    def client_publish(
+        self,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        *,
+        retained: bool,
+        properties: bytes = b"",
+        will: int = 0,
+    ) -> int:
+        """Publish for an MQTT client: see `Ingress.client_publish`."""
+        is_only_here = not (qos or retained or self.links or self.listeners or self._waits)
+        if is_only_here and not topic.startswith(_CONTRACT):
+            self._broker.route(topic, payload, 0, properties=properties)
+            return 0
+        if not self._mesh.has_room_for_clients(kept=qos > 0) and not topic.startswith("local/"):
+            # Clients that do not wait for acknowledgements must leave room for this device's own messages.
+            raise Refused("a neighbour is far behind; publish when it has caught up")
+        return self.publish(
+            topic, payload, qos, retained=retained, properties=properties, will=will
+        )
+
+    def _check_signed(self, topic: str, payload: bytes, rank: int) -> None:
+        """Raise `NotBelieved` if other devices would not accept a message with priority control."""
+        if reason := refusal_of(self._authenticator, self._device, topic, payload, rank):
+            raise NotBelieved(reason)
+
+    def _has_room(
+        self, topic: str, payload: bytes, properties: bytes, qos: int, via: int, *, local: bool
+    ) -> bool:
+        """Return whether a value can be retained. If not, delete the value before it, which is now outdated."""
+        values = self._mesh.retained_local if local else self._mesh.retained
+        # Without any link, it costs no other device anything.
+        writer = self._device if self.links else ""
+        if values.has_room(topic, payload, properties, writer):
+            return True
+        self._problems.report_not_retained(topic)
+        if values.drops_when_full(topic):
+            self.publish(topic, b"", qos, retained=True, via=via)
+        return False
+
+    # What else the broker asks: see `Ingress`.
+
+    def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
+        """Return what a client gets when it subscribes."""
+        self._mesh.expire_retained(time.monotonic_ns())
+        maps, site = (self._mesh.retained, self._mesh.retained_local), self._broker.site
+        values = [v for each in maps for v in retained_values(each, topic_filter, site=site)]
+        return [*values, *self.find_current(topic_filter)]
+
+    def retained_properties(self, topic: str) -> bytes:
+        """Return the MQTT 5 properties of a retained value; empty if there are none."""
+        for held in (self._mesh.retained, self._mesh.retained_local):
+            if topic in held:
+                return held.current_properties(topic, time.monotonic_ns())
+        return b""
+
+    def retained_count(self) -> int:
+        """Return how many values are retained, including those that stay on this device."""
+        return len(self._mesh.retained) + len(self._mesh.retained_local)
+
+    @property
+    def known_wills(self) -> KnownWills:
+        """What the mesh knows about wills."""
+        return self._mesh.wills
+
+    def clock(self) -> int:
+        """Return the current hybrid clock."""
+        return self._mesh.clock(time.monotonic_ns())
+
+    def has_neighbours(self) -> bool:
+        """Return whether there is a link now."""
+        return self.links > 0
+
+    # Called at the end of each turn.
+
+    def deliver(self, event: Deliver) -> None:
+        """Deliver to this device's sessions what the mesh delivers, unless they have it already."""
+        if event.rebuild:
+            if event.incarnation and self._filters.count:  # 0: values from this device's disk
+                self._deliver_new_values(event)
+            return
+        route, is_heard = self._broker.route, self._filters.count > 0
+        routed = self._routed if event.origin == self._device else ()
+        for message in event.messages:
+            if not event.incarnation:
+                self.on_compared(message.topic, message.clock)
+            if not is_heard and message.topic != CLIENTS_TOPIC:  # which the broker itself reads
+                continue
+            if message.clock in routed:
+                self._routed.discard(message.clock)
+                continue
+            properties, flags = message.properties, message.flags
+            if properties and event.made_ns:
+                passed_ms = (time.monotonic_ns() - event.made_ns) // MS
+                properties = reduce_expiry(properties, passed_ms)
+            route(
+                message.topic,
+                message.payload,
+                flags >> QOS_SHIFT & 3,
+                retained=bool(flags & FLAG_RETAINED),
+                properties=properties,
+                source=(event.origin, message.clock, event.late),
+                via=flags >> VIA_SHIFT,
+            )
+
+    def _deliver_new_values(self, history: Deliver) -> None:
+        """Deliver the present retained values of a history: the mesh leaves out those that this device has had."""
+        for message in history.messages:
+            entry = self._mesh.retained.get(message.topic) if message.retained else None
+            if entry is not None and entry.version == (message.rank, message.clock, history.origin):
+                passed_ms = (time.monotonic_ns() - history.made_ns) // MS if history.made_ns else 0
+                self._broker.route(
+                    message.topic,
+                    message.payload,
+                    entry.qos,
+                    retained=True,
+                    properties=reduce_expiry(message.properties, passed_ms),
+                    source=(history.origin, message.clock, True),
+                    via=message.flags >> VIA_SHIFT,
+                    is_history=True,
+                )
+
+    def on_turn_end(self, *, unfinished: bool = False) -> None:
+        """Reset for the next turn. While own messages are `unfinished`, those that sessions have are remembered."""
+        if not unfinished:
+            self._waits = self.has_published = False
+        if not unfinished or not self._filters.count:
+            self._routed.clear()

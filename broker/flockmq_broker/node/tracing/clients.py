@@ -1,0 +1,159 @@
+"""Tells which clients of a device get a message on a topic, and why others do not."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mqtt.client_packets import NO_LOCAL
+from flockmq_broker.node.site_filter import SITE_LEVELS, STAYS_IN_SITE
+from flockmq_broker.node.tracing.answer import Reason, Why
+from flockmq_broker.node.tracing.near_filters import near_miss
+from flockmq_broker.server.admission.topic_access import RECEIVE, PluginFailed
+from flockmq_broker.server.clients.queues.queued_message import has_expired
+from flockmq_broker.server.clients.sessions.migration_interface import Tap
+from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
+from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
+from flockmq_broker.storage.delivery_log.reader import Reader
+from flockmq_broker.topics.contract import classify
+from flockmq_broker.topics.topic_names import is_of_other_site
+
+if TYPE_CHECKING:
+    from collections.abc import Container, Iterable, Iterator, Mapping
+
+    from flockmq_broker.server.clients.broker import EmbeddedBroker
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.statistics import Counters
+
+__all__ = ["trace_clients"]
+
+NEAR_MAX: Final = 5
+"""Filters of one device that nearly match and are named. With more of them, none is a typing error."""
+FILTERS_AT_ONCE: Final = 100
+"""Filters that are compared before others may run: a millisecond (measured)."""
+
+
+async def trace_clients(
+    broker: EmbeddedBroker, topic: str, payload: bytes
+) -> tuple[list[str], list[Reason]]:
+    """Return the clients that get a message now, and why others do not, or not each one.
+
+    Args:
+        broker: The device's sessions.
+        topic: The topic.
+        payload: That of the last message, as far as it is known.
+    """
+    gets: list[str] = []
+    reasons: list[Reason] = []
+    reached: set[Session | ProgramMember] = set()
+    crosses = (
+        broker.site
+        and is_of_other_site(topic, broker.site)
+        and classify(topic).name not in STAYS_IN_SITE
+    )
+    named = SITE_LEVELS if crosses else 0
+    targets, field = broker.filters.match(topic, named)
+    for target, qos, options in targets:
+        if isinstance(target, Reader | Tap):
+            continue
+        if isinstance(target, SharedSubscription):
+            reached.update(target.sessions)
+            members = [_name(each) for each in target.sessions if each.output is not None]
+            gets += members
+            if not target.members:
+                text = f"is away, and so are all members of {target.name}"
+                reasons += [Reason(Why.AWAY, text, _name(each)) for each in target.sessions]
+            if len(members) > 1 or len(target.members) > 1:
+                text = f"shares {target.name} with others: each message goes to one of them"
+                reasons += [Reason(Why.SHARED, text, each) for each in members]
+            continue
+        reached.add(target)
+        obstacle = _obstacle(target, field, qos, payload) or await _refusal(target, topic)
+        if obstacle is not None:
+            reasons.append(obstacle)
+            continue
+        gets.append(_name(target))
+        if waiting := target.waiting:
+            text = f"reads slowly: {waiting} messages wait for it"
+            reasons.append(Reason(Why.SLOW, text, _name(target)))
+        if options and all(each & NO_LOCAL for each in options):
+            text = "gets only what others publish, since it subscribes with No Local"
+            reasons.append(Reason(Why.NO_LOCAL, text, _name(target)))
+    reasons += _losses(broker.counters, broker.sessions, reached)
+    reasons += await _near_misses(broker.sessions.values(), reached, topic)
+    return gets, reasons
+
+
+def _name(client: Session | ProgramMember) -> str:
+    return "a program" if isinstance(client, ProgramMember) else client.sent_id
+
+
+def _obstacle(session: Session, field: bytes, qos: int, payload: bytes) -> Reason | None:
+    """Return why a client gets no message now although it has subscribed; None if it gets it."""
+    name = _name(session)
+    if session.output is not None:
+        if session.fits(qos << 1, field, payload):
+            return None
+        text = f"does not accept the last message: {len(payload)} bytes are too long for it"
+        return Reason(Why.TOO_LONG, text, name)
+    if not qos:
+        return Reason(Why.AWAY, "is away, and nothing waits for it, since it asks for QoS 0", name)
+    if session.reader is not None:
+        return Reason(
+            Why.AWAY, f"is away; messages of all topics that wait for it: {session.waiting}", name
+        )
+    flags = [message[0] for message in session.queue.messages if message[1] == field]
+    expired = sum(map(has_expired, flags))
+    if expired:
+        text = f"is away, and {expired} of {len(flags)} messages have expired since"
+        return Reason(Why.EXPIRED, text, name)
+    return Reason(Why.AWAY, f"is away; messages that wait for it: {len(flags)}", name)
+
+
+async def _refusal(session: Session, topic: str) -> Reason | None:
+    """Return why topic-access plugins keep messages from a client; None if they do not."""
+    if session.access is None:
+        return None
+    try:
+        if await session.access.decide(RECEIVE, topic):
+            return None
+    except PluginFailed:
+        pass
+    return Reason(Why.RIGHTS, "may not read the topic: a plugin does not allow it", _name(session))
+
+
+def _losses(
+    counters: Counters, sessions: Mapping[str, Session], reached: Container[object]
+) -> Iterator[Reason]:
+    """Yield which clients have lost messages last. What an ended session had subscribed to is not known."""
+    client, _, why = counters.last_slow_consumer.partition(": ")
+    session = sessions.get(client)
+    if client and (session is None or (session in reached and session.output is None)):
+        yield Reason(Why.SLOW, f"was disconnected, since it reads too slowly: {why}", client)
+    client = counters.last_dropped_offline
+    if sessions.get(client) in reached:
+        text = "has lost the oldest messages that waited for it, since there was no more room"
+        yield Reason(Why.FULL, text, client)
+    client = counters.last_shared_id
+    session = sessions.get(client)
+    if client and (session is None or session in reached):
+        text = "has the same client id as another one, so they throw each other out"
+        yield Reason(Why.SAME_ID, text, client)
+
+
+async def _near_misses(
+    sessions: Iterable[Session], reached: Container[object], topic: str
+) -> list[Reason]:
+    """Return which other clients have a filter that nearly matches."""
+    found: list[Reason] = []
+    compared = 0
+    for session in [each for each in sessions if each not in reached]:
+        for topic_filter in list(session.subscriptions):
+            compared += 1
+            if not compared % FILTERS_AT_ONCE:
+                await asyncio.sleep(0)
+            if miss := near_miss(matched_filter(topic_filter), topic):
+                text = f"asks for {topic_filter}, which nearly matches: {miss}"
+                found.append(Reason(Why.NEAR, text, _name(session)))
+    return found if len(found) <= NEAR_MAX else []

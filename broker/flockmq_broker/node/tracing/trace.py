@@ -1,0 +1,181 @@
+"""Answers for one device what happens with messages on a topic: `flockmq trace` asks all devices.
+
+Nothing is recorded for this, so it costs nothing while nobody asks. The answer comes from what decides about each
+message: sessions and their filters, rights, retained values, bridges and links. What has passed is told as far as the
+device remembers it anyway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.node.site_filter import STAYS_IN_SITE
+from flockmq_broker.node.tracing.answer import Answer, Last, Reason, Why
+from flockmq_broker.node.tracing.clients import trace_clients
+from flockmq_broker.security.acl.permissions import needs_signature, right_for
+from flockmq_broker.topics.contract import Route, classify, parse
+from flockmq_broker.topics.topic_names import check_topic_name, is_of_other_site
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Sequence
+
+    from flockmq_broker.bridge.connection import Bridge
+    from flockmq_broker.mesh.spread.last_arrival import Arrival
+    from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.node.statistics import NodeStatistics
+    from flockmq_broker.server.clients.broker import EmbeddedBroker
+
+__all__ = ["trace_topic"]
+
+BUNDLES_MAX: Final = 5_000
+"""Bundles that are searched for the last message, the newest first: 10 to 100 ms of processor time (measured)."""
+BUNDLES_AT_ONCE: Final = 50
+"""After so many others may run: a millisecond."""
+_PROGRAMS: Final = "other"
+"""The class of topics that belong to programs."""
+
+
+async def trace_topic(
+    topic: str,
+    mesh: Mesh,
+    broker: EmbeddedBroker,
+    bridges: Sequence[Bridge],
+    gateways: Collection[str],
+    statistics: NodeStatistics,
+) -> Answer:
+    """Return what a device does with messages on a topic.
+
+    Args:
+        topic: The topic.
+        mesh: What the device knows of others' messages.
+        broker: Its clients.
+        bridges: Its bridges.
+        gateways: The devices that speak for other sites.
+        statistics: What the device has counted.
+
+    Raises:
+        TopicError: It is no valid topic name.
+    """
+    check_topic_name(topic)
+    began_ns = time.monotonic_ns()
+    mesh.expire_retained(began_ns)
+    arrival = await _last_arrival(mesh, topic)
+    gets, reasons = await trace_clients(broker, topic, arrival.payload if arrival else b"")
+    device = statistics.mesh.device
+    reasons += _by_topic(topic, device, broker.site, gateways)
+    reasons += _by_last_refusal(topic, statistics)
+    reasons += _by_value(topic, mesh, arrival, statistics)
+    reasons += _by_load(mesh, statistics)
+    for bridge in bridges:
+        state = bridge.statistics()
+        if obstacle := bridge.obstacle(topic):
+            reasons.append(Reason(Why.BRIDGE, f"the bridge {state.name}: {obstacle}"))
+        elif state.state == "active":
+            gets.append(f"the broker behind the bridge {state.name}")
+    last = None
+    if arrival is not None:
+        at_ms = arrival.clock >> LOGICAL_BITS
+        last = Last(arrival.origin, at_ms, arrival.qos, arrival.retained)
+    linked = [peer.name for peer in statistics.mesh.peers if peer.established]
+    took_ms = (time.monotonic_ns() - began_ns) / 1e6
+    return Answer(device, gets, reasons, linked, statistics.dial_failures, last, took_ms)
+
+
+async def _last_arrival(mesh: Mesh, topic: str) -> Arrival | None:
+    """Return the last message on a topic that has reached this device; None if none is remembered."""
+    last: Arrival | None = None
+    for number, arrival in enumerate(mesh.last_arrivals(topic)):
+        if arrival is not None:
+            last = arrival if last is None or arrival.clock > last.clock else last
+            if arrival.qos:
+                break
+        if number == BUNDLES_MAX:
+            break
+        if not number % BUNDLES_AT_ONCE:
+            await asyncio.sleep(0)
+    return last
+
+
+def _by_topic(topic: str, device: str, site: str, gateways: Collection[str]) -> Iterator[Reason]:
+    """Yield who gets and may publish messages, as the topic itself decides it."""
+    kind = classify(topic)
+    if kind.route is Route.LOCAL:
+        yield Reason(
+            Why.STAYS, "messages on this topic stay on the device where they are published"
+        )
+    elif kind.route is Route.UNICAST:
+        yield Reason(Why.STAYS, f"only the device {parse(topic)['to']} gets messages on this topic")
+    if site and is_of_other_site(topic, site):
+        other = topic.split("/")[2]
+        if kind.name in STAYS_IN_SITE:
+            text = f"the topic is of the site {other} and stays there, so nobody here gets it"
+        else:
+            text = f"the topic is of the site {other}: {' or '.join(sorted(gateways))} gets it for clients that ask"
+        yield Reason(Why.SITE, text)
+    elif gateways and kind.name == _PROGRAMS:
+        text = "other sites get no topics of programs, except by a [[bridge]] with `in` and `out`"
+        yield Reason(Why.SITE, text)
+    if right_for(topic, device) is None:
+        names = parse(topic)
+        writer = names.get("from") or names.get("device")
+        text = (
+            f"only the device {writer} publishes on this topic"
+            if writer
+            else "no client may publish on this topic"
+        )
+        yield Reason(Why.RIGHTS, text)
+    elif needs_signature(topic):
+        yield Reason(Why.RIGHTS, "devices accept only what an operator has signed on this topic")
+
+
+def _by_last_refusal(topic: str, statistics: NodeStatistics) -> Iterator[Reason]:
+    """Yield whether a client was refused on this topic, if nobody was on another one since."""
+    refused, _, who = statistics.broker.counters.last_forbidden.partition(" by ")
+    if refused and topic.startswith(refused):
+        yield Reason(Why.RIGHTS, f"{who} has published on this topic, but may not")
+
+
+def _by_value(
+    topic: str, mesh: Mesh, last: Arrival | None, statistics: NodeStatistics
+) -> Iterator[Reason]:
+    """Yield why clients that subscribe later get no value, or another one."""
+    values = mesh.retained_local if classify(topic).route is Route.LOCAL else mesh.retained
+    value = values.get(topic)
+    if statistics.retained.last_not_retained == topic or not values.has_room(topic, b"0"):
+        text = "the table of retained values is full, so clients that subscribe later get none"
+        yield Reason(Why.FULL, text)
+    elif value is None:
+        if last is not None:
+            text = (
+                "the last message was not retained, so clients that subscribed later do not get it"
+            )
+            yield Reason(Why.NOT_RETAINED, text)
+    elif not value.payload:
+        text = (
+            "the retained value was deleted or has expired, so clients that subscribe now get none"
+        )
+        yield Reason(Why.NOT_RETAINED, text)
+    if (
+        value is not None
+        and last is not None
+        and last.retained
+        and (last.rank, last.clock, last.origin) < value.version
+    ):
+        text = (
+            f"the last message, of {last.origin}, was dropped: the value of {value.origin} is newer"
+        )
+        yield Reason(Why.OLDER, text)
+
+
+def _by_load(mesh: Mesh, statistics: NodeStatistics) -> Iterator[Reason]:
+    """Yield why messages wait."""
+    if statistics.store_problem:
+        text = (
+            f"nothing can be stored, so messages are not acknowledged: {statistics.store_problem}"
+        )
+        yield Reason(Why.FULL, text)
+    if not mesh.has_room_for_clients(kept=True):
+        yield Reason(Why.SLOW, "a neighbour is far behind, so publishers have to wait")

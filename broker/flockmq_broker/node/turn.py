@@ -1,0 +1,405 @@
+"""The turns of a node's event loop: when one ends, and what happens then.
+
+Everything that arrives during a turn is flushed together, in the order that the mesh's guarantees depend on: finish
+bundles, send, store, deliver, acknowledge (`Turn`). `TurnSchedule` alone decides when: after something has changed, at
+once or after a brief pause, and otherwise when a timer of the mesh is due. Bridges send as links do, before the store.
+
+Assumes: everything that changes something calls `TurnSchedule.request`. On failure: when the disk cannot be written,
+everything but acknowledging goes on, and the next turn tries again (`store/commits.py`). An exception in a subscriber
+is logged, and its message is lost to that subscriber only.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.events import (
+    CloseLink,
+    Deliver,
+    DuplicateName,
+    Event,
+    Gap,
+    NameSearchResult,
+    ProtocolViolation,
+    Replaced,
+    Undelivered,
+)
+from flockmq_broker.server.ingress import TurnResult
+from flockmq_broker.topics.delivered import Delivered, batch_of
+from flockmq_broker.topics.topic_names import is_of_other_site
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.node.problems import Problems
+    from flockmq_broker.node.publisher import Publisher
+    from flockmq_broker.server.clients.broker import EmbeddedBroker
+    from flockmq_broker.server.links.manager import Links
+    from flockmq_broker.storage.store.commits import Commits
+
+__all__ = ["PAUSE_S", "Turn", "TurnSchedule"]
+
+logger = get_logger(__name__)
+
+FEW_MESSAGES: Final = 32
+"""After a turn with more, receivers do not get the processor at once. Messages come in crowds then, and cost less if
+more of them are handled together."""
+PAUSE_S: Final = 0.001
+"""The shortest delay that the event loop's timers support."""
+MESSAGES_PER_TURN_MIN: Final = 3
+"""A turn, or a pause, pays for itself with this many messages. Guess."""
+FLUSH_SHARE_MIN: Final = 0.25
+"""Pauses are tried when ending turns takes this share of a processor. A device that gets less of it is slow, and
+so has many messages in each turn anyway. Guess."""
+PACE_KEPT_MIN: Final = 0.6
+"""Pauses stay while messages arrive at this share of the pace before them; the rest is chance. Guess."""
+PAUSES_PER_GROUP: Final = 16
+"""Turns with pauses before they are evaluated."""
+GROUPS_MAX: Final = 256
+"""Groups of pauses that paid, 5 s in all, before some turns run without."""
+TURNS_MIN: Final = 32
+"""Turns without pauses before they are tried."""
+TURNS_MAX: Final = 8_192
+"""The same after pauses that did not pay: a group in so many turns costs 2 % where a turn takes 0.1 ms."""
+
+
+class TurnSchedule:
+    """Schedules the ends of turns, and measures the last ones.
+
+    A device that uses much of a processor to end turns with few messages each starts to wait PAUSE_S before a flush.
+    Each message sent alone costs a bundle, a write and a commit on every device that it passes. Messages that share a
+    turn cost half of that or less, for a delay of a millisecond.
+
+    Turns are evaluated in groups, since a steady publisher is sometimes late with one message and then quick with more.
+    If fewer messages arrive with pauses than just before, a publisher is waiting for answers, and pauses are not tried
+    again soon. A small such publisher beside a large stream may go unnoticed. Now and then a group runs without pauses
+    to check. After a quiet moment messages do not wait, except for the first few after a crowd. A wrong guess costs a
+    millisecond.
+    """
+
+    def __init__(self) -> None:
+        self.end_turn: Callable[[], None] = lambda: None
+        """Ends a turn. `Turn` sets this."""
+        self.on_timer: Callable[[], None] = lambda: None
+        """Called at the time given to `wake_at`. `Turn` sets this."""
+        self.due: asyncio.Handle | None = None
+        """The scheduled end of this turn."""
+        self.closed = False
+        """Whether nothing is scheduled any more."""
+        self.pauses = False
+        """Whether the next turn is to wait for PAUSE_S."""
+        self._waits = False
+        """Whether `due` waits for it. The handles of uvloop do not tell."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_ns = 0
+        self._needed = TURNS_MIN
+        self._pace = 0.0
+        """Messages per nanosecond before the pauses."""
+        self._groups = 0
+        self._calm = 0
+        """Turns since the last pause that were not crowded."""
+        self._since_ns = 0
+        self._turns = self._messages = self._spent_ns = 0  # since then
+
+    def request(self) -> None:
+        """End this turn soon."""
+        if self.due is None and not self.closed:
+            loop = asyncio.get_running_loop()
+            self._waits = self.pauses
+            if self.pauses:
+                self.due = loop.call_later(PAUSE_S, self.end_turn)
+            else:
+                self.due = loop.call_soon(self.end_turn)
+
+    def ends_at_once(self) -> bool:
+        """Return whether the end of this turn is due without a pause."""
+        return self.due is not None and not self._waits
+
+    def wake_at(self, due_ns: int, now_ns: int) -> None:
+        """Call `on_timer` at this time, instead of an earlier or later one."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if not self.closed:
+            self._timer_ns, delay_s = due_ns, max(0.0, (due_ns - now_ns) / 1e9)
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._wake)
+
+    def _wake(self) -> None:
+        self._timer = None
+        self.on_timer()
+
+    def close(self) -> None:
+        """Schedule nothing any more."""
+        self.closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def on_turn_end(self, now_ns: int, spent_ns: int, messages: int, timer_ns: int) -> None:
+        """Record the end of each turn.
+
+        Args:
+            now_ns: When it began.
+            spent_ns: Its processor time.
+            messages: How many were delivered here. Unicast that only leaves or passes never waits for more.
+            timer_ns: When the next timer of the mesh is due.
+        """
+        # A later one is set when this one fires, which is cheaper.
+        if self._timer is None or timer_ns < self._timer_ns:
+            self.wake_at(timer_ns, now_ns)
+        self._turns += 1
+        self._messages += messages
+        self._spent_ns += spent_ns
+        if self._turns < (PAUSES_PER_GROUP if self.pauses else self._needed):
+            return
+        few = self._messages < MESSAGES_PER_TURN_MIN * self._turns
+        taken_ns = max(1, now_ns - self._since_ns)
+        pace = self._messages / taken_ns
+        if self.pauses:
+            pays = not few and pace > PACE_KEPT_MIN * self._pace
+            self._needed = TURNS_MIN if pays else min(2 * self._needed, TURNS_MAX)
+            self._calm = 0
+            self._groups += 1
+            self.pauses = pays and self._groups < GROUPS_MAX
+        elif few and self._spent_ns > FLUSH_SHARE_MIN * taken_ns:
+            self.pauses = True
+            self._pace = pace
+            self._groups = 0
+        else:
+            self._calm += self._turns
+            # Not sooner: a publisher that sends in bursts is calm between them.
+            if self._calm >= TURNS_MAX:
+                self._needed, self._calm = TURNS_MIN, 0
+        self._since_ns = now_ns
+        self._turns = self._messages = self._spent_ns = 0
+
+
+class Turn:
+    """The turns of one node.
+
+    Args:
+        device: This device's id, for the log.
+        schedule: Decides when a turn ends.
+        mesh: Gives the frames to send and the messages to deliver.
+        links: The neighbours to send to.
+        broker: The MQTT sessions.
+        publisher: Delivers from the mesh to these sessions.
+        commits: Stores what a turn changed.
+        problems: Where problems are reported.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        schedule: TurnSchedule,
+        mesh: Mesh,
+        links: Links,
+        broker: EmbeddedBroker,
+        publisher: Publisher,
+        commits: Commits,
+        problems: Problems,
+    ) -> None:
+        self._device = device
+        self._schedule = schedule
+        self._mesh = mesh
+        self._links = links
+        self._broker = broker
+        self._counters = broker.counters
+        self._publisher = publisher
+        self._commits = commits
+        self._problems = problems
+        schedule.end_turn, schedule.on_timer = self.flush, self._on_timer
+        commits.on_durable = broker.on_synced
+        commits.is_turn_due = schedule.ends_at_once
+        self._subscribers: list[tuple[Callable[[list[Delivered]], None], tuple[str, ...]]] = []
+        self._prefixes: tuple[str, ...] = ()
+        """How the topics begin that any of the subscribers wants."""
+        self._undelivered_watchers: list[Callable[[Undelivered], None]] = []
+        self.event_watchers: list[Callable[[Event], None]] = []
+        """See `Node.watch_events`."""
+        self._congestion_ended = asyncio.Event()
+        self._messages = self._last_messages = 0
+        """How many messages this turn and the last one have delivered."""
+        self._to_clients = 0
+        """How many messages clients had been sent when they last got the processor."""
+        self._events: list[Event] = []
+        """Those of this turn that concern programs or links; they wait for its commit."""
+
+    @property
+    def closed(self) -> bool:
+        """Whether no further turn is scheduled, after `close()`."""
+        return self._schedule.closed
+
+    def subscribe(
+        self, callback: Callable[[list[Delivered]], None], prefixes: tuple[str, ...] = ()
+    ) -> None:
+        """See `Node.subscribe`."""
+        self._subscribers.append((callback, prefixes))
+        self._prefixes = (
+            ("",) if "" in self._prefixes or not prefixes else self._prefixes + prefixes
+        )
+        self._publisher.listeners += 1
+
+    def watch_undelivered(self, callback: Callable[[Undelivered], None]) -> None:
+        """Call back with each own unicast message that was not acknowledged by its deadline."""
+        self._undelivered_watchers.append(callback)
+
+    async def wait_while_congested(self) -> None:
+        """Return when no neighbour that reads is far behind, or the node stops."""
+        while self._mesh.is_congested and not self.closed:
+            await self._congestion_ended.wait()
+
+    def close(self) -> None:
+        """Schedule no further turns. `flush` may still be called."""
+        self._schedule.close()
+        self._congestion_ended.set()
+
+    def finish(self) -> None:
+        """End turns until all that was published is sent and stored, large messages included, since the node stops."""
+        self._mesh.hurry()
+        self.flush()
+        while self._commits.unfinished_turn:
+            self.flush()
+
+    def settle(self) -> bool:
+        """End the turn if it has messages. Return whether sessions then have exactly what the mesh has passed."""
+        for _ in range(2):  # programs may publish what they are given
+            if self._publisher.has_published or self._mesh.events:
+                self.flush()
+        return not (self._publisher.has_published or self._mesh.events)
+
+    def flush(self) -> None:
+        """End the turn now."""
+        mesh, commits, schedule = self._mesh, self._commits, self._schedule
+        if self._counters.messages_out != self._to_clients:
+            self._let_receivers_run()  # clients were sent messages early
+        if schedule.due is not None:
+            schedule.due.cancel()  # a timer may have called this
+            schedule.due = None
+        now_ns, began_ns = time.monotonic_ns(), time.thread_time_ns()
+        unfinished = commits.unfinished_turn = mesh.finish_bundles(now_ns, commits.turn + 1)
+        committed = not mesh.must_store_before_sending or self._store()
+        if self._links.send_frames(now_ns):
+            if self._broker.log.group:  # so that a bridge sends now, too
+                self._broker.log.log_group()
+            self._let_receivers_run()
+        committed = self._store() and committed  # a failed sync is reported only once
+        congested = mesh.is_congested
+        self._broker.flush(
+            TurnResult(
+                committed and not commits.is_unsafe,
+                congested,
+                commits.turn,
+                commits.acknowledged,
+                commits.problem,
+                unfinished > 0,
+            )
+        )
+        if self._counters.messages_out != self._to_clients:
+            self._let_receivers_run()
+        messages = self._last_messages = self._messages
+        self._messages = 0
+        if self._events:
+            self._handle_events()
+        if congested and not schedule.closed:
+            self._congestion_ended.clear()
+        else:
+            self._congestion_ended.set()
+        spent_ns = time.thread_time_ns() - began_ns
+        schedule.on_turn_end(now_ns, spent_ns, messages, mesh.next_timer())
+
+    # Inside.
+
+    def _let_receivers_run(self) -> None:
+        """Let programs run first that were just sent messages: clients, or neighbours.
+
+        Linux often lets a program that waits for data continue on the processor that has just sent it. It then waits
+        until this device has stored the message and given it to its agent. On two cores that took a third of the time
+        that a message needed from client to client (measured at 200 a second).
+
+        If another program wants the processor, too, it may go first. So this is called only after messages were sent,
+        and once for all receivers. With such a program on each core, messages take as long as without this (measured).
+        If nobody waits, it takes 0.3 us.
+        """
+        self._to_clients = self._counters.messages_out
+        if self._last_messages <= FEW_MESSAGES:
+            os.sched_yield()
+
+    def _store(self) -> bool:
+        """Route delivered messages to MQTT sessions, and commit these together with the mesh's positions.
+
+        Returns False if that fails, or if a sync has failed since the last commit.
+        """
+        events = self._mesh.events
+        while events:
+            event = events.popleft()
+            for watcher in self.event_watchers:
+                watcher(event)
+            if not isinstance(event, Deliver):
+                self._events.append(event)
+                continue
+            self._publisher.deliver(event)
+            self._messages += len(event.messages)
+            for message in event.messages if self._prefixes else ():
+                if message.topic.startswith(self._prefixes):
+                    self._events.append(event)
+                    break
+        if self._publisher.has_published:
+            self._publisher.on_turn_end(unfinished=self._commits.unfinished_turn > 0)
+        committed = self._commits.commit(self._mesh.take_changes(), self._broker.take_changes())
+        if not committed:
+            self._broker.changes_lost()
+        return committed
+
+    def _handle_events(self) -> None:
+        """Pass events to the programs of this process."""
+        events, self._events = self._events, []
+        for event in events:
+            match event:
+                case Deliver():
+                    self._deliver(event)
+                case Replaced():
+                    self._broker.on_replaced(event)
+                case CloseLink():
+                    self._problems.report_closed_link(event)
+                    self._links.drop(event.peer)
+                case Gap():
+                    self._problems.report_gap(event)
+                case Undelivered(to, _, _, reason):
+                    self._problems.report(f"not delivered to {to}: {reason}")
+                    for callback in self._undelivered_watchers:
+                        callback(event)
+                case NameSearchResult(device, boot, another):
+                    self._links.name_check.on_answer(device, boot, name_taken=another)
+                case DuplicateName():
+                    self._problems.report_namesake(event)
+                    if event.must_leave:
+                        self._links.drop_all_name_taken()
+                case ProtocolViolation(peer, reason):
+                    self._problems.report(f"bad frame from {peer}: {reason}")
+
+    def _deliver(self, event: Deliver) -> None:
+        batch, site = batch_of(event), self._broker.site
+        if site:
+            batch = [each for each in batch if not is_of_other_site(each.topic, site)]
+            if not batch:
+                return
+        for callback, prefixes in self._subscribers:
+            wanted = [m for m in batch if m.topic.startswith(prefixes)] if prefixes else batch
+            try:
+                if wanted:
+                    callback(wanted)
+            except Exception:
+                # A fault of the subscriber must not stop the mesh.
+                logger.exception("%s: a subscriber failed", self._device)
+
+    def _on_timer(self) -> None:
+        now_ns = time.monotonic_ns()
+        if (due_ns := self._mesh.next_timer()) > now_ns:
+            self._schedule.wake_at(due_ns, now_ns)  # it was postponed, so no turn is needed
+        else:
+            self._mesh.handle_timer(now_ns)
+            self.flush()

@@ -1,0 +1,1 @@
+"""Access control: the rights of each role, and who may publish on which topic."""

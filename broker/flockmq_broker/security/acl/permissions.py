@@ -1,0 +1,259 @@
+"""Decides who may publish on which topic, by the column `written by` of the topic contract and by `rights.py`.
+
+`client_may_publish` decides what a client may publish through a device, whichever way it comes: over MQTT or HTTP, as a
+will, or through a bridge. `origin_may_publish` decides what a device may publish as the origin of a bundle: on its own
+topics, reports that another device is lost, and calls in its own name. The first is checked where a message enters, the
+second by every receiver, since a device may be compromised.
+
+Only devices can be origins: no other certificate makes a valid tag. What operators publish enters through the device
+that they are connected to, so the origin proves nothing about topics below `model/`, `setting/` and `device-setting/`.
+What is there carries an operator's signature instead (`signing/model_trust.py`). Certificates, revocation lists and
+notices of the fleet's key are signed by the fleet's authority.
+
+TLS has verified the client's identity, and a bundle's tag its origin. Nothing here raises: a payload that cannot be
+read gives no additional permission.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING, Annotated, Final, Literal
+
+import msgspec
+
+from flockmq_broker.mesh.limits import CACHED_CHARACTERS_MAX, INCARNATION_KNOWN_MAX
+from flockmq_broker.mesh.wire.tags import CONTROL_LANES, Authorisation
+from flockmq_broker.security.acl.rights import Right, may
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+from flockmq_broker.topics.contract import (
+    REFUTATION_BITS,
+    TABLE,
+    Priority,
+    classify,
+    parse,
+    status_rank,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_broker.mesh.wire.bundle import Message
+    from flockmq_broker.mesh.wire.tags import Authenticator
+    from flockmq_broker.security.identity.member import Identity
+
+__all__ = [
+    "OriginPermissions",
+    "classes_for",
+    "client_may_publish",
+    "is_control_topic",
+    "needs_signature",
+    "origin_may_publish",
+    "refusal_of",
+    "right_for",
+]
+
+
+class _Writer(Enum):
+    """Who publishes on a class of topics."""
+
+    DEVICE = "that device"
+    ITSELF = "that device, not its programs"
+    FROM = "`from`"
+    OPERATOR = "role operator"
+    ON_DEVICE = "anyone on the device"
+    ANY_DEVICE = "any device"
+    ANYBODY = "by ACL"
+    LINK = "link's own"
+    ANNOUNCER = "that device, at a hub"
+
+
+def _writer(written_by: str) -> _Writer:
+    """Return the longest value that the column starts with; the rest of the column is for readers."""
+    fitting = [writer for writer in _Writer if written_by.startswith(writer.value)]
+    return max(fitting, key=lambda writer: len(writer.value))
+
+
+KNOWN_TOPICS_MAX: Final = 20_000
+"""Topics of all origins together that need no second check, at about 100 bytes each. Emptied when full: a check costs 3
+us."""
+OWN_SERVICES: Final = frozenset({"elsewhere", "elsewhere-readings", "kept-readings"})
+"""Services that only devices call, not their programs: a gateway passes on what comes from other sites, and fetches
+readings."""
+_NONE: Final[frozenset[str]] = frozenset()
+_WRITERS: Final = {row.name: _writer(row.written_by) for row in TABLE}
+_RIGHTS: Final = {
+    _Writer.DEVICE: Right.OWN,
+    _Writer.FROM: Right.CALLS,
+    _Writer.OPERATOR: Right.SIGNED,
+    _Writer.ON_DEVICE: Right.LOCAL,
+    _Writer.ANY_DEVICE: Right.ALERTS,
+    _Writer.ANYBODY: Right.OTHER,
+}
+"""What clients need to publish on a class of topics. On others, only devices do."""
+
+
+def right_for(topic: str, device: str) -> Right | None:
+    """Return the right that a client of a device needs to publish on a valid topic; None if no client may."""
+    if topic == CLIENTS_TOPIC or topic[:1] == "$":
+        return None
+    writer = _WRITERS[classify(topic).name]
+    if writer is _Writer.DEVICE and parse(topic)["device"] != device:
+        return None
+    if writer is _Writer.FROM:
+        names = parse(topic)
+        if names["from"] != device or names.get("service") in OWN_SERVICES:
+            return None
+    return _RIGHTS.get(writer)
+
+
+def classes_for(*rights: Right) -> list[str]:
+    """Return the classes of topics on which clients need one of these rights to publish."""
+    return [name for name, writer in _WRITERS.items() if _RIGHTS.get(writer) in rights]
+
+
+def client_may_publish(topic: str, device: str, client: Identity | None, *, secured: bool) -> bool:
+    """Return whether a client may publish on a topic through a device.
+
+    Args:
+        topic: A valid topic name.
+        device: The device that the client is connected to.
+        client: The client's identity by its certificate; None: a program on the device itself.
+        secured: Whether the device belongs to a fleet with identities. In other fleets a program on a device may do
+            what an operator may.
+    """
+    needed = right_for(topic, device)
+    return needed is not None and may(client, needed, device, secured=secured)
+
+
+def origin_may_publish(origin: str, topic: str, payload: bytes, rank: int) -> bool:
+    """Return whether a device may be the origin of a message of this rank."""
+    return (
+        _is_its_own(origin, topic)
+        or _reports_lost(origin, topic, payload, rank)
+        or _deletes_link(topic, payload, rank)
+    )
+
+
+def is_control_topic(topic: str) -> bool:
+    """Return whether messages on a topic need the tag of a control lane."""
+    return classify(topic).priority is Priority.CONTROL
+
+
+def needs_signature(topic: str) -> bool:
+    """Return whether messages on a topic need an operator's signature, whichever device is their origin."""
+    return classify(topic).name in {"model", "setting", "device-setting"}
+
+
+def refusal_of(
+    authenticator: Authenticator | None, device: str, topic: str, payload: bytes, rank: int
+) -> str:
+    """Return why other devices would not accept a message with priority control; empty if they would."""
+    if authenticator is None or authenticator.may_publish(device, topic, payload, rank):
+        return ""
+    if needs_signature(topic):
+        return f"{topic} accepts only what an operator has signed"
+    return f"{device} may not publish this on {topic}; see topics.md"
+
+
+def _is_its_own(origin: str, topic: str) -> bool:
+    """Return whether a device may publish any payload on a topic."""
+    match _WRITERS[classify(topic).name]:
+        case _Writer.DEVICE | _Writer.ITSELF:
+            return parse(topic)["device"] == origin
+        case _Writer.FROM:
+            return parse(topic)["from"] == origin
+        case _:
+            return True
+
+
+class OriginPermissions:
+    """Checks whether the messages of received bundles are their origin's to publish.
+
+    Called for each bundle, so allowed topics are remembered. Refused ones are not: they are rare, since only a
+    compromised device publishes them.
+
+    Args:
+        accepts: Returns whether a value on a topic that `needs_signature` is valid, at a rank.
+    """
+
+    __slots__ = ("_accepts", "_count", "_known")
+
+    def __init__(self, accepts: Callable[[str, bytes, int], bool]) -> None:
+        self._accepts = accepts
+        self._known: dict[str, set[str]] = {}
+        """By origin: topics that are not control topics, on which it may publish any payload."""
+        self._count = 0
+
+    def rule(self, origin: str, lane: int, messages: list[Message]) -> Authorisation | None:
+        """Return which messages of a genuine bundle are refused; None if none is."""
+        if lane < CONTROL_LANES:  # few, and each already cost a signature check
+            unseen = {message.topic for message in messages}
+        else:
+            unseen = {message.topic for message in messages} - self._known.get(origin, _NONE)
+            if not unseen:
+                return None
+            misplaced = next(filter(is_control_topic, unseen), "")
+            if misplaced:
+                return Authorisation(misplaced, [], messages)
+        doubtful = {
+            topic for topic in unseen if not _is_its_own(origin, topic) or needs_signature(topic)
+        }
+        if lane >= CONTROL_LANES:
+            self._remember(origin, unseen - doubtful)
+        if not doubtful:
+            return None
+        allowed: list[Message] = []
+        refused: list[Message] = []
+        for message in messages:
+            topic, payload, rank = message.topic, message.payload, message.rank
+            fine = topic not in doubtful or self.may_publish(origin, topic, payload, rank)
+            (allowed if fine else refused).append(message)
+        return Authorisation("", allowed, refused) if refused else None
+
+    def may_publish(self, origin: str, topic: str, payload: bytes, rank: int) -> bool:
+        """Return whether a device may be the origin of a retained value."""
+        if needs_signature(topic):
+            return self._accepts(topic, payload, rank)
+        return origin_may_publish(origin, topic, payload, rank)
+
+    def _remember(self, origin: str, topics: set[str]) -> None:
+        topics = {topic for topic in topics if len(topic) <= CACHED_CHARACTERS_MAX}
+        if not topics:
+            return
+        if self._count + len(topics) > KNOWN_TOPICS_MAX:
+            self._known.clear()
+            self._count = 0
+        self._known.setdefault(origin, set()).update(topics)
+        self._count += len(topics)
+
+
+class _Lost(msgspec.Struct):
+    state: Literal["lost"]
+    by: str
+    incarnation: Annotated[int, msgspec.Meta(ge=0, le=INCARNATION_KNOWN_MAX)]
+    refutation: Annotated[int, msgspec.Meta(ge=0, lt=2**REFUTATION_BITS)]
+
+
+_read_lost: Final = msgspec.json.Decoder(_Lost).decode
+
+
+def _deletes_link(topic: str, payload: bytes, rank: int) -> bool:
+    """Return whether a message deletes the statistics of a link.
+
+    Otherwise those of removed devices would stay for ever. A device that is still there publishes them again.
+    """
+    return not payload and not rank and classify(topic).name == "link"
+
+
+def _reports_lost(by: str, topic: str, payload: bytes, rank: int) -> bool:
+    """Return whether a device reports another one as lost in its own name, so that the other device can refute it.
+
+    The rank must be that of the incarnation in the payload, which must leave room for a later one.
+    """
+    if classify(topic).name != "status":
+        return False
+    try:
+        lost = _read_lost(payload)
+    except (ValueError, RecursionError):
+        return False
+    return lost.by == by and rank == status_rank(lost.incarnation, lost.refutation)

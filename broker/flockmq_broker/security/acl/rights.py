@@ -1,0 +1,78 @@
+"""Who may do what: the one table for every door of a device, and of the broker where sites meet.
+
+A client has a kind, by its certificate, its password or where it connects from, and never by what its name looks like.
+`permissions.py` finds out which right a topic needs. docs/security.md shows this table, the rules of the broker where
+sites meet are made from it (`flockmq_agent/cli/commands/ca/backbone_acl.py`), and a test tries each cell at each door.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.security.identity.member import Role
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from flockmq_broker.security.identity.member import Identity
+
+__all__ = ["RIGHTS", "Client", "Right", "kind_of", "may"]
+
+
+class Client(StrEnum):
+    """Kinds of clients, as the columns of the table."""
+
+    PROGRAM = "the device or its program"
+    """A program on the device, a user of it with the role `device`, or the device's own certificate."""
+    ALONE = "the same without `[tls]`"
+    """A program on a device without identities, where nobody can prove to be an operator."""
+    OPERATOR = "operator"
+    DEVICE = "another device"
+    """Of the same site."""
+    VIEWER = "viewer"
+
+
+class Right(StrEnum):
+    """What clients may do, as the rows of the table."""
+
+    READ = "subscribe, read pages and metrics"
+    OTHER = "publish on topics that no other row names"
+    LOCAL = "publish on `local/`"
+    OWN = "publish on the device's topics, such as `sensor/`"
+    CALLS = "call and answer in the device's name"
+    ALERTS = "publish on `alert/` and `outdone/`, and messages with an alert's mark"
+    SIGNED = "publish on `model/`, `setting/`, `certificate/`, `revocation/`, `fleet-key/`"
+    INFER = "use models over HTTP and gRPC"
+    MANAGE = "teach labels and roll back models on the page"
+    SITE = "at the broker between sites: publish its own site's topics, except those of operators"
+    SITES = "there: publish all topics of all sites"
+
+
+RIGHTS: Final[Mapping[Client, frozenset[Right]]] = {
+    Client.PROGRAM: frozenset(Right) - {Right.SIGNED, Right.SITES},
+    Client.ALONE: frozenset(Right),
+    Client.OPERATOR: frozenset(Right) - {Right.OWN},
+    Client.DEVICE: frozenset({Right.READ, Right.OTHER, Right.INFER, Right.SITE}),
+    Client.VIEWER: frozenset({Right.READ}),
+}
+
+
+def kind_of(client: Identity | None, device: str, *, secured: bool) -> Client:
+    """Return which kind of client somebody is.
+
+    Args:
+        client: Its identity by certificate or password; None: a program on the device.
+        device: The device that it is connected to.
+        secured: Whether that belongs to a fleet with identities.
+    """
+    if client is None:
+        return Client.PROGRAM if secured else Client.ALONE
+    if client.role is Role.DEVICE:
+        return Client.PROGRAM if client.name == device else Client.DEVICE
+    return Client.OPERATOR if client.role is Role.OPERATOR else Client.VIEWER
+
+
+def may(client: Identity | None, right: Right, device: str, *, secured: bool) -> bool:
+    """Return whether a client of a device has a right; the arguments are those of `kind_of`."""
+    return right in RIGHTS[kind_of(client, device, secured=secured)]

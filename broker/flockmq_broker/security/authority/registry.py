@@ -1,0 +1,224 @@
+"""The record of a fleet's authority: all certificates that it has signed, and the keys that the devices share.
+
+It is stored in `book.json` in the authority's folder. Earlier releases wrote it without sites.
+"""
+
+from __future__ import annotations
+
+from shlex import quote
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from flockmq_broker.base.errors import AuthorityUnusable
+from flockmq_broker.base.runtime.wall_clock import is_synchronised
+from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS, LIFE_DAYS, is_due
+from flockmq_broker.security.identity.member import NO_SITES, Moment, Role
+from flockmq_broker.security.signing.fleet_key import FleetKey  # noqa: TC001 - msgspec reads the annotations
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+    from pathlib import Path
+
+__all__ = [
+    "Book",
+    "Issued",
+    "ambiguous",
+    "check_clock",
+    "check_name",
+    "check_site_is_no_device",
+    "check_site_name",
+    "find_members",
+    "place_of",
+    "unknown",
+]
+
+PAUSE_DAYS: Final = 90
+"""The longest time between two changes of the record that is plausible by a clock that nothing synchronises. Guess."""
+BEHIND_MS: Final = DAY_MS
+"""How far the clock may be behind the last change: more than a mistaken time zone."""
+
+
+class Issued(msgspec.Struct, frozen=True):
+    """A certificate that the authority signed."""
+
+    name: str
+    role: Role
+    serial: str
+    """Hexadecimal."""
+    not_after_ms: int
+    pem: str
+    """Empty if the member has a newer one."""
+    revoked_ms: int | None = None
+    """When it was revoked, since 1970; None: it was not."""
+    site: str = ""
+    """The site of a device; empty if the fleet has only one."""
+    moved: bool = False
+    """Whether it names no site or an earlier one, so that it could be used at other sites, too."""
+    days: float = LIFE_DAYS
+    """How long its owner wants each certificate to be valid. Earlier releases did not store it: these get LIFE_DAYS."""
+
+    @property
+    def full_name(self) -> str:
+        """The name for commands: `north/till-1` for a device of a site."""
+        return f"{self.site}/{self.name}" if self.site else self.name
+
+    def due(self, now_ms: int) -> bool:
+        """Return whether it should be renewed."""
+        return is_due(self.not_after_ms - now_ms, self.days * DAY_MS)
+
+    def outlives(self, now_ms: int, days: float) -> bool:
+        """Return whether it is valid for longer than so many days; 0: any time is long enough."""
+        return 0 < days * DAY_MS < self.not_after_ms - now_ms
+
+    def acceptable(self, now_ms: int) -> bool:
+        """Return whether devices may still accept it if it is not revoked; its grace period counts."""
+        return now_ms <= self.not_after_ms + GRACE_DAYS * DAY_MS
+
+
+class Book(msgspec.Struct):
+    """The record."""
+
+    fleet: str
+    revocations: int = 0
+    """Number of the newest revocation list."""
+    issued: list[Issued] = msgspec.field(default_factory=list)
+    keys: list[FleetKey] = msgspec.field(default_factory=list)
+    """The fleet's shared keys, the newest last."""
+    notices: int = 0
+    """Number of the newest notice, the signed message that gives devices these keys."""
+    notice: str = ""
+    """The newest notice for all devices, as PEM. It is kept, since two notices must not have the same number."""
+    changed_ms: int = 0
+    """When the record was last changed, by the clock of this machine; 0: by an earlier release."""
+    site_notices: dict[str, str] = msgspec.field(default_factory=dict)
+    """The newest notice for each site, if the fleet has several."""
+    site_keys_from: int = 0
+    """Number of the first key that differs from site to site; 0: all sites share each key."""
+    has_backbone: bool = False
+    """Whether there is a broker where sites meet, which knows devices by their site."""
+
+    def revoked(self, site: str = "") -> list[tuple[int, int]]:
+        """Return serial number and time of each revocation, or of those that matter at a site."""
+        return [
+            (int(issued.serial, 16), issued.revoked_ms)
+            for issued in self.issued
+            if issued.revoked_ms is not None
+            and (not site or issued.moved or issued.site in {"", site})
+        ]
+
+    def known_by_name(self, now_ms: int) -> list[Issued]:
+        """Return the valid certificates that may name no site: the broker between sites may take the name for one."""
+        return [
+            each
+            for each in self.issued
+            if each.revoked_ms is None and each.acceptable(now_ms) and (each.moved or not each.site)
+        ]
+
+    def forget_old_certificates(self) -> None:
+        """Keep the text of the newest certificate of each member only; the serial number is enough to revoke others."""
+        newest = {(issued.site, issued.name): issued.serial for issued in self.issued}
+        self.issued = [
+            issued
+            if newest[issued.site, issued.name] == issued.serial or not issued.pem
+            else msgspec.structs.replace(issued, pem="")
+            for issued in self.issued
+        ]
+
+    def make_room(self, most: int, now_ms: int) -> bool:
+        """Keep at most so many certificates, without those whose grace period ended longest ago.
+
+        Revoked ones stay longest, since devices would forget the revocation. Returns whether there is room.
+        """
+        surplus = len(self.issued) - most
+        if surplus <= 0:
+            return True
+        ended = [each for each in self.issued if not each.acceptable(now_ms)]
+        ended.sort(key=lambda each: (each.revoked_ms is not None, each.not_after_ms))
+        dropped = {each.serial for each in ended[:surplus]}
+        self.issued = [each for each in self.issued if each.serial not in dropped]
+        return len(ended) >= surplus
+
+
+def check_clock(directory: Path, book: Book, now_ms: int) -> None:
+    """Refuse a time that is before the last change of the record, or long after it by a clock that may be wrong."""
+    changed_ms = book.changed_ms or max((key.from_ms for key in book.keys), default=now_ms)
+    passed_ms = now_ms - changed_ms
+    if passed_ms < -BEHIND_MS or (passed_ms > PAUSE_DAYS * DAY_MS and not is_synchronised()):
+        shown, changed = (Moment(each_ms, synchronised=False) for each_ms in (now_ms, changed_ms))
+        raise AuthorityUnusable(
+            f"the clock shows {shown}, but the authority in {directory} was last changed on {changed}; set the clock "
+            f"of this machine, or run `flockmq fleet confirm-clock --directory {quote(str(directory))}` if it is right"
+        )
+
+
+def place_of(name: str) -> tuple[str | None, str]:
+    """Return site and name of a member from what a person wrote; None for any site."""
+    site, found, plain = name.rpartition("/")
+    return (site if found else None), plain
+
+
+def find_members(members: Sequence[Issued], names: Iterable[str]) -> list[Issued]:
+    """Return the members that a person has named.
+
+    Raises:
+        AuthorityUnusable: There is no member of that name, or several sites have one.
+    """
+    by_name: dict[str, dict[str, Issued]] = {}
+    for member in members:
+        by_name.setdefault(member.name, {})[member.site] = member
+    found = []
+    for name in names:
+        site, plain = place_of(name)
+        at = by_name.get(plain, {})
+        if not at or (site is not None and site not in at):
+            raise unknown(name, members)
+        if site is None and len(at) > 1:
+            raise ambiguous(plain, at)
+        found.append(at[next(iter(at)) if site is None else site])
+    return found
+
+
+def unknown(name: str, members: Sequence[Issued]) -> AuthorityUnusable:
+    """Explain that no member has this name."""
+    names = ", ".join(member.full_name for member in members[:100]) or "none"
+    return AuthorityUnusable(f"{name} has no valid certificate; members with one: {names}")
+
+
+def ambiguous(name: str, sites: Iterable[str]) -> AuthorityUnusable:
+    """Explain that a name is not enough."""
+    names = ", ".join(sorted(f"{site}/{name}" for site in sites))
+    return AuthorityUnusable(f"several sites have a device {name}; write one of {names}")
+
+
+def check_name(name: str, what: str) -> None:
+    """Raise AuthorityUnusable unless something may have this name."""
+    if not is_id(name):
+        raise AuthorityUnusable(
+            f"{name!r} is not a valid name for {what}; use 1 to 32 of a-z, 0-9 and -"
+        )
+
+
+def check_site_name(site: str) -> None:
+    """Do the same for a site. The broker where sites meet takes roles for people."""
+    if site in NO_SITES:
+        raise AuthorityUnusable(
+            f"{site} is not a valid name for a site, since it means other members; choose another"
+        )
+    check_name(site, "a site")
+
+
+def check_site_is_no_device(site: str, earlier: Iterable[Issued]) -> None:
+    """Check that no device elsewhere has a certificate that the broker where sites meet would take for the site's.
+
+    Args:
+        site: The site.
+        earlier: What `Book.known_by_name` returns.
+    """
+    for each in earlier:
+        if (each.name, each.role) == (site, Role.DEVICE) and each.site != site:
+            raise AuthorityUnusable(
+                f"the device {site} has no site in one of its certificates, and would count as this site; choose "
+                f"another name for the site, or run `flockmq fleet revoke {each.full_name}` and let it join again"
+            )

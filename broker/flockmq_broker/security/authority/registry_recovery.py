@@ -1,0 +1,134 @@
+"""Brings an authority's record up to date after an older copy of it was restored.
+
+Devices ignore a revocation list or a notice of shared keys unless its number is higher than any before. An older copy
+would repeat numbers, so nothing that it publishes would count. It also lacks newer certificates and revocations. So
+before the authority publishes, it compares its record with what it signed last, which the devices still have.
+"""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import suppress
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_broker.security.authority.registry import Book, Issued
+from flockmq_broker.security.identity.certificates import (
+    BACKDATED,
+    public_key_of,
+    read_revocation_list,
+    verify_member,
+)
+from flockmq_broker.security.identity.limits import DAY_MS, LIFE_DAYS
+from flockmq_broker.security.identity.member import CertificateInvalid, Role
+from flockmq_broker.security.identity.revocations import split_lists
+from flockmq_broker.security.identity.revoked import Revoked
+from flockmq_broker.security.signing.fleet_key import numbers_in_notice
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from flockmq_broker.security.identity.member import Certificate
+
+__all__ = ["take_over"]
+
+
+def take_over(book: Book, authority: bytes, found: Sequence[bytes], now_ms: int) -> int:
+    """Add the certificates, revocations and numbers that a record lacks.
+
+    Args:
+        book: The record.
+        authority: The authority's certificate, as PEM.
+        found: Certificates, revocation lists and notices of shared keys that devices have. Others are ignored.
+        now_ms: The time.
+
+    Returns:
+        The number of the devices' newest shared key if the record is an older copy, otherwise 0.
+    """
+    own = {each.serial for each in book.issued}
+    _add_certificates(book, authority, found, now_ms)
+    signer, _ = public_key_of(authority)
+    newest_list = newest_notice = 0
+    revoked: set[int] = set()
+    shared: set[tuple[int, int]] = set()
+    for pem in (each for one in found for each in split_lists(one)):
+        with suppress(CertificateInvalid):
+            number, serials = read_revocation_list(pem, authority)
+            newest_list = max(newest_list, number)
+            revoked |= serials
+        with suppress(CertificateInvalid):
+            number, keys = numbers_in_notice(pem, signer)
+            newest_notice = max(newest_notice, number)
+            shared.update(keys)
+    known = {int(each.serial, 16) for each in book.issued if each.revoked_ms is not None}
+    is_older = (
+        newest_list > book.revocations or newest_notice > book.notices or not revoked <= known
+    )
+    _revoke(book, Revoked(revoked), own, now_ms)
+    if not is_older:
+        return 0
+    book.revocations = max(newest_list, book.revocations) + 1
+    book.notices = max(newest_notice, book.notices)
+    book.keys = [key for key in book.keys if (key.number, key.from_ms) in shared]
+    return max((number for number, _ in shared), default=1)
+
+
+def _add_certificates(book: Book, authority: bytes, found: Sequence[bytes], now_ms: int) -> None:
+    """Enter certificates in a record. Those of members that were revoked later are revoked, too."""
+    known = {each.pem for each in book.issued} | {each.serial for each in book.issued}
+    newest = {(each.site, each.name): each for each in book.issued}
+    ended = Revoked(serial for serial, _ in book.revoked())
+    for pem in map(bytes.decode, found):
+        if pem in known:
+            continue
+        with suppress(CertificateInvalid, ValueError):  # ValueError: it is no certificate
+            new = _read(pem, authority)
+            _, name, role = new.identity
+            last = newest.get((new.site, name))
+            ended_ms = last.revoked_ms if last else None
+            signed_ms = new.not_before_ms + BACKDATED // timedelta(milliseconds=1)
+            # Certificates have whole seconds, and a successor may follow within one.
+            is_over = (ended_ms or 0) >= signed_ms + 1_000 or new.serial in ended
+            revoked = ended_ms if is_over else None
+            serial = f"{new.serial:x}"
+            issued = Issued(name, role, serial, new.not_after_ms, pem, revoked, new.site)
+            if serial in known or not issued.acceptable(now_ms):
+                continue
+            # The last certificate of a member is its newest.
+            is_older = last and last.pem and _read(last.pem, authority).signed_after(new)
+            book.issued = [issued, *book.issued] if is_older else [*book.issued, issued]
+
+
+def _read(pem: str, authority: bytes) -> Certificate:
+    return verify_member(ssl.PEM_cert_to_DER_cert(pem), authority)[0]
+
+
+def _revoke(book: Book, serials: Revoked, own: set[str], now_ms: int) -> None:
+    """Enter revocations in a record. If it lacks the certificates, nobody knows whose they were, and when they end.
+
+    Whoever is revoked also loses the certificates among the record's `own` that the lists do not know: this copy may
+    have renewed one. A certificate that only the devices had may be that of a successor.
+    """
+    missing = serials - {int(each.serial, 16) for each in book.issued}
+    ended = {
+        (each.site, each.name)
+        for each in book.issued
+        if each.revoked_ms is None and int(each.serial, 16) in serials and each.serial in own
+    }
+    issued = []
+    for each in reversed(book.issued):
+        member, is_listed = (each.site, each.name), int(each.serial, 16) in serials
+        ends = each.revoked_ms is None and (is_listed or (each.serial in own and member in ended))
+        if ends:
+            ended.add(member)
+        issued.append(msgspec.structs.replace(each, revoked_ms=now_ms) if ends else each)
+    issued.reverse()
+    if ended:  # the last certificate of a name is that of its member
+        issued.sort(key=lambda each: each.revoked_ms is None)
+    unknown_ms = now_ms + LIFE_DAYS * DAY_MS
+    book.issued = [
+        *issued,
+        *(Issued("", Role.VIEWER, f"{each:x}", unknown_ms, "", now_ms) for each in sorted(missing)),
+    ]

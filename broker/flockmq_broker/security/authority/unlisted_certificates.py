@@ -1,0 +1,49 @@
+"""Certificates that a fleet's authority signs without an entry in its record, with their keys, as PEM.
+
+They cannot be revoked by name, so they belong to the authority itself, or to a broker that no device admits.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.errors import AuthorityUnusable
+from flockmq_broker.security.identity import certificates
+from flockmq_broker.security.identity.certificates import PEM
+from flockmq_broker.security.identity.member import CertificateInvalid, Identity, Role
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from datetime import timedelta
+
+    from flockmq_broker.security.identity.certificates import Issuer
+
+__all__ = ["credentials_of_authority", "credentials_of_broker"]
+
+
+def credentials_of_authority(
+    issuer: Issuer, fleet: str, now_ms: int, life: timedelta
+) -> tuple[bytes, bytes]:
+    """Return those with which the authority itself connects to a device, as an operator."""
+    key = certificates.make_key()
+    operator = Identity(fleet, "authority", Role.OPERATOR)
+    names = certificates.host_names("authority", ())
+    signed = certificates.issue(issuer, operator, key.public_key(), names, now_ms, life)
+    return signed.public_bytes(PEM), certificates.key_bytes(key)
+
+
+def credentials_of_broker(
+    issuer: Issuer, fleet: str, hosts: Sequence[str], now_ms: int, life: timedelta
+) -> tuple[bytes, bytes]:
+    """Return those of another broker at these addresses.
+
+    Raises:
+        AuthorityUnusable: A host is not valid.
+    """
+    key = certificates.make_key()
+    try:
+        names = certificates.host_names("localhost", hosts)
+    except CertificateInvalid as error:
+        raise AuthorityUnusable(f"no certificate for the broker: {error}") from None
+    signed = certificates.issue_for_broker(issuer, fleet, key.public_key(), names, now_ms, life)
+    return signed.public_bytes(PEM), certificates.key_bytes(key)

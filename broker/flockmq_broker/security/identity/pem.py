@@ -1,0 +1,150 @@
+"""Reads certificates and keys in PEM format, as people and other programs save them.
+
+Text around the blocks is ignored, as `openssl x509 -text` and exports from key stores contain it, and so are a
+byte-order mark, spaces, and other line endings.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.errors import TextUnusable
+from flockmq_broker.base.files.text_file import decode_text
+from flockmq_broker.security.identity.member import CertificateInvalid
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = [
+    "CERTIFICATE",
+    "FLEET_KEY",
+    "PRIVATE_KEY",
+    "first_block",
+    "load_certificate",
+    "pem_blocks",
+    "read_authority",
+    "read_pem",
+]
+
+CERTIFICATE: Final = "CERTIFICATE"
+PRIVATE_KEY: Final = "PRIVATE KEY"
+FLEET_KEY: Final = "FLOCKMQ FLEET KEY"
+_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
+_WRITTEN: Final = re.compile(rb"-----BEGIN .*?-----END [^\n]*\n", re.DOTALL)
+_BREAK: Final = re.compile(r"(?:\s|\\[nr])+")
+"""Between lines. In environment variables and JSON they are often written out, as `\\n`."""
+_COLUMNS: Final = 64
+_FILE_BYTES_MAX: Final = 1024 * 1024
+"""A certificate has 1 KB, or 5 KB with the text that OpenSSL writes above it."""
+
+
+def read_authority(path: Path) -> bytes:
+    """Return the certificate of the authority in a file, which may also have those of its members.
+
+    Raises:
+        OSError: The file cannot be read.
+        CertificateInvalid: The file has no certificate.
+    """
+    pem = read_pem(path, CERTIFICATE)
+    blocks = _split(pem)
+    if len(blocks) == 1:
+        return pem
+    return b"".join(block for block in blocks if _is_authority(block)) or pem
+
+
+def read_pem(path: Path, label: str) -> bytes:
+    """Return all blocks of one kind in a file that is not secret; of several certificates the holder's own first.
+
+    Raises:
+        OSError: The file cannot be read.
+        CertificateInvalid: The file has no such block; the message names it.
+    """
+    with path.open("rb") as file:
+        content = file.read(_FILE_BYTES_MAX)
+    try:
+        return _own_first(pem_blocks(content, label))
+    except CertificateInvalid as error:
+        raise CertificateInvalid(f"{path.name}: {error}") from None
+
+
+def _own_first(pem: bytes) -> bytes:
+    """Return a chain of certificates that begins with the holder's, as TLS wants it, whichever way round it was."""
+    blocks = _split(pem)
+    if len(blocks) > 1 and _is_authority(blocks[0]):
+        blocks.reverse()
+        blocks.sort(key=_is_authority)
+    return b"".join(blocks)
+
+
+def _split(pem: bytes) -> list[bytes]:
+    """Divide what `pem_blocks` returned into its blocks."""
+    return [match[0] for match in _WRITTEN.finditer(pem)]
+
+
+def _is_authority(block: bytes) -> bool:
+    """Return whether a certificate may sign others; False for anything else."""
+    store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        store.load_verify_locations(cadata=block.decode())
+    except ssl.SSLError:
+        return False
+    return store.cert_store_stats()["x509_ca"] > 0
+
+
+def pem_blocks(content: bytes, label: str) -> bytes:
+    """Return all blocks of one kind, in the form that OpenSSL writes.
+
+    Args:
+        content: The content of a file.
+        label: What the text after BEGIN ends with, so `PRIVATE KEY` includes `EC PRIVATE KEY`.
+
+    Raises:
+        CertificateInvalid: There is no such block, or a key needs a password.
+    """
+    try:
+        text = decode_text(content, "it")
+    except TextUnusable:
+        if b"-----BEGIN " not in content:
+            raise CertificateInvalid(
+                "it is not in PEM format; convert it with `openssl x509 -inform der` "
+                "(a key: `openssl pkey -inform der`)"
+            ) from None
+        text = content.decode("latin-1")  # only names above the blocks are not ASCII
+    found = [(kind, body) for kind, body in _BLOCK.findall(text) if kind.endswith(label)]
+    if not found:
+        raise CertificateInvalid(f"it has no block from BEGIN {label} to END {label}")
+    if any("ENCRYPTED" in kind or "ENCRYPTED" in body for kind, body in found):
+        raise CertificateInvalid(
+            "its key needs a password, which cannot be typed when a device starts; remove it with "
+            "`openssl pkey -in OLD -out NEW`"
+        )
+    return "".join(_block(kind, "".join(_BREAK.split(body))) for kind, body in found).encode()
+
+
+def first_block(pem: bytes) -> bytes:
+    """Return the first of several blocks; in what `read_pem` returned it is the holder's own certificate."""
+    return _split(pem)[0]
+
+
+def load_certificate(context: ssl.SSLContext, pem: bytes) -> None:
+    """Make a TLS context present a certificate.
+
+    Args:
+        context: The context.
+        pem: The certificate and its key. OpenSSL only reads files, so this one is in memory and the key on no disk.
+
+    Raises:
+        ssl.SSLError: The key does not match the certificate.
+    """
+    with os.fdopen(os.memfd_create("certificate"), "wb") as file:
+        file.write(pem)
+        file.flush()
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+
+
+def _block(kind: str, body: str) -> str:
+    lines = [body[at : at + _COLUMNS] for at in range(0, len(body), _COLUMNS)]
+    return "\n".join([f"-----BEGIN {kind}-----", *lines, f"-----END {kind}-----", ""])

@@ -1,0 +1,123 @@
+"""Configures TLS for the fleet, explains failed handshakes, and performs a handshake in memory.
+
+TLS 1.3 only, a certificate from both sides, and no session resumption, so that each connection is checked by what is
+valid now. A device may also accept clients with TLS 1.2 (`serve_tls_1_2`), but no links. OpenSSL verifies that the
+authority signed a certificate, and for which purpose. It ignores dates, since the clock of a device may start in 1970;
+`security/trust.py` checks them.
+"""
+
+from __future__ import annotations
+
+import ssl
+from typing import Any, Final
+
+__all__ = [
+    "HANGS_UP",
+    "MIXED_UP",
+    "NOT_ADMITTED",
+    "UNFINISHED",
+    "explain",
+    "is_for_links",
+    "serve_tls_1_2",
+    "shake_hands",
+    "tls_context",
+]
+
+HANGS_UP: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
+"""Errors when the peer disconnects during a handshake. They do not mean that a certificate was refused: diallers
+drop the slower of their parallel attempts."""
+MIXED_UP: Final = "are the ports for TLS and plain MQTT mixed up?"
+"""What to check if only one end uses TLS."""
+NOT_ADMITTED: Final = "its log says why; is this device's certificate revoked or expired?"
+"""What to check if a broker refuses a device after the handshake."""
+_TIMED_OUT: Final = "the TLS handshake timed out"
+_DISCONNECTED: Final = "it disconnected during the TLS handshake"
+UNFINISHED: Final = frozenset({_TIMED_OUT, _DISCONNECTED})
+"""Explanations of handshakes that ended before a certificate was refused, as when a device restarts."""
+_NO_CHECK_TIME: Final = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME, for which Python has no name."""
+_CIPHERS_1_2: Final = "ECDHE+ECDSA+AESGCM:ECDHE+ECDSA+CHACHA20"
+"""The cipher suites of TLS 1.2 that are as strong as those of 1.3: forward secrecy and authenticated encryption. A
+fleet's certificates use ECDSA. mbedTLS and BearSSL support these suites."""
+_ROUNDS_MAX: Final = 10
+"""Rounds of a handshake in memory; TLS 1.3 needs three."""
+_REASONS: Final = {
+    "CERTIFICATE_REQUIRED": "it requires a certificate, and this device sent none",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it sent no certificate",
+    "UNKNOWN_CA": "it does not trust the authority of this device's certificate; does it belong to another fleet?",
+    "CERTIFICATE_VERIFY_FAILED": "its certificate is not signed by this fleet's authority",
+    "WRONG_VERSION_NUMBER": f"it does not use TLS; {MIXED_UP}",
+    "HTTP_REQUEST": "it does not use TLS",
+    "RECORD_LAYER_FAILURE": f"it does not use TLS; {MIXED_UP}",
+    "UNSUPPORTED_PROTOCOL": "it does not support TLS 1.3; for microcontrollers set tls_1_2 = true in [tls]",
+    "PROTOCOL_VERSION": "it does not support TLS 1.3",
+    "NO_SHARED_CIPHER": "it supports no cipher suite of this device",
+    "UNSUPPORTED_CERTIFICATE": "it does not accept this device's certificate for this purpose",
+}
+"""Explanations, by a part of OpenSSL's name for the error."""
+
+
+def explain(error: Exception) -> str:
+    """Return why a handshake failed, for users."""
+    if isinstance(error, TimeoutError | ConnectionAbortedError):
+        return _TIMED_OUT
+    if isinstance(error, HANGS_UP):
+        return _DISCONNECTED
+    name = (getattr(error, "reason", None) or str(error)).upper().replace(" ", "_")
+    for part, reason in _REASONS.items():
+        if part in name:
+            return reason
+    if isinstance(error, ssl.SSLError):
+        return f"the TLS handshake failed: {(error.reason or str(error)).lower().replace('_', ' ')}"
+    return _DISCONNECTED
+
+
+def tls_context(protocol: int) -> ssl.SSLContext:
+    """Return a context that requires TLS 1.3 and a certificate of the peer.
+
+    `protocol` is `ssl.PROTOCOL_TLS_SERVER` or `PROTOCOL_TLS_CLIENT`.
+    """
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # the name is in the URI; `Trust.admit_neighbour` checks it
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VerifyFlags(_NO_CHECK_TIME)
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        context.num_tickets = 0
+    return context
+
+
+def serve_tls_1_2(context: ssl.SSLContext) -> None:
+    """Also accept clients with TLS 1.2, such as microcontrollers.
+
+    OpenSSL resumes their sessions for some minutes; the certificate of a resumed session is checked again.
+    """
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ciphers(_CIPHERS_1_2)
+    context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION | ssl.OP_CIPHER_SERVER_PREFERENCE
+
+
+def is_for_links(connection: ssl.SSLObject | None) -> bool:
+    """Return whether devices may link over a connection: it needs TLS 1.3. None: it has no TLS."""
+    return connection is not None and connection.version() == "TLSv1.3"
+
+
+def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> dict[str, Any] | None:
+    """Perform a handshake in memory, and return the client's certificate as the server receives it.
+
+    Raises:
+        ssl.SSLError: One side refused the other's certificate.
+    """
+    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = [
+        client.wrap_bio(to_client, to_server),
+        server.wrap_bio(to_server, to_client, server_side=True),
+    ]
+    for _ in range(_ROUNDS_MAX):
+        for end in ends:
+            try:
+                end.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+    fields: dict[str, Any] | None = ends[1].getpeercert()
+    return fields

@@ -1,0 +1,176 @@
+"""Verifies the signature of a model manifest or of a setting, through a chain of keys up to the fleet's authority.
+
+The chain: the fleet's authority signs the operator's certificate, the certificate's key signs the operator's first
+model key, each model key signs the next one, and the last one signs the manifest. So a device needs only the
+authority's certificate, which it got when it joined the fleet. Signatures cover the bytes as they were published, never
+a new encoding of their content. The certificate must have been valid when the manifest was made, according to the
+manifest itself. So a manifest stays valid after the certificate has expired.
+
+The result is the same on every device and at any time, because retained maps would not agree otherwise. Revocations are
+checked in `model_trust.py`. Replaced keys and old counters are rejected by each device from its own history
+(`flockmq_agent/core/signed_documents`).
+
+Source: TUF for the succession of keys (root rotation); RFC 8032 for Ed25519; X.509 for certificates.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, TypeAlias
+
+import msgspec
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from msgspec import Meta
+
+from flockmq_broker.security.identity.certificates import SIGNATURE, verify_member
+from flockmq_broker.security.identity.member import CertificateInvalid, Role
+from flockmq_broker.security.signing.model_envelope import (
+    SignatureInvalid,
+    SignedKey,
+    Statement,
+    manifest_in,
+    one_line,
+    read_envelope,
+)
+from flockmq_broker.topics.contract import COUNTER_MAX, classify, parse
+from flockmq_broker.topics.topic_names import Id  # noqa: TC001 - msgspec reads the types of what came
+
+if TYPE_CHECKING:
+    from flockmq_broker.security.identity.certificates import PublicKey
+
+__all__ = ["ManifestSignature", "signed_key", "signed_manifest", "verify_manifest"]
+
+_SKEW_MS: Final = 300_000
+"""How far an operator's clock may be behind that of the authority."""
+
+_AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=2**47 - 1)]
+
+
+class Head(msgspec.Struct, frozen=True):
+    """The fields of a manifest that its signature depends on. `agent.models.package.manifest` has the others."""
+
+    site: Id
+    name: Id
+    counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
+    made_ms: _AtMs
+    device: str = ""
+    """Of a setting for a single device."""
+
+
+class ManifestSignature(NamedTuple):
+    """A valid signature of a manifest."""
+
+    head: Head
+    operator: str
+    """The name of the operator who signed it."""
+    serial: int
+    """Serial number of the operator's certificate."""
+    keys: tuple[tuple[int, bytes], ...]
+    """Number and public key of each model key in the chain; the last one signed the manifest."""
+
+
+_read_statement: Final = msgspec.json.Decoder(Statement).decode
+_read_head: Final = msgspec.json.Decoder(Head).decode
+
+
+def signed_manifest(fleet: str, manifest: bytes, kind: str = "model") -> bytes:
+    """Return the bytes that a manifest's signature covers. The kind is the class of its topic: model or setting."""
+    return f"flockmq {kind} manifest 1\0{fleet}\0".encode() + manifest
+
+
+def signed_key(statement: bytes) -> bytes:
+    """Return the bytes that the signature of a model key covers."""
+    return b"flockmq model key 1\0" + statement
+
+
+def verify_manifest(
+    payload: bytes, topic: str, fleet: str, authority_pem: bytes
+) -> ManifestSignature:
+    """Verify the signature of a published manifest. Revocations are not checked.
+
+    Args:
+        payload: As published.
+        topic: Where it was published: a topic of class `model`, `setting` or `device-setting`.
+        fleet: The name of the device's fleet.
+        authority_pem: Certificate of the fleet's authority.
+
+    Raises:
+        SignatureInvalid: No operator of the fleet signed it, or it is for another model.
+    """
+    envelope = read_envelope(payload)
+    if msgspec.json.encode(envelope) != payload:  # base64 has several ways to write the same bytes
+        raise SignatureInvalid("unreadable", "it was encoded anew after it was signed")
+    if not envelope.signature or not envelope.keys or not envelope.certificate:
+        raise SignatureInvalid("unsigned")
+    try:
+        certificate, public_key = verify_member(envelope.certificate, authority_pem)
+    except CertificateInvalid as error:
+        raise SignatureInvalid("wrong signature", f"the certificate: {error}") from None
+    member, operator, role = certificate.identity
+    if role is not Role.OPERATOR or member != fleet:
+        raise SignatureInvalid("not an operator", f"{role} {operator} of fleet {member}")
+    keys = _verify_keys(envelope.keys, public_key, fleet, operator)
+    manifest = manifest_in(envelope)
+    _, last = keys[-1]
+    signed = signed_manifest(fleet, manifest, classify(topic).name)
+    _verify(last, envelope.signature, signed, "of the manifest")
+    try:
+        head = _read_head(manifest)
+    except (ValueError, RecursionError) as error:
+        raise SignatureInvalid("unreadable", one_line(error)) from None
+    named = parse(topic)
+    if (head.site, head.name, head.device) != (
+        named["site"],
+        named["name"],
+        named.get("device", ""),
+    ):
+        raise SignatureInvalid("another model's", f"it is for {head.name} of site {head.site}")
+    begins_ms, ends_ms = certificate.not_before_ms - _SKEW_MS, certificate.not_after_ms
+    if not begins_ms <= head.made_ms <= ends_ms:
+        raise SignatureInvalid(
+            "certificate expired",
+            f"that of {operator} was not valid when it was made, by the clock of the machine that signed",
+        )
+    return ManifestSignature(head, operator, certificate.serial, keys)
+
+
+def _verify_keys(
+    keys: tuple[SignedKey, ...], certified: PublicKey, fleet: str, operator: str
+) -> tuple[tuple[int, bytes], ...]:
+    """Verify the chain of model keys, and return the number and public key of each.
+
+    Args:
+        keys: The chain.
+        certified: The public key of the operator's certificate.
+        fleet: The fleet that the statements must name.
+        operator: The operator that they must name.
+    """
+    chain: list[tuple[int, bytes]] = []
+    for key in keys:
+        raw = bytes(key.statement)
+        if chain:
+            number, previous = chain[-1]
+            _verify(previous, key.signature, signed_key(raw), f"of key {number}")
+        else:
+            try:
+                certified.verify(key.signature, signed_key(raw), SIGNATURE)
+            except InvalidSignature:
+                raise SignatureInvalid("wrong signature", "of the certificate") from None
+        try:
+            statement = _read_statement(raw)
+        except (ValueError, RecursionError) as error:
+            raise SignatureInvalid("unreadable", one_line(error)) from None
+        if (statement.fleet, statement.operator) != (fleet, operator):
+            raise SignatureInvalid("wrong signature", "a key is another operator's")
+        if chain and statement.number <= chain[-1][0]:
+            raise SignatureInvalid("wrong signature", "keys are out of order")
+        chain.append((statement.number, statement.key))
+    return tuple(chain)
+
+
+def _verify(key: bytes, signature: bytes, signed: bytes, what: str) -> None:
+    """Verify an Ed25519 signature. `what` names it in the error."""
+    try:
+        Ed25519PublicKey.from_public_bytes(key).verify(signature, signed)
+    except (InvalidSignature, ValueError):
+        raise SignatureInvalid("wrong signature", what) from None

@@ -1,0 +1,146 @@
+"""Decides which model manifests a device accepts: checks signatures (`model_signature.py`) and revocations.
+
+On topics of class `model`, only manifests that an operator has signed are accepted, with their counter as the rank.
+Deletions cannot be signed, so they are refused. So no device can replace a manifest in the retained map by claiming a
+higher counter. When an operator is revoked, everything that the operator ever signed is refused.
+
+Results are cached, because each neighbour sends the same manifest, and a check takes 0.24 ms with one key in the chain,
+0.74 ms with eight.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from hashlib import sha256
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.security.signing.model_envelope import SignatureInvalid, is_superseded
+from flockmq_broker.security.signing.model_signature import ManifestSignature, verify_manifest
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+__all__ = ["ModelTrust"]
+
+RESULTS_MAX: Final = 256
+"""Cached results: more than a fleet has models, under 1 KB each. The cache is emptied when it is full."""
+
+OPERATORS_MAX: Final = 64
+"""Operators whose newest keys are remembered. Only the fleet's authority can certify more. Guess."""
+
+
+class _Newest(NamedTuple):
+    """The newest key of an operator."""
+
+    keys: tuple[tuple[int, bytes], ...]
+    """Its chain, as far as it is known."""
+    serial: int
+    """Of the operator's certificate."""
+
+
+class ModelTrust:
+    """Checks the model manifests that one device receives.
+
+    Args:
+        fleet: The name of the device's fleet.
+        authority_pem: Certificate of the fleet's authority.
+        revoked: Returns the serial numbers of revoked certificates.
+    """
+
+    def __init__(
+        self, fleet: str, authority_pem: bytes, revoked: Callable[[], Collection[int]]
+    ) -> None:
+        self._fleet = fleet
+        self._authority_pem = authority_pem
+        self._revoked = revoked
+        self._results: dict[tuple[str, bytes], ManifestSignature | SignatureInvalid] = {}
+        """By topic, and digest of the payload."""
+        self._newest: dict[str, _Newest] = {}
+        """By operator; the last one used at the end."""
+        self.on_revocation: list[Callable[[], None]] = []
+        """Are called when somebody was revoked."""
+        self._refused: dict[str, Counter[str]] = {}
+        """By topic: the counters of `watch`."""
+
+    def verify(self, topic: str, payload: bytes) -> ManifestSignature:
+        """Verify the signature of a manifest on a topic of class `model`.
+
+        Raises:
+            SignatureInvalid: No operator of the fleet signed it, or the operator is revoked.
+        """
+        result = self._check(topic, payload)
+        if isinstance(result, SignatureInvalid):
+            # Not the cached error itself, which would collect a traceback each time.
+            raise SignatureInvalid(result.reason, result.detail)
+        if self.is_revoked(result.serial):
+            raise SignatureInvalid("operator revoked", result.operator)
+        self._see_key(result)
+        return result
+
+    def learn_key(self, topic: str, payload: bytes) -> None:
+        """Remember the key of a manifest, if it is valid."""
+        with suppress(SignatureInvalid):
+            self.verify(topic, payload)
+
+    def newest_keys(self) -> dict[str, tuple[int, bytes, int]]:
+        """Return what to store for `recall_key`, by operator."""
+        return {name: (*each.keys[-1], each.serial) for name, each in self._newest.copy().items()}
+
+    def recall_key(self, operator: str, number: int, key: bytes, serial: int) -> None:
+        """Remember an operator's newest key from before a restart."""
+        known = self._newest.get(operator)
+        is_newer = (
+            known is None or self.is_revoked(known.serial) or is_superseded(known.keys, number, key)
+        )
+        if is_newer and not self.is_revoked(serial):
+            self._newest[operator] = _Newest(((number, key),), serial)
+
+    def is_superseded(self, signature: ManifestSignature) -> bool:
+        """Return whether the operator has signed anything with a newer key, whether this device uses it or not."""
+        known = self._newest.get(signature.operator)
+        return (
+            known is not None
+            and not self.is_revoked(known.serial)
+            and is_superseded(signature.keys, *known.keys[-1])
+        )
+
+    def _see_key(self, signature: ManifestSignature) -> None:
+        """Remember an operator's newest key, unless somebody made it who has only a replaced one."""
+        is_older = self.is_superseded(signature)
+        seen = _Newest(signature.keys, signature.serial)
+        known = self._newest.pop(signature.operator, seen)
+        self._newest[signature.operator] = known if is_older else seen
+        if len(self._newest) > OPERATORS_MAX:
+            del self._newest[next(iter(self._newest))]
+
+    def is_revoked(self, serial: int) -> bool:
+        """Return whether the certificate with this serial number is revoked."""
+        return serial in self._revoked()
+
+    def watch(self, topic: str) -> Counter[str]:
+        """Return a counter of the values that `accepts` refuses on a topic from now on, by reason."""
+        return self._refused.setdefault(topic, Counter())
+
+    def accepts(self, topic: str, payload: bytes, rank: int) -> bool:
+        """Return whether a retained value on a topic of class `model` is valid at this rank."""
+        try:
+            return self.verify(topic, payload).head.counter == rank
+        except SignatureInvalid as error:
+            if topic in self._refused:
+                self._refused[topic][error.reason] += 1
+            return False
+
+    def _check(self, topic: str, payload: bytes) -> ManifestSignature | SignatureInvalid:
+        """Verify a manifest, or return the cached result. Revocations are not checked."""
+        key = (topic, sha256(payload).digest())
+        result = self._results.get(key)
+        if result is None:
+            try:
+                result = verify_manifest(payload, topic, self._fleet, self._authority_pem)
+            except SignatureInvalid as error:
+                result = error
+            if len(self._results) >= RESULTS_MAX:
+                self._results.clear()
+            self._results[key] = result
+        return result

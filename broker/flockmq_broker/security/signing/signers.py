@@ -1,0 +1,201 @@
+"""Keeps the certificates of the devices whose signed bundles arrive, so that their signatures can be checked.
+
+Only certificates of devices of this fleet, signed by its authority, are kept, and a bounded number of them. Of two
+certificates for one key, the one that expires later is kept. They are stored, so that stored bundles can be checked
+after a restart. The start of a certificate's validity is ignored, because a certificate is renewed for the same key,
+and the clock of a Raspberry Pi may start in 1970.
+
+Stored certificates that are no longer valid are skipped when loading, and requested again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ssl
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.base.errors import SecretUnusable
+from flockmq_broker.base.files.secret_file import write_file
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.wire.tags import UntrustedCertificate
+from flockmq_broker.security.identity.certificates import key_number, public_key_of, verify_member
+from flockmq_broker.security.identity.folder import AUTHORITY_FILE, CERTIFICATE_FILE, SIGNERS_FILE
+from flockmq_broker.security.identity.limits import DAY_MS, GRACE_DAYS
+from flockmq_broker.security.identity.member import CertificateInvalid, Role
+from flockmq_broker.security.identity.pem import (
+    CERTIFICATE,
+    first_block,
+    pem_blocks,
+    read_authority,
+    read_pem,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator
+    from pathlib import Path
+
+    from flockmq_broker.security.identity.certificates import PublicKey
+    from flockmq_broker.security.identity.member import Certificate
+
+__all__ = ["SIGNERS_MAX", "Signer", "Signers"]
+
+_PEM_END: Final = "-----END CERTIFICATE-----"
+SIGNERS_MAX: Final = 2_048
+"""Certificates in memory, at about 2 KB each. Beyond this the least recently used one is dropped, and requested again
+when it is needed."""
+
+
+class Signer(NamedTuple):
+    """A device that signs bundles, by its certificate."""
+
+    name: str
+    serial: int
+    public_key: PublicKey
+    until: int
+    """The first stamp for which the certificate is no longer valid, after its grace period."""
+    der: bytes
+    """The certificate."""
+
+
+class Signers:
+    """The signers that one device knows, by the numbers of their keys (`key_number`).
+
+    Args:
+        directory: The device's identity folder.
+        fleet: The name of its fleet.
+
+    Raises:
+        UntrustedCertificate: The certificate in the folder does not belong to a device of this fleet.
+    """
+
+    def __init__(self, directory: Path, fleet: str) -> None:
+        self._directory = directory
+        self._fleet = fleet
+        self._authority = read_authority(directory / AUTHORITY_FILE)
+        self._known: OrderedDict[int, Signer] = OrderedDict()
+        self._requested_newer: set[int] = set()
+        """Keys whose certificates have expired, and for which a newer one was requested."""
+        self._unsaved = False
+        self._own: Certificate | None = None
+        certificate = read_pem(directory / CERTIFICATE_FILE, CERTIFICATE)
+        self.own_number = self.add(_first_der(certificate))
+        """The number of this device's key."""
+        self._load()
+
+    def __len__(self) -> int:
+        return len(self._known)
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._known)
+
+    def get(self, number: int) -> Signer | None:
+        """Return the signer with this key, or None if its certificate is not known."""
+        return self._known.get(number)
+
+    def names(self) -> list[str]:
+        """Return the names of the devices whose certificates are known."""
+        return sorted({signer.name for signer in self._known.values()})
+
+    def valid_until_ms(self, name: str) -> int:
+        """Return when the newest known certificate of a device ends; 0 if there is none."""
+        ends = (each.until >> LOGICAL_BITS for each in self._known.values() if each.name == name)
+        return max((end_ms - GRACE_DAYS * DAY_MS for end_ms in ends), default=0)
+
+    def revoked_names(self, revoked: Collection[int]) -> frozenset[str]:
+        """Return the devices of which every known certificate is revoked."""
+        valid = {each.name for each in self._known.values() if each.serial not in revoked}
+        return frozenset(each.name for each in self._known.values()) - valid
+
+    def mark_used(self, number: int) -> None:
+        """Mark a key as the most recently used, after a valid signature."""
+        self._known.move_to_end(number)
+
+    def may_request_newer(self, number: int) -> bool:
+        """Return whether to request a newer certificate for a key whose certificate has expired: True only once."""
+        if number in self._requested_newer:
+            return False
+        self._requested_newer.add(number)
+        return True
+
+    def add(self, certificate: bytes) -> int:
+        """Trust a certificate (DER) from now on. Returns the number of its key.
+
+        Raises:
+            UntrustedCertificate: It does not belong to a device of this fleet.
+        """
+        try:
+            member, public_key = verify_member(certificate, self._authority)
+        except CertificateInvalid as error:
+            raise UntrustedCertificate(str(error)) from None
+        fleet, name, role = member.identity
+        if fleet != self._fleet or role is not Role.DEVICE:
+            raise UntrustedCertificate(f"it belongs to {role} {name} of fleet {fleet}")
+        number = key_number(public_key)
+        if self._own is None or number == self.own_number:
+            self._own = member
+        elif not member.fits(self._own):
+            raise UntrustedCertificate(f"it belongs to site {member.site}")
+        until = member.not_after_ms + GRACE_DAYS * DAY_MS << LOGICAL_BITS
+        known = self._known.get(number)
+        if known is not None and known.until >= until:
+            return number
+        self._requested_newer.discard(number)
+        self._unsaved = True
+        self._known[number] = Signer(name, member.serial, public_key, until, certificate)
+        if len(self._known) > SIGNERS_MAX:
+            oldest = next(other for other in self._known if other != self.own_number)
+            del self._known[oldest]
+            self._requested_newer.discard(oldest)
+        return number
+
+    def renew(self, pem: bytes) -> bool:
+        """Replace a known signer's certificate with a renewed one. Returns False if there is nothing to replace.
+
+        Raises:
+            CertificateInvalid: It is not valid.
+        """
+        try:
+            der = _first_der(pem_blocks(pem, CERTIFICATE))
+            number = key_number(public_key_of(pem)[0])
+            if number not in self._known or self._known[number].der == der:
+                return False
+            self.add(der)
+        except (UntrustedCertificate, ValueError) as error:
+            raise CertificateInvalid(str(error)) from None
+        return True
+
+    def take_unsaved(self) -> bytes | None:
+        """Return the other devices' certificates for `save`, or None if none is new since the last call."""
+        if not self._unsaved:
+            return None
+        self._unsaved = False
+        others = [known.der for number, known in self._known.items() if number != self.own_number]
+        return "".join(map(ssl.DER_cert_to_PEM_cert, others)).encode()
+
+    def save(self, pem: bytes) -> None:
+        """Store what `take_unsaved` returned. Blocks while the disk writes.
+
+        Raises:
+            SecretUnusable: It cannot be stored; `take_unsaved` returns it again.
+        """
+        try:
+            write_file(self._directory / SIGNERS_FILE, pem)
+        except SecretUnusable:
+            self._unsaved = True
+            raise
+
+    def _load(self) -> None:
+        """Add the stored certificates that are still valid."""
+        text = ""
+        with contextlib.suppress(OSError):  # without it, certificates are requested again
+            text = (self._directory / SIGNERS_FILE).read_text(errors="replace")
+        for pem in text.split(_PEM_END)[:-1]:
+            with contextlib.suppress(UntrustedCertificate, ValueError):
+                self.add(ssl.PEM_cert_to_DER_cert(pem.strip() + _PEM_END))
+        self._unsaved = False
+
+
+def _first_der(pem: bytes) -> bytes:
+    """Return the first certificate of a chain, which is that of the holder."""
+    return ssl.PEM_cert_to_DER_cert(first_block(pem).decode())

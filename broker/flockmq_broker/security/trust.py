@@ -1,0 +1,491 @@
+"""Decides who may connect to a device over TLS: members of its fleet whose certificates are valid now.
+
+Decides: TLS verifies that the fleet's authority signed a certificate, and for which purpose (`identity/tls.py`). Dates
+and revocations are checked here, after the handshake (`identity/member.py` explains by which time). Refused connections
+are counted by reason.
+
+Assumes: a folder with `ca.pem`, `own.pem` and `own.key`, as `flockmq fleet enroll` and `flockmq fleet issue` create it,
+on a disk that only this device writes. So a revocation list that was verified once is not verified again after a
+restart. The device checks that the three files match by a handshake with itself, in memory. On failure:
+`IdentityUnusable` at the start, with advice. An invalid renewed certificate or revocation list raises
+`CertificateInvalid` and changes nothing.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections import Counter
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from flockmq_broker.base.errors import IdentityUnusable, NotAdmitted
+from flockmq_broker.base.files.secret_file import read_secret, write_file
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.wire.tags import UntrustedCertificate
+from flockmq_broker.security.authority.expiry import ExpiryWatch, authority_life
+from flockmq_broker.security.identity.folder import (
+    AUTHORITY_FILE,
+    CERTIFICATE_FILE,
+    KEY_FILE,
+    hide_from_git,
+)
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.identity.member import (
+    CertificateInvalid,
+    Holder,
+    Identity,
+    Role,
+    Standing,
+    certificate_time,
+    judge,
+    read_certificate,
+    site_uri,
+)
+from flockmq_broker.security.identity.pem import (
+    CERTIFICATE,
+    PRIVATE_KEY,
+    first_block,
+    load_certificate,
+    pem_blocks,
+    read_authority,
+    read_pem,
+)
+from flockmq_broker.security.identity.revocations import Revocations
+from flockmq_broker.security.identity.tls import HANGS_UP, explain, shake_hands, tls_context
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from pathlib import Path
+
+    from flockmq_broker.security.identity.member import Certificate, Moment
+    from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator
+    from flockmq_broker.security.signing.strength import Strength
+
+__all__ = ["TlsAt", "Trust", "TrustStatistics"]
+
+logger = get_logger(__name__)
+
+_REASONS_MAX: Final = 32
+"""Reasons that are counted separately; a certificate of the fleet can be invalid in a dozen ways."""
+_NEIGHBOURS_MAX: Final = 256
+"""Addresses of neighbours that are remembered: as many as an address book holds."""
+
+
+class TlsAt(NamedTuple):
+    """The address where a device accepts TLS connections, and what it trusts there."""
+
+    trust: Trust
+    host: str
+    port: int
+    """0: any free port."""
+    seals: BundleAuthenticator | None = None
+    """Creates and checks the tags of bundles; None: bundles have no tags."""
+    steady_kbit_s: int | None = None
+    """What each link sends all the time; None: only what there is to send."""
+
+
+class TrustStatistics(NamedTuple):
+    """State of a device's identity, and how many connections it refused."""
+
+    fleet: str
+    name: str
+    role: str
+    standing: str
+    """Validity of the device's own certificate: a value of `Standing`."""
+    days_left: float
+    """Until the device's own certificate expires; negative: since it expired."""
+    revocations: int
+    """Number of the newest revocation list received; 0: none."""
+    revoked: int
+    """Certificates in that list."""
+    graced: int
+    """Connections accepted with an expired certificate in its grace period."""
+    refused: dict[str, int]
+    """Refused connections, by reason."""
+    last_refused: str
+    expiring: tuple[str, ...]
+    """A sentence for each certificate that needs to be renewed soon."""
+
+
+class Trust:
+    """What one device trusts: the fleet's authority, its own certificate, and the revocation list.
+
+    Args:
+        directory: The device's identity folder.
+        moment: Returns the time of this device's own clock.
+
+    Raises:
+        IdentityUnusable: A file is missing, or the files do not match.
+        SecretUnusable: Other users may read the key.
+    """
+
+    def __init__(self, directory: Path, moment: Callable[[], Moment]) -> None:
+        self._directory = directory
+        self.clock = moment
+        self.neighbours_ms: Callable[[], int] = lambda: 0
+        """Returns the time by the neighbours' clocks; `Credentials` sets it."""
+        self.server = tls_context(ssl.PROTOCOL_TLS_SERVER)
+        self.client = tls_context(ssl.PROTOCOL_TLS_CLIENT)
+        self._contexts = [self.server, self.client]
+        """Those that present this device's certificate."""
+        self._host_names: frozenset[str] | None = None
+        """None: not read yet."""
+        self._revocations = Revocations(directory)
+        self._certificate_unsaved = False
+        self.expiry = ExpiryWatch()
+        self._refused: Counter[str] = Counter()
+        self._graced = 0
+        self.signed_ms = 0
+        """When the authority signed the newest certificate that this device has seen."""
+        self._last_refused = ""
+        self._neighbours: dict[str, None] = {}
+        """Addresses from which devices of the fleet have connected, or where they were reached; the newest last."""
+        self.certificate = self._load_certificate()
+
+    # State.
+
+    @property
+    def identity(self) -> Identity:
+        """The device's own identity."""
+        return self.certificate.identity
+
+    @property
+    def host_names(self) -> frozenset[str]:
+        """The host names in the device's own certificate."""
+        if self._host_names is None:
+            from flockmq_broker.security.identity.certificates import dns_names  # noqa: PLC0415 - saves many commands 12 MB
+
+            self._host_names = dns_names(self._own_pem)
+        return self._host_names
+
+    def moment(self) -> Moment:
+        """Return the time by which certificates are checked."""
+        return certificate_time(self.clock(), self.signed_ms, self.neighbours_ms())
+
+    def latest_ms(self) -> int:
+        """Return the time by which people are warned. A clock that nothing synchronises may well be right."""
+        return max(self.moment().now_ms, self.clock().now_ms)
+
+    def standing(self, certificate: Certificate) -> Standing:
+        """Return whether the certificate of a member is valid now, and take note if it expires soon."""
+        moment = self.moment()
+        standing = judge(certificate, self._revocations.serials, moment)
+        if standing.counts:
+            self.expiry.see(certificate, self.latest_ms())
+        return standing
+
+    def statistics(self) -> TrustStatistics:
+        """Return the state of the identity and the counters."""
+        certificate = self.certificate
+        left_ms = certificate.not_after_ms - self.latest_ms()
+        return TrustStatistics(
+            *certificate.identity,
+            standing=self.standing(certificate).value,
+            days_left=round(left_ms / DAY_MS, 1),
+            revocations=self._revocations.number,
+            revoked=len(self._revocations.serials),
+            graced=self._graced,
+            refused=dict(self._refused),
+            last_refused=self._last_refused,
+            expiring=self.expiring(),
+        )
+
+    def expiring(self) -> tuple[str, ...]:
+        """Return a sentence for each certificate that needs to be renewed soon, with the command to type."""
+        moment, revoked = self.moment(), self._revocations.serials
+        return self.expiry.notices(
+            self.certificate,
+            authority_life(self.server),
+            self.latest_ms(),
+            lambda certificate: judge(certificate, revoked, moment).counts,
+        )
+
+    def seals(self, strength: Strength) -> BundleAuthenticator:
+        """Return what creates and checks the tags of this device's bundles.
+
+        Raises:
+            IdentityUnusable: The files of the identity do not match.
+            SecretUnusable: Other users may read the key.
+        """
+        from flockmq_broker.security.signing.bundle_tags import BundleAuthenticator  # noqa: PLC0415 - saves many commands 12 MB
+
+        fleet, name, _ = self.identity
+        try:
+            return BundleAuthenticator(
+                self._directory,
+                fleet,
+                name,
+                lambda: self._revocations.serials,
+                strength,
+                lambda: self.moment().now_ms,
+            )
+        except (CertificateInvalid, UntrustedCertificate, OSError) as error:
+            raise IdentityUnusable(
+                f"the identity in {self._directory} cannot be used: {error}; get a new one with `flockmq fleet enroll`"
+            ) from None
+
+    # Connections.
+
+    def server_for_browsers(self) -> ssl.SSLContext:
+        """Return a context like `server` that also accepts clients without a certificate, and follows renewals."""
+        context = tls_context(ssl.PROTOCOL_TLS_SERVER)
+        context.verify_mode = ssl.CERT_OPTIONAL
+        self._configure(context, self._own_pem)
+        self._contexts.append(context)
+        return context
+
+    def client_for_brokers(self) -> ssl.SSLContext:
+        """Return a context for a broker whose certificate the fleet's authority has signed; it follows renewals.
+
+        The broker is no member of the fleet, so its host name is checked.
+        """
+        context = tls_context(ssl.PROTOCOL_TLS_CLIENT)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.check_hostname = True
+        self._configure(context, self._own_pem)
+        self._contexts.append(context)
+        return context
+
+    def admit(self, fields: Mapping[str, Any] | None, where: str) -> Holder:
+        """Return who has connected, if its certificate is valid now.
+
+        Args:
+            fields: The certificate, verified by TLS, as `getpeercert` returns it.
+            where: The peer's address, for messages.
+
+        Raises:
+            NotAdmitted: The certificate is not valid; the refusal is counted.
+        """
+        try:
+            return self._check(fields, where)
+        except NotAdmitted:
+            self._neighbours.pop(where, None)
+            raise
+
+    def _check(self, fields: Mapping[str, Any] | None, where: str) -> Holder:
+        try:
+            certificate = read_certificate(fields)
+        except CertificateInvalid as error:
+            raise self._refuse(str(error), where) from None
+        return self.admit_member(certificate, where)
+
+    def admit_member(self, certificate: Certificate, where: str) -> Holder:
+        """Like `admit`, for a certificate whose signature was verified elsewhere, as in gRPC. Raises NotAdmitted."""
+        identity = certificate.identity
+        who = f"{identity.role} {identity.name} at {where}"
+        if identity.fleet != self.identity.fleet:
+            raise self._refuse(f"belongs to fleet {identity.fleet}", who)
+        if identity.role is Role.DEVICE and not certificate.fits(self.certificate):
+            raise self._refuse(f"belongs to site {certificate.site}", who)
+        standing = self.standing(certificate)
+        if not standing.counts:
+            raise self._refuse(standing.value, who, self._doubt_clock(standing))
+        self._graced += standing is Standing.GRACE
+        self.signed_ms = max(self.signed_ms, certificate.not_before_ms)
+        return Holder(identity, certificate)
+
+    def admit_neighbour(self, fields: Mapping[str, Any] | None, peer: str, where: str) -> Holder:
+        """Like `admit`, but accept only the device named `peer`.
+
+        Raises:
+            NotAdmitted: The certificate is not valid, or belongs to another member.
+        """
+        holder = self.admit(fields, where)
+        name, role = holder.identity.name, holder.identity.role
+        if role is not Role.DEVICE or name != peer:
+            raise self._refuse(
+                "wrong name or role", f"{role} {name} at {where}, expected device {peer}"
+            )
+        self._neighbours.pop(where, None)
+        self._neighbours[where] = None
+        if len(self._neighbours) > _NEIGHBOURS_MAX:
+            del self._neighbours[next(iter(self._neighbours))]
+        return holder
+
+    def knows_neighbour_at(self, where: str) -> bool:
+        """Return whether a device of the fleet was at this address, and no peer there was refused since."""
+        return where in self._neighbours
+
+    def refuse_handshake(self, error: Exception, where: str) -> None:
+        """Count a failed TLS handshake."""
+        if isinstance(error, ssl.SSLError) and not isinstance(error, HANGS_UP):
+            self._neighbours.pop(where, None)
+        self._refuse(explain(error), where)
+
+    def refuse_link(self, connection: ssl.SSLObject | None, where: str) -> NotAdmitted:
+        """Count a neighbour that connected without TLS (None), or with a version that links do not allow."""
+        how = "without TLS" if connection is None else f"over {connection.version()}"
+        return self._refuse(f"a link {how}", where)
+
+    def refuse_plain_link(self, where: str) -> NotAdmitted:
+        """Count a neighbour that connected without TLS; for programs with their own listener."""
+        return self.refuse_link(None, where)
+
+    def _doubt_clock(self, standing: Standing) -> str:
+        """Return advice if a certificate may be refused only because this device's clock is wrong."""
+        own = self.clock()
+        trusted = own.synchronised and self.standing(self.certificate).counts
+        if standing is Standing.REVOKED or (standing is Standing.EXPIRED and trusted):
+            return ""
+        return f"; if this device's clock is wrong, set it: it shows {own}"
+
+    def _refuse(self, reason: str, who: str, advice: str = "") -> NotAdmitted:
+        known = reason in self._refused or len(self._refused) < _REASONS_MAX
+        self._refused[reason if known else "other reasons"] += 1
+        error = NotAdmitted(reason, who, advice)
+        # A refused neighbour retries twice a second, without end.
+        if str(error) != self._last_refused:
+            logger.info("refused a connection: %s", error)
+        self._last_refused = str(error)
+        return error
+
+    # Renewal and revocation.
+
+    def verify_member(self, pem: bytes) -> Certificate:
+        """Return the fields of a device's certificate.
+
+        Raises:
+            CertificateInvalid: The fleet's authority has not signed it.
+        """
+        from flockmq_broker.security.identity.certificates import verify_member  # noqa: PLC0415 - saves many commands 12 MB
+
+        der = ssl.PEM_cert_to_DER_cert(first_block(pem_blocks(pem, CERTIFICATE)).decode())
+        return verify_member(der, read_authority(self._directory / AUTHORITY_FILE))[0]
+
+    def adopt_certificate(self, pem: bytes) -> bool:
+        """Use a renewed certificate from now on; return False if it is not newer than the one in use.
+
+        Raises:
+            CertificateInvalid: It is not for this device's key, or the fleet's authority did not sign it.
+            SecretUnusable: It is in use, but cannot be stored; the next call tries again.
+        """
+        if self._use_newer(pem):
+            self._certificate_unsaved = True
+        if not self._certificate_unsaved:
+            return False
+        hide_from_git(self._directory)
+        write_file(self._directory / CERTIFICATE_FILE, self._own_pem)
+        self._certificate_unsaved = False
+        return True
+
+    def adopt_authority(self, pem: bytes) -> bool:
+        """Trust a renewed certificate of the same authority; return False if it is not newer than the known one.
+
+        Raises:
+            CertificateInvalid: It has another key, or is no authority's.
+            SecretUnusable: It cannot be stored.
+        """
+        from flockmq_broker.security.identity.certificates import is_renewed_authority  # noqa: PLC0415 - saves many commands 12 MB
+
+        path = self._directory / AUTHORITY_FILE
+        known = read_authority(path)
+        if pem == known or not is_renewed_authority(pem, known):
+            return False
+        write_file(path, pem)
+        self._present(self._own_pem)
+        return True
+
+    def _use_newer(self, pem: bytes) -> bool:
+        """Use a renewed certificate if it is newer than the one in use; otherwise return False."""
+        try:
+            # Any device may append certificates to a renewed one, and this device would send them with each handshake.
+            pem = first_block(pem_blocks(pem, CERTIFICATE))
+            if pem == self._own_pem:
+                return False
+            found = self.verify_member(pem)
+            is_useless = (
+                found.not_after_ms <= self.certificate.not_after_ms
+                or found.serial in self._revocations.serials
+            )
+            if is_useless and found.identity == self.identity and found.fits(self.certificate):
+                return False  # its key may be that of a device which this one has replaced
+            found = self._verify_own(pem)
+        except (ssl.SSLError, CertificateInvalid) as error:
+            raise CertificateInvalid(
+                f"it does not match this device's key or authority: {error}"
+            ) from None
+        if found.identity != self.identity:
+            raise CertificateInvalid(f"it belongs to {found.identity.role} {found.identity.name}")
+        if is_useless:
+            return False
+        self._present(pem)
+        self.certificate = found
+        self.signed_ms = max(self.signed_ms, found.not_before_ms)
+        return True
+
+    def adopt_revocations(self, pem: bytes, site: str = "") -> bool:
+        """Apply revocation lists from now on; return False if that changes nothing.
+
+        Args:
+            pem: The lists.
+            site: The device's site; empty: any, for programs that belong to none.
+
+        Raises:
+            CertificateInvalid: They are for another site, or the fleet's authority did not sign them.
+            SecretUnusable: They apply, but cannot be stored; the next call tries again.
+        """
+        return self._revocations.adopt(pem, site_uri(self.identity.fleet, site) if site else "")
+
+    @property
+    def revocations_pem(self) -> str:
+        """The revocation lists that other devices have to know; empty: none."""
+        return self._revocations.pem
+
+    def revocations_are_told_by(self, pem: bytes) -> bool:
+        """Return whether a text has all revocations that other devices have to know."""
+        return self._revocations.are_told_by(pem)
+
+    # Files.
+
+    def _load_certificate(self) -> Certificate:
+        """Use the certificate in the folder for new connections, and return its fields."""
+        authority, certificate = (
+            self._directory / name for name in (AUTHORITY_FILE, CERTIFICATE_FILE)
+        )
+        advice = "create all three with `flockmq fleet enroll` or `flockmq fleet issue`"
+        for path in (authority, certificate):
+            if not path.is_file():
+                raise IdentityUnusable(f"there is no {path}; {advice}")
+        self._read_key()
+        try:
+            self._present(read_pem(certificate, CERTIFICATE))
+            found = self._verify_own(self._own_pem)
+        except PermissionError as error:
+            raise IdentityUnusable(
+                f"{error.filename} cannot be read: {error.strerror}; run this as the user who owns the identity folder"
+            ) from None
+        except (OSError, CertificateInvalid) as error:
+            raise IdentityUnusable(
+                f"{authority.name}, {certificate.name} and {KEY_FILE} in {self._directory} do not match: {error}; "
+                f"{advice}"
+            ) from None
+        self.signed_ms = max(self.signed_ms, found.not_before_ms)
+        return found
+
+    def _present(self, pem: bytes) -> None:
+        """Show this certificate in new connections."""
+        for context in self._contexts:
+            self._configure(context, pem)
+        self._own_pem = pem
+        self._host_names = None
+
+    def _read_key(self) -> bytes:
+        return read_secret(self._directory / KEY_FILE, "key of this device")
+
+    def _configure(self, context: ssl.SSLContext, pem: bytes) -> None:
+        """Make a TLS context trust the fleet's authority, and present a certificate for this device's key."""
+        authority = read_authority(self._directory / AUTHORITY_FILE)
+        try:
+            key = pem_blocks(self._read_key(), PRIVATE_KEY)
+        except CertificateInvalid as error:
+            raise CertificateInvalid(f"{KEY_FILE}: {error}") from None
+        context.load_verify_locations(cadata=authority.decode())
+        load_certificate(context, pem + key)
+
+    def _verify_own(self, pem: bytes) -> Certificate:
+        """Verify a certificate of this device by a handshake in memory, and return its fields."""
+        client, server = tls_context(ssl.PROTOCOL_TLS_CLIENT), tls_context(ssl.PROTOCOL_TLS_SERVER)
+        for context in (client, server):
+            self._configure(context, pem)
+        # The certificate of an operator or a viewer is for clients only, so the client's side is the one to verify.
+        server.verify_mode, client.verify_mode = ssl.CERT_REQUIRED, ssl.CERT_NONE
+        return read_certificate(shake_hands(client, server))

@@ -1,0 +1,1 @@
+"""Local users, who log in with a name and a password."""

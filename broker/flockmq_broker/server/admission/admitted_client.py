@@ -1,0 +1,61 @@
+"""Describes a client that was admitted: whose rights it has, and which sessions belong to it.
+
+`authentication.py` decides who is admitted, `flockmq_broker/security/acl/permissions.py` what each identity may do.
+"""
+
+from typing import NamedTuple
+
+from flockmq_broker.security.identity.member import Holder, Identity, Role
+from flockmq_broker.security.users.users_file import User
+from flockmq_broker.server.admission.topic_access import TopicAccess
+
+
+class AdmittedClient(NamedTuple):
+    """Describes who a client is. Without any identity it counts as a program on this device."""
+
+    holder: Holder | None = None
+    """The identity in its certificate."""
+    user: User | None = None
+    """The local user whose password it gave."""
+    plugin_user: str | None = None
+    """The user name that amqtt's authentication plugins accepted."""
+    access: TopicAccess | None = None
+    """The topic-access plugins' decisions about it."""
+
+    def identities(self, device: str) -> tuple[Identity | None, ...]:
+        """Return the identities that must all be allowed what the client does; None is a program on the device."""
+        known: list[Identity | None] = []
+        if self.holder is not None:
+            known.append(self.holder.identity)
+        if self.user is not None:
+            known.append(self.user.identity(device))
+        return tuple(known) or (None,)
+
+    def is_operator(self, device: str) -> bool:
+        """Return whether the client has proved to be an operator."""
+        return any(who is not None and who.role is Role.OPERATOR for who in self.identities(device))
+
+    def session_name(self, client_id: str) -> str:
+        """Return the name of the client's session.
+
+        Clients choose their client ids, so the name includes who they are: nobody can take over another's session.
+        """
+        name = client_id
+        if self.user is not None:
+            user = self.user.name.replace("%", "%25").replace("@", "%40")  # @ separates the parts
+            name += f"@user:{user}"
+        if self.plugin_user is not None:
+            name += f"@plugin:{self.plugin_user}"
+        if self.holder is not None:
+            name += f"@{self.holder.identity.name}"
+        return f"{name}@" if name == client_id and "@" in client_id else name
+
+    def described(self, client_id: str) -> str:
+        """Return who the client is, for logs and status."""
+        identities = [self.holder.identity] if self.holder is not None else []
+        who = [f"{identity.role} {identity.name}" for identity in identities]
+        if self.user is not None:
+            who.append(f"user {self.user.name} ({self.user.role})" if self.user.name else "nobody")
+        if self.plugin_user is not None:
+            who.append(f"user {self.plugin_user}")
+        return " and ".join(who) or client_id

@@ -1,0 +1,156 @@
+"""Decides whether a client is admitted: by certificate, by user name and password, or without either.
+
+Decides in this order. With TLS, the certificate identifies the client (`flockmq_broker/security/trust.py`). Where there
+are local users, a user name must come with its password; a plain client without a name is refused unless the
+configuration gives it rights. A client that has both a certificate and a password may do what both may. Where the fleet
+has identities, links come by TLS only; elsewhere only where a client without a name may act as a program of the device.
+amqtt's authentication plugins are asked last, about plain clients only.
+
+Assumes: nothing of the session was touched before. On failure: `ConnectRefused` with the CONNACK's return code. The
+reason was then counted by `Trust`, `PasswordLogins` or this module.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.errors import NotAdmitted
+from flockmq_broker.mqtt.client_packets import REFUSED_NOT_AUTHORIZED, REFUSED_UNAVAILABLE, Connect
+from flockmq_broker.security.identity.tls import is_for_links
+from flockmq_broker.security.users.users_file import ANYBODY, Anonymous, User
+from flockmq_broker.server.admission.admitted_client import AdmittedClient
+from flockmq_broker.server.admission.logins import ConnectRefused, PasswordLogins
+from flockmq_broker.server.admission.topic_access import PUBLISH, PluginFailed, TopicAccess
+from flockmq_broker.server.links.link import claimed_device
+from flockmq_broker.server.transport.sockets import peer_address
+
+if TYPE_CHECKING:
+    import asyncio
+
+    from flockmq_broker.security.identity.member import Holder
+    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.server.admission.plugins import Plugins
+    from flockmq_broker.server.limits import Limits
+    from flockmq_broker.server.statistics import Counters
+
+
+class ClientAuthenticator:
+    """Authenticates the clients of one broker.
+
+    Args:
+        trust: Checks certificates; None: there is no TLS.
+        logins: Checks passwords; None: there are no users, and names are ignored.
+        anonymous: What plain clients without a name may do, where there are users.
+        plugins: amqtt's plugins; None: none is configured.
+        limits: Bounds.
+        counters: Where refusals are counted.
+    """
+
+    def __init__(
+        self,
+        trust: Trust | None,
+        logins: PasswordLogins | None,
+        anonymous: Anonymous,
+        plugins: Plugins | None,
+        limits: Limits,
+        counters: Counters,
+    ) -> None:
+        self._trust = trust
+        self._logins = logins
+        self._anonymous = anonymous
+        self._plugins = plugins
+        self._limits = limits
+        self._counters = counters
+
+    async def admit(self, connect: Connect, transport: asyncio.Transport) -> AdmittedClient:
+        """Return who a client is.
+
+        Raises:
+            ConnectRefused: It is not admitted.
+        """
+        address = peer_address(transport)
+        try:
+            holder = self._holder(connect.client_id, transport, address)
+        except NotAdmitted:
+            raise ConnectRefused from None
+        user = await self._user(connect, holder, address)
+        if holder is not None or self._plugins is None:
+            return AdmittedClient(holder, user)
+        return await self._ask_plugins(self._plugins, connect, transport, user, address)
+
+    def _holder(self, client_id: str, transport: asyncio.Transport, address: str) -> Holder | None:
+        """Return who a client is by its certificate; None for an allowed client without TLS.
+
+        Raises:
+            NotAdmitted: The certificate is not valid here, or another device's than the client claims to be.
+        """
+        if self._trust is None:
+            return None
+        peer = claimed_device(client_id)
+        connection = transport.get_extra_info("ssl_object")
+        if peer is not None and not is_for_links(connection):
+            raise self._trust.refuse_link(connection, address)
+        if connection is None:
+            return None
+        fields = transport.get_extra_info("peercert")
+        if peer is not None:
+            return self._trust.admit_neighbour(fields, peer, address)
+        return self._trust.admit(fields, address)
+
+    async def _user(self, connect: Connect, holder: Holder | None, address: str) -> User | None:
+        """Return who a client is by its password; None if it needs none.
+
+        Raises:
+            ConnectRefused: The password is wrong, or missing where one is needed.
+        """
+        logins, is_link = self._logins, claimed_device(connect.client_id) is not None
+        if logins is None or (is_link and holder is not None):
+            return None
+        if connect.username is None:
+            if holder is not None or self._anonymous is Anonymous.DEVICE:
+                return None
+            if self._anonymous is Anonymous.VIEWER and not is_link:
+                return ANYBODY
+            raise logins.refuse_anonymous(address)
+        if is_link:  # a user is not a device
+            raise ConnectRefused
+        return await logins.login(connect.username, connect.password, address)
+
+    async def _ask_plugins(
+        self,
+        plugins: Plugins,
+        connect: Connect,
+        transport: asyncio.Transport,
+        user: User | None,
+        address: str,
+    ) -> AdmittedClient:
+        """Let a client in if the authentication plugins do, and prepare the topic-access plugins for it.
+
+        Raises:
+            ConnectRefused: A plugin refuses the client, or failed.
+        """
+        client = plugins.describe(connect, transport)
+        access, plugin_user = None, None
+        try:
+            if plugins.authenticates:
+                if not await plugins.authenticate(client):
+                    raise self._refuse("a plugin refuses it", address)
+                plugin_user = connect.username
+            if plugins.checks_topics:
+                access = TopicAccess(
+                    lambda action, topic: plugins.may(client, action, topic),
+                    self._limits.topic_decisions_max,
+                )
+                if connect.will is not None:  # so that it can be checked when it is taken
+                    await access.decide(PUBLISH, connect.will.topic)
+        except PluginFailed as error:
+            reason = f"a plugin failed: {error}"
+            raise self._refuse(reason, address, REFUSED_UNAVAILABLE) from None
+        return AdmittedClient(None, user, plugin_user, access)
+
+    def _refuse(
+        self, reason: str, address: str, code: int = REFUSED_NOT_AUTHORIZED
+    ) -> ConnectRefused:
+        self._counters.logins_refused += 1
+        self._counters.last_login_refused = f"{reason}, from {address}"
+        return ConnectRefused(code)

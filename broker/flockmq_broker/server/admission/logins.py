@@ -1,0 +1,177 @@
+"""Checks user names and passwords, so that guessing them costs the device little.
+
+Decides: when a password is checked. A check is slow on purpose (`flockmq_broker/security/users/passwords.py`). It runs
+in a thread, one at a time, and after a wrong password there is a pause of several times its length. So all guesses
+together have a bounded share of the processor, and need 16 MiB of memory. The number of waiting checks is limited, in
+total and by address, and an address with too many wrong passwords is refused for a while. Right and wrong passwords are
+remembered by a keyed digest, in memory only. So guessing does not delay users who have logged in before, and a program
+that repeats an old password costs nothing.
+
+Assumes: one event loop. On failure: `ConnectRefused` with the return code for the client. A wrong password, an unknown
+name and a missing password have the same code and take the same time. A client that is refused for a while learns
+nothing about its password.
+"""
+
+import asyncio
+import secrets
+import time
+from collections import deque
+from concurrent.futures import ThreadPoolExecutor
+from hashlib import blake2b
+from typing import NamedTuple
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.token_bucket import TokenBuckets
+from flockmq_broker.mqtt.client_packets import (
+    REFUSED_CREDENTIALS,
+    REFUSED_NOT_AUTHORIZED,
+    REFUSED_UNAVAILABLE,
+)
+from flockmq_broker.security.users.passwords import NOBODY, matches
+from flockmq_broker.security.users.users_file import User, Users
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.server.statistics import Counters
+from flockmq_broker.server.transport.addresses import network_of
+
+logger = get_logger(__name__)
+
+_CACHE_MAX = 256  # right passwords, and wrong ones; as many as there may be users
+_clock_s = time.monotonic
+
+
+class ConnectRefused(Exception):
+    """A client is refused with the return code `code` in the CONNACK."""
+
+    def __init__(self, code: int = REFUSED_NOT_AUTHORIZED) -> None:
+        super().__init__(code)
+        self.code = code
+
+
+class _PasswordCheck(NamedTuple):
+    password: bytes
+    stored: str
+    digest: bytes
+    address: str
+    answer: asyncio.Future[bool]
+
+
+class PasswordLogins:
+    """The logins at one device."""
+
+    def __init__(self, users: Users, limits: Limits, counters: Counters) -> None:
+        self._users = users
+        self._limits = limits
+        self._counters = counters
+        self._key = secrets.token_bytes(32)
+        # By digest of name and password: the stored hash that it matches, or does not match.
+        self._right: dict[bytes, str] = {}
+        self._wrong: dict[bytes, str] = {}
+        self._attempts = TokenBuckets(
+            limits.passwords_burst_per_address,
+            limits.passwords_per_address_per_s,
+            limits.addresses_max,
+        )
+        self._checks: deque[_PasswordCheck] = deque()
+        self._checking: asyncio.Task[None] | None = None
+        # A thread of its own, since the allocator keeps the memory of a check for each thread that has run one.
+        self._thread = ThreadPoolExecutor(1, "passwords")
+
+    async def login(self, name: str, password: bytes | None, address: str) -> User:
+        """Return the user if the password is right.
+
+        Raises:
+            ConnectRefused: It is wrong, or cannot be checked now.
+        """
+        self._users.refresh()
+        user = self._users.get(name)
+        stored = NOBODY if user is None else user.stored
+        if password is None:
+            raise self._refuse(address)
+        digest = blake2b(name.encode() + b"\0" + password, key=self._key, digest_size=32).digest()
+        if self._wrong.get(digest) == stored:
+            raise self._refuse(address)
+        if self._right.get(digest) != stored and not await self._check(
+            password, stored, digest, address
+        ):
+            raise self._refuse(address)
+        if user is None or self._users.get(name) != user:
+            raise self._refuse(address)  # the user was changed during the check
+        return user
+
+    def close(self) -> None:
+        """Stop checking passwords."""
+        if self._checking is not None:
+            self._checking.cancel()
+        self._thread.shutdown(wait=False)
+
+    async def _check(self, password: bytes, stored: str, digest: bytes, address: str) -> bool:
+        loop = asyncio.get_running_loop()
+        if len(self._checks) >= self._limits.passwords_waiting_max:
+            raise self._put_off("too many passwords wait to be checked", address)
+        network = network_of(address)
+        if not self._attempts.take(network, loop.time()):
+            raise self._put_off("too many wrong passwords", address)
+        check = _PasswordCheck(password, stored, digest, address, loop.create_future())
+        self._checks.append(check)
+        if self._checking is None:
+            self._checking = loop.create_task(self._run_checks(), name="passwords")
+        try:
+            return await check.answer
+        except asyncio.CancelledError:  # the client has disconnected
+            if check in self._checks:
+                self._checks.remove(check)
+                self._attempts.refund(network)
+            raise
+
+    async def _run_checks(self) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            while self._checks:
+                check = self._checks.popleft()
+                started_s = _clock_s()
+                try:
+                    right = await loop.run_in_executor(
+                        self._thread, matches, check.password, check.stored
+                    )
+                # OpenSSL raises one of the first two without memory, the pool raises the last one without a thread.
+                except (MemoryError, ValueError, RuntimeError):
+                    self._attempts.refund(network_of(check.address))
+                    if not check.answer.done():  # the client is still connected
+                        why = "no memory or no thread to check a password"
+                        check.answer.set_exception(self._put_off(why, check.address))
+                    continue
+                took_s = _clock_s() - started_s
+                self._remember(check.digest, check.stored, right=right)
+                if right:
+                    self._attempts.refund(network_of(check.address))
+                if not check.answer.done():
+                    check.answer.set_result(right)
+                if not right:
+                    await asyncio.sleep(took_s * self._limits.wrong_password_pauses)
+        finally:
+            self._checking = None
+
+    def _remember(self, digest: bytes, stored: str, *, right: bool) -> None:
+        known = self._right if right else self._wrong
+        known[digest] = stored
+        if len(known) > _CACHE_MAX:
+            del known[next(iter(known))]
+
+    def refuse_anonymous(self, address: str) -> ConnectRefused:
+        """Count a client without a user name where one is needed, and return the refusal."""
+        self._counters.logins_refused += 1
+        return self._refusal(REFUSED_NOT_AUTHORIZED, f"no user name, from {address}")
+
+    def _refuse(self, address: str) -> ConnectRefused:
+        self._counters.logins_refused += 1
+        return self._refusal(REFUSED_CREDENTIALS, f"wrong user name or password, from {address}")
+
+    def _put_off(self, why: str, address: str) -> ConnectRefused:
+        self._counters.logins_put_off += 1
+        return self._refusal(REFUSED_UNAVAILABLE, f"{why}, from {address}")
+
+    def _refusal(self, code: int, reason: str) -> ConnectRefused:
+        if reason != self._counters.last_login_refused:  # so that guessing does not fill the log
+            logger.info("login refused: %s", reason)
+        self._counters.last_login_refused = reason
+        return ConnectRefused(code)

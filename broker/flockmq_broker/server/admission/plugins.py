@@ -1,0 +1,260 @@
+"""Asks amqtt's authentication and topic-access plugins about clients.
+
+This is all that amqtt does here: its plugin manager loads the configured plugins with their options, and starts, asks
+and stops them. Listeners, sessions and messages are ours.
+
+Decides: which plugins are accepted, how their answers are combined (as amqtt's broker does), and how long one may take
+to answer. They run in a thread and an event loop of their own, since they may block: `FileAuthPlugin` takes 50 ms of
+processor time for each password.
+
+Assumes: amqtt 0.12.x. This module is imported only where a plugin is configured: amqtt costs half a second at start on
+a Pi (guess). On failure: `start` raises `PluginUnusable`. Later a plugin that raises an exception, or does not answer
+in time, raises `PluginFailed` for the client in question.
+"""
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from concurrent.futures import Future
+from types import SimpleNamespace
+from typing import Any, Final, TypeVar
+
+from amqtt.broker import BrokerContext
+from amqtt.contexts import Action
+from amqtt.events import BrokerEvents, MQTTEvents
+from amqtt.plugins.base import BaseAuthPlugin, BaseTopicPlugin
+from amqtt.plugins.manager import PluginManager
+from amqtt.utils import import_string
+
+from flockmq_broker.base.errors import PluginUnusable
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.values.redaction import hide_secrets, reason_of
+from flockmq_broker.mqtt.client_packets import Connect
+from flockmq_broker.server.admission.topic_access import PluginFailed
+
+logger = get_logger(__name__)
+
+T = TypeVar("T")
+Publish = Callable[[str, bytes, int, bool], None]
+"""Takes topic, payload, QoS and whether to retain it."""
+
+_NAMESPACE: Final = "amqtt.broker.plugins"  # of the plugins' loggers, as in amqtt's broker
+_START_EVENTS: Final = (BrokerEvents.PRE_START, BrokerEvents.POST_START)
+_STOP_EVENTS: Final = (BrokerEvents.PRE_SHUTDOWN, BrokerEvents.POST_SHUTDOWN)
+
+
+class PluginClient:
+    """Describes a client to plugins, with the attributes of amqtt's `Session` that they use.
+
+    A `Session` would build a state machine (175 us) and three queues for every CONNECT.
+    """
+
+    def __init__(self, connect: Connect, transport: asyncio.Transport) -> None:
+        peer = transport.get_extra_info("peername") or (None, None)
+        self.client_id = connect.client_id
+        self.clean_session = connect.clean
+        self.username = connect.username
+        # Plugins expect text. Bytes that are not UTF-8 then match no password, rather than raise.
+        self.password = (
+            None if connect.password is None else connect.password.decode(errors="replace")
+        )
+        self.remote_address, self.remote_port = peer[0], peer[1]
+        self.ssl_object = None  # clients with TLS are not asked about
+        self.attributes: dict[str, Any] = {}
+        self.is_anonymous = False
+
+
+class _PluginContext(BrokerContext):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
+    """Gives plugins their options, and publishes through the node. They find no sessions or retained messages."""
+
+    def __init__(self, plugins: Mapping[str, Mapping[str, Any]], publish: Publish) -> None:
+        super().__init__(SimpleNamespace(sessions={}, subscriptions={}, retained_messages={}))
+        self.config = {"plugins": {path: dict(options) for path, options in plugins.items()}}
+        hide_secrets(plugins)
+        self._publish = publish
+
+    async def broadcast_message(self, topic: str, data: bytes, qos: int | None = None) -> None:
+        self._publish(topic, bytes(data), qos or 0, False)  # noqa: FBT003 - a callback's
+
+    async def retain_message(
+        self, topic_name: str, data: bytes | bytearray | None, qos: int | None = None
+    ) -> None:
+        self._publish(topic_name, bytes(data or b""), qos or 0, True)  # noqa: FBT003 - as above
+
+    async def add_subscription(self, client_id: str, topic: str | None, qos: int | None) -> None:
+        raise NotImplementedError(
+            f"cannot subscribe {client_id} to {topic}: messages do not pass through amqtt"
+        )
+
+
+class Plugins:
+    """The configured plugins of one device.
+
+    Args:
+        plugins: Options by the dotted path of the plugin's class, as in amqtt's own configuration.
+        publish: Takes what plugins publish, in the event loop that called `start`.
+        answer_s: A plugin that takes longer to answer has failed.
+    """
+
+    def __init__(
+        self, plugins: Mapping[str, Mapping[str, Any]], publish: Publish, answer_s: float
+    ) -> None:
+        self._plugins = plugins
+        self._publish = publish
+        self._answer_s = answer_s
+        self._loop: asyncio.AbstractEventLoop | None = None  # that of the plugins
+        self._stopping = asyncio.Event()  # used in that loop
+        self._manager: PluginManager | None = None
+        self._last_failure = ""
+        classes = check_plugins(plugins)
+        self.authenticates = any(issubclass(one, BaseAuthPlugin) for one in classes)
+        """Whether there is an authentication plugin."""
+        self.checks_topics = any(issubclass(one, BaseTopicPlugin) for one in classes)
+        """Whether there is a topic-access plugin."""
+
+    async def start(self) -> None:
+        """Load the plugins.
+
+        Raises:
+            PluginUnusable: One of them does not start, or its options are wrong.
+        """
+        here = asyncio.get_running_loop()
+        running: Future[asyncio.AbstractEventLoop] = Future()
+
+        async def run() -> None:
+            running.set_result(asyncio.get_running_loop())
+            await self._stopping.wait()
+
+        # A daemon: a plugin that blocks for ever does not keep the process alive.
+        threading.Thread(
+            target=lambda: asyncio.run(run()), name="amqtt-plugins", daemon=True
+        ).start()
+        self._loop = await asyncio.wrap_future(running)
+
+        def publish(topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
+            here.call_soon_threadsafe(self._publish, topic, payload, qos, retained)
+
+        async def start() -> PluginManager:
+            manager = PluginManager(_NAMESPACE, _PluginContext(self._plugins, publish))
+            for event in _START_EVENTS:
+                await manager.fire_event(event, wait=True)
+            return manager
+
+        try:
+            self._manager = await self._call(start())
+        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
+            self._stop_loop()
+            names = ", ".join(self._plugins)
+            raise PluginUnusable(f"{names}: amqtt cannot start it: {_reason(error)}") from None
+
+    async def close(self) -> None:
+        """Stop the plugins. One that does not answer is left behind."""
+        manager = self._manager
+        if manager is None:
+            return
+
+        async def stop() -> None:
+            for event in _STOP_EVENTS:
+                await manager.fire_event(event, wait=True)
+            await manager.close()
+
+        try:
+            async with asyncio.timeout(self._answer_s):
+                await self._call(stop())
+        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
+            logger.warning("amqtt's plugins did not stop cleanly: %s", _reason(error))
+        self._manager = None
+        self._stop_loop()
+
+    @staticmethod
+    def describe(connect: Connect, transport: asyncio.Transport) -> PluginClient:
+        """Return what plugins see of a client that connects."""
+        return PluginClient(connect, transport)
+
+    async def authenticate(self, client: PluginClient) -> bool:
+        """Ask the authentication plugins whether a client may connect. One must accept it, and none refuse it.
+
+        Raises:
+            PluginFailed: A plugin raised an exception or did not answer in time.
+        """
+        assert self._manager is not None, "started"
+        answers = await self._ask(client, self._manager.map_plugin_auth(session=client))
+        decided = [answer for answer in answers if answer is not None]
+        return bool(decided) and all(decided)
+
+    async def may(self, client: PluginClient, action: str, topic: str) -> bool:
+        """Ask the topic-access plugins whether a client may `subscribe` to, `publish` to or `receive` from a topic.
+
+        All of them must allow it.
+
+        Raises:
+            PluginFailed: A plugin raised an exception or did not answer in time.
+        """
+        assert self._manager is not None, "started"
+        asking = self._manager.map_plugin_topic(session=client, topic=topic, action=Action(action))
+        return all(await self._ask(client, asking))
+
+    async def _ask(
+        self, client: PluginClient, asking: Coroutine[Any, Any, Mapping[object, object]]
+    ) -> list[object]:
+        """Return the plugins' answers: true, false, or None where a plugin does not decide."""
+        try:
+            async with asyncio.timeout(self._answer_s):
+                return list((await self._call(asking)).values())
+        except TimeoutError:
+            failure = f"no answer within {self._answer_s:g} s"
+        except Exception as error:  # noqa: BLE001 - a plugin may raise anything
+            failure = _reason(error)
+        if failure != self._last_failure:  # once in a row, or clients could fill the log
+            self._last_failure = failure
+            logger.error("an amqtt plugin failed for client %s: %s", client.client_id, failure)
+        raise PluginFailed(failure)
+
+    def _call(self, work: Coroutine[Any, Any, T]) -> Awaitable[T]:
+        assert self._loop is not None, "started"
+        return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
+
+    def _stop_loop(self) -> None:
+        assert self._loop is not None, "started"
+        self._loop.call_soon_threadsafe(self._stopping.set)
+
+
+def check_plugins(paths: Iterable[str]) -> list[type]:
+    """Import the classes of plugins without starting them.
+
+    Raises:
+        PluginUnusable: One of them is missing, or of a kind that cannot work here.
+    """
+    return [_plugin_class(path) for path in paths]
+
+
+def _plugin_class(path: str) -> type:
+    """Import a plugin's class.
+
+    Raises:
+        PluginUnusable: There is no such class, or messages would have to pass through amqtt for it.
+    """
+    try:
+        found: Any = import_string(path)
+    except Exception as error:  # noqa: BLE001 - a module may raise anything
+        raise PluginUnusable(f"{path}: it cannot be imported: {_reason(error)}") from None
+    if not isinstance(found, type) or not issubclass(found, BaseAuthPlugin | BaseTopicPlugin):
+        raise PluginUnusable(
+            f"{path}: it is no authentication or topic-access plugin (BaseAuthPlugin, BaseTopicPlugin), and no other "
+            "kind can work, since messages do not pass through amqtt; remove it"
+        )
+    for event in (*BrokerEvents, *MQTTEvents):
+        if event not in (*_START_EVENTS, *_STOP_EVENTS) and hasattr(found, f"on_{event}"):
+            raise PluginUnusable(
+                f"{path}: it waits for the event {event}, which never comes, since messages do not pass through amqtt; "
+                "remove it"
+            )
+    plugin_class: type = found
+    return plugin_class
+
+
+def _reason(error: BaseException) -> str:
+    """Return the first cause of an exception in one line; amqtt wraps what plugins raise."""
+    while error.__cause__ is not None:
+        error = error.__cause__
+    return " ".join(reason_of(error).split()).removesuffix(":")

@@ -1,0 +1,197 @@
+"""The listener for TLS: completes each connection's handshake before its protocol handles it.
+
+Decides: how long a handshake may take, how many run at once, and how fast they start. An address that connects too
+often is refused before. A handshake starts once the client has sent its first bytes and it is its turn
+(`handshake_queue.py`). When too many are running, the oldest one from an unknown address is dropped, since an honest
+client's takes milliseconds.
+
+Assumes: a `Trust`, which has the certificates, and knows the addresses of neighbours. Whether a client's certificate is
+accepted is decided at CONNECT (`authentication.py`). On failure: the connection is closed, and counted with the reason,
+which asyncio's own TLS server does not report. Without a free file descriptor, accepting is retried.
+"""
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.security.trust import Trust
+from flockmq_broker.server.admission.handshake_queue import HandshakeQueue
+from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
+from flockmq_broker.server.transport.deadlines import Deadline
+from flockmq_broker.server.transport.sockets import listen_on
+from flockmq_broker.server.transport.tls_handshake import shake_hands
+
+logger = get_logger(__name__)
+
+_BACKLOG: Final = 512  # neighbours' connections wait in it, too, during a flood
+_ACCEPTS: Final = 16  # per turn, at 20 us each
+_NO_FILE_S: Final = 0.2  # between attempts to accept while too many files are open
+
+
+class _WaitingConnection(NamedTuple):
+    """A connection that waits for its handshake."""
+
+    socket: socket.socket
+    address: str
+    neighbour: bool
+    deadline: Deadline
+
+
+class TlsListener:
+    """One listener. It is closed like an `asyncio.Server`.
+
+    Args:
+        trust: Knows neighbours' addresses, and counts failed handshakes.
+        context: Configures TLS.
+        connections: Limits the rate of new connections.
+        make_protocol: Creates the protocol of a connection, after its handshake.
+    """
+
+    def __init__(
+        self,
+        trust: Trust,
+        context: ssl.SSLContext,
+        connections: ConnectionTable,
+        make_protocol: Callable[[], asyncio.Protocol | ByteStream],
+    ) -> None:
+        self._trust = trust
+        self._context = context
+        self._connections = connections
+        self._limits = connections.limits
+        self._make_protocol = make_protocol
+        self._loop = asyncio.get_running_loop()
+        self._waiting: dict[int, _WaitingConnection] = {}  # by file descriptor
+        self._queue: HandshakeQueue[int] = HandshakeQueue(connections.limits)
+        # Running handshakes, the oldest first, and whether each is a neighbour's.
+        self._handshakes: dict[asyncio.Task[None], bool] = {}
+        self._next_s = 0.0  # when the next handshake may start
+        self._start_timer: asyncio.TimerHandle | None = None
+        self._accept_timer: asyncio.TimerHandle | None = None
+        self.sockets: list[socket.socket] = []
+
+    def listen(self, host: str, port: int) -> None:
+        """Start to accept connections.
+
+        Raises:
+            OSError: The address cannot be used.
+        """
+        listener = listen_on(host, port, _BACKLOG)
+        listener.settimeout(0)
+        self.sockets = [listener]
+        self._loop.add_reader(listener, self._accept)
+
+    def close(self) -> None:
+        """Stop accepting connections, and drop those without a complete handshake. May be called again."""
+        for timer in (self._start_timer, self._accept_timer):
+            if timer is not None:
+                timer.cancel()
+        for number in list(self._waiting):
+            self._drop(number)
+        for task in self._handshakes:
+            task.cancel()
+        for listener in self.sockets:
+            if listener.fileno() >= 0:
+                self._loop.remove_reader(listener)
+                listener.close()
+
+    async def wait_closed(self) -> None:
+        """Return when all handshakes have ended."""
+        await asyncio.gather(*self._handshakes, return_exceptions=True)
+
+    # New connections.
+
+    def _accept(self) -> None:
+        (listener,) = self.sockets
+        for _ in range(_ACCEPTS):
+            try:
+                connection, address = listener.accept()
+            except BlockingIOError:
+                return
+            except OSError as error:
+                logger.warning("cannot accept connections: %s", error)
+                self._loop.remove_reader(listener)
+                self._accept_timer = self._loop.call_later(
+                    _NO_FILE_S, self._loop.add_reader, listener, self._accept
+                )
+                return
+            self._add(connection, str(address[0]))
+
+    def _add(self, connection: socket.socket, address: str) -> None:
+        neighbour = self._trust.knows_neighbour_at(address)
+        if not self._connections.has_room(address, neighbour=neighbour):
+            connection.close()
+            return
+        connection.setblocking(False)  # noqa: FBT003 - the socket module's own
+        number = connection.fileno()
+        deadline = Deadline(self._loop, self._limits.handshake_s, partial(self._on_timeout, number))
+        self._waiting[number] = _WaitingConnection(connection, address, neighbour, deadline)
+        dropped = self._queue.add(number, address, neighbour=neighbour)
+        if dropped is not None:
+            self._connections.counters.handshakes_dropped += 1
+            self._drop(dropped)
+        if number in self._waiting:
+            self._loop.add_reader(connection, self._on_first_bytes, number)
+
+    def _on_first_bytes(self, number: int) -> None:
+        self._loop.remove_reader(self._waiting[number].socket)
+        self._queue.mark_ready(number)
+        if self._start_timer is None:
+            self._start_next()
+
+    def _on_timeout(self, number: int) -> None:
+        address = self._waiting[number].address
+        self._drop(number)
+        self._trust.refuse_handshake(TimeoutError(), address)
+
+    def _drop(self, number: int) -> None:
+        self._queue.remove(number)
+        dropped = self._waiting.pop(number)
+        dropped.deadline.cancel()
+        self._loop.remove_reader(dropped.socket)
+        dropped.socket.close()
+
+    # Handshakes.
+
+    def _start_next(self) -> None:
+        """Start the next handshake if it is time, and schedule the one after it."""
+        self._start_timer = None
+        now_s = self._loop.time()
+        if now_s >= self._next_s:
+            number = self._queue.pop()
+            if number is None:
+                return
+            self._next_s = now_s + 1 / self._limits.handshakes_per_s
+            connection = self._waiting.pop(number)
+            connection.deadline.cancel()
+            self._make_room()
+            idle = [connection.socket]
+            task = self._loop.create_task(self._shake_hands(idle, connection.address))
+            self._handshakes[task] = connection.neighbour
+            task.add_done_callback(partial(self._end_handshake, idle))
+        self._start_timer = self._loop.call_at(self._next_s, self._start_next)
+
+    def _make_room(self) -> None:
+        if len(self._handshakes) >= self._limits.handshakes_max:
+            unknown = (task for task, neighbour in self._handshakes.items() if not neighbour)
+            oldest = next(unknown, next(iter(self._handshakes)))
+            self._connections.counters.handshakes_dropped += 1
+            del self._handshakes[oldest]
+            oldest.cancel()
+
+    def _end_handshake(self, idle: list[socket.socket], task: asyncio.Task[None]) -> None:
+        self._handshakes.pop(task, None)
+        for connection in idle:  # the task was cancelled before it began
+            connection.close()
+
+    async def _shake_hands(self, idle: list[socket.socket], address: str) -> None:
+        """Take the connection out of `idle`; asyncio closes it from then on."""
+        try:
+            await shake_hands(
+                idle.pop(), self._context, self._limits.handshake_s, self._make_protocol
+            )
+        except (OSError, EOFError) as error:
+            self._trust.refuse_handshake(error, address)

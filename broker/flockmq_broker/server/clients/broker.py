@@ -1,0 +1,427 @@
+"""The MQTT broker inside a device: its listeners, and what the node calls.
+
+Decides: who listens where, and in which order things start and stop. Every message passes through the node (`Ingress`).
+amqtt's authentication and topic-access plugins are asked about plain clients where some are configured
+(`admission/plugins.py`).
+
+Assumes: a running event loop, asyncio's or uvloop's. On failure: `start` raises `CannotListen` or `PluginUnusable` and
+leaves nothing open. After that a client's fault ends that client alone.
+
+Why amqtt's own broker does not serve the clients: see `connection.py`, `sessions/router.py` and `sessions/session.py`;
+`tests/broker/server/clients/test_against_amqtt.py` shows each defect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from flockmq_broker.base.errors import CannotListen, NotStarted, PortInUse, Refused
+from flockmq_broker.base.eviction import crowd_of
+from flockmq_broker.base.files.os_errors import error_text
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
+from flockmq_broker.security.identity.member import Standing
+from flockmq_broker.security.users.users_file import Anonymous, UsersAt
+from flockmq_broker.server.admission.authentication import ClientAuthenticator
+from flockmq_broker.server.admission.external_servers import Admission
+from flockmq_broker.server.admission.logins import PasswordLogins
+from flockmq_broker.server.clients.connection import Connection
+from flockmq_broker.server.clients.sessions.router import Router
+from flockmq_broker.server.clients.wills.replicas import WillCopies
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.server.statistics import BrokerStatistics
+from flockmq_broker.server.transport.byte_stream import ConnectionTable
+from flockmq_broker.server.transport.sockets import is_any_ipv6, is_ipv4, listen_on
+from flockmq_broker.storage.delivery_log.losses import Kind
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+
+    from flockmq_broker.mesh.events import Replaced
+    from flockmq_broker.security.trust import TlsAt
+    from flockmq_broker.server.admission.plugins import Plugins
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.shared_subscriptions.registry import SharedSubscriptions
+    from flockmq_broker.server.clients.wills.registry import Wills
+    from flockmq_broker.server.ingress import Ingress, LinkIngress, TurnResult
+    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.delivery_log.store_interface import LogChanges, StoredLog
+    from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
+
+logger = get_logger(__name__)
+
+_TCP: Final = "TCP"
+_WEBSOCKET: Final = "WebSocket"
+_TLS: Final = "TLS"
+_USERS_CHECK_S: Final = 1.0  # a removed user stays connected for at most this long
+
+
+class _Listener(Protocol):
+    """A server of asyncio, of `websockets` or for TLS."""
+
+    @property
+    def sockets(self) -> Iterable[socket.socket]: ...
+
+    def close(self) -> None: ...
+
+    async def wait_closed(self) -> None: ...
+
+
+class EmbeddedBroker:
+    """An MQTT broker whose messages all pass through the node (`Ingress`).
+
+    Args:
+        ingress: The node.
+        links: Takes the links that neighbours dial.
+        device: This device's name, as in `mesh/v1/{to}/{from}`.
+        host: Address to listen on.
+        port: TCP port; 0 picks a free one, see `port`.
+        websocket_port: The same for WebSocket; None for no such listener.
+        tls: Where to listen for TLS, and who is admitted there; None for no such listener. If there is one,
+            links must use it.
+        users: Who may connect by name and password; None: names are ignored.
+        plugins: amqtt's plugins for plain clients: options by the dotted path of the class.
+        limits: Bounds.
+        sessions: The persistent sessions as they were stored.
+        log: The same of the delivery log; None: it has only memory.
+
+    Raises:
+        PluginUnusable: A plugin cannot be imported, or is of a kind that cannot work here.
+    """
+
+    def __init__(
+        self,
+        ingress: Ingress,
+        links: LinkIngress,
+        device: str,
+        *,
+        host: str = "127.0.0.1",
+        port: int = 1883,
+        websocket_port: int | None = None,
+        tls: TlsAt | None = None,
+        users: UsersAt | None = None,
+        plugins: Mapping[str, Mapping[str, object]] | None = None,
+        limits: Limits | None = None,
+        sessions: Iterable[StoredSession] = (),
+        log: StoredLog | None = None,
+    ) -> None:
+        limits = limits or Limits()
+        self._addresses = {_TCP: (host, port)}
+        if websocket_port is not None:
+            self._addresses[_WEBSOCKET] = (host, websocket_port)
+        if tls is not None:
+            self._addresses[_TLS] = (tls.host, tls.port)
+        self._listeners: dict[str, _Listener] = {}
+        self._links = links
+        self._router = Router(ingress, device, limits, secured=tls is not None, log=log)
+        self.log = self._router.log
+        self._taken_log: LogChanges | None = None
+        self._router.restore(sessions)
+        self._will_copies = WillCopies(
+            self._router.wills, links, device, limits, secured=tls is not None
+        )
+        self.route = self._router.route  # without a call more for each message
+        self.filters = self._router.trie
+        """What clients have subscribed to."""
+        self.counters = counters = self._router.counters
+        self._connections = ConnectionTable(limits, counters, self._router.slices)
+        self._trust = tls.trust if tls is not None else None
+        self._seals = tls.seals if tls is not None else None
+        self._users = users.users if users is not None else None
+        self._logins = None if users is None else PasswordLogins(users.users, limits, counters)
+        self._plugins = self._load_plugins(plugins, limits) if plugins else None
+        self._authenticator = ClientAuthenticator(
+            self._trust,
+            self._logins,
+            Anonymous.DEVICE if users is None else users.anonymous,
+            self._plugins,
+            limits,
+            counters,
+        )
+        self.admission = Admission(
+            self._authenticator, self._trust, self._users, self._logins, self._connections
+        )
+
+    def _load_plugins(self, plugins: Mapping[str, Mapping[str, object]], limits: Limits) -> Plugins:
+        from flockmq_broker.server.admission.plugins import Plugins  # noqa: PLC0415 - amqtt takes long to import
+
+        return Plugins(plugins, self.publish_for_plugin, limits.plugin_answer_s)
+
+    # Called by the node.
+
+    @property
+    def router(self) -> Router:
+        """The sessions and subscriptions, for what moves them between devices."""
+        return self._router
+
+    @property
+    def wills(self) -> Wills:
+        """The wills of the clients, and of the program that this broker is a part of."""
+        return self._router.wills
+
+    @property
+    def shares(self) -> SharedSubscriptions:
+        """The shared subscriptions, whose members are clients and that program."""
+        return self._router.shares
+
+    @property
+    def sessions(self) -> Mapping[str, Session]:
+        """The sessions of all clients, by name."""
+        return self._router.sessions
+
+    def keep_place(self, name: str, topic_filter: str) -> Callable[[], None]:
+        """See `Router.keep_place`."""
+        return self._router.keep_place(name, topic_filter)
+
+    def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> Reader:
+        """Log what matches valid filters for a bridge, and keep it so long at most. Call before `start`."""
+        return self._router.log_reader(Kind.BRIDGE, name, filters, keep_s)
+
+    def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
+        """Keep messages that match valid filters for those who subscribe with `$past/`. Call before `start`."""
+        kept = self._router.backlogs.kept = list(filters)
+        self._router.log_reader(Kind.PAST, "", kept, keep_s)
+
+    def watch_subscriptions(self, callback: Callable[[str], None]) -> None:
+        """Call back with each filter to which a client subscribes."""
+        self._router.on_subscribed = callback
+
+    @property
+    def site(self) -> str:
+        """The only site whose topics the mesh can bring; empty: all. Others are routed with `named`."""
+        return self._router.trie.site
+
+    def keep_to(self, site: str) -> None:
+        """From now on, clients and programs get nothing that the mesh has on topics of other sites."""
+        self._router.trie.keep_to(site)
+
+    def filters_below(self, *levels: str) -> Iterator[str]:
+        """Yield the filters of all clients that begin with these levels."""
+        return self._router.trie.below(*levels)
+
+    def on_link(self, peer: str, *, up: bool) -> None:
+        """Note that the link to a neighbour came up or went down."""
+        self._router.shares.on_link(up=up)
+        self._will_copies.on_link(peer, up=up)
+
+    def on_replaced(self, event: Replaced) -> None:
+        """Note that another device has replaced the retained value on a guarded topic."""
+        self._router.wills.on_replaced(event)
+
+    def take_changes(self) -> SessionChanges | None:
+        """Return what changed in persistent sessions, to be stored before the next `flush`."""
+        self._router.writes.prepare()
+        log = self.log.take() if self.log.entries.is_changed else None
+        self._taken_log = log
+        journal = self._router.journal
+        is_idle = log is None and not (journal.changes or journal.whole or journal.binding)
+        return None if is_idle else journal.take(self._router.describe_all, log)
+
+    def report_shared_messages(self) -> None:
+        """Report which messages of shared subscriptions are done, before the links close."""
+        self._router.shares.report()
+
+    def changes_lost(self) -> None:
+        """Note that the changes taken last were not stored. The next ones describe all sessions."""
+        self._router.journal.on_store_failed()
+        if self._taken_log is not None:
+            self.log.entries.put_back(self._taken_log)
+
+    def on_clock_set(self) -> None:
+        """Note that the wall clock was set, as on a Raspberry Pi after each boot."""
+        self._router.on_clock_set()
+
+    def flush(self, result: TurnResult) -> None:
+        """Write the buffer of every session that has something to send, at the end of a turn."""
+        if not result.unfinished:
+            self._router.publisher.own.clear()
+        self._router.writes.flush(result)
+        if self._will_copies.due:
+            self._will_copies.send()
+
+    def on_synced(self, durable: int) -> None:
+        """Acknowledge what was published in turns up to `durable`, since the disk has synced them."""
+        self._router.writes.on_synced(durable)
+
+    async def keep_users(self) -> None:
+        """Disconnect users who are removed or changed, until cancelled."""
+        if self._users is None:
+            return
+        version, problem = self._users.version, ""
+        while True:
+            await asyncio.sleep(_USERS_CHECK_S)
+            self._users.refresh()
+            if self._users.version == version:
+                continue
+            version = self._users.version
+            if self._users.problem:
+                if self._users.problem != problem:
+                    logger.error("no user can log in by password: %s", self._users.problem)
+            else:
+                logger.info("%d users may log in by password", len(self._users))
+                self._router.drop_changed_users(self._users)
+            problem = self._users.problem
+
+    def judge_again(self) -> None:
+        """Disconnect clients whose certificates are no longer valid. The wills of revoked members are dropped."""
+        for peer in self._seals.revoked_devices() if self._seals is not None else ():
+            self._will_copies.revoke(peer)
+        for name, session in list(self._router.sessions.items()):
+            output, holder = session.output, session.client.holder
+            if holder is None or self._trust is None:
+                continue
+            standing = self._trust.standing(holder.certificate)
+            if standing is Standing.REVOKED:
+                self._router.wills.revoke(name)
+            if output is not None and not standing.counts:
+                output.drop(f"its certificate is {standing.value}", ADMINISTRATIVE_ACTION)
+
+    def statistics(self) -> BrokerStatistics:
+        """Return the current numbers, and a copy of the counters."""
+        sessions = self._router.sessions
+        return BrokerStatistics(
+            connections=len(self._connections.open),
+            sessions=len(sessions),
+            subscriptions=self.filters.count - self._router.reader_filters,
+            log=self._router.backlogs.statistics(sessions.values(), self._router.moves),
+            counters=replace(self._router.counters),
+            users=None if self._users is None else len(self._users),
+            users_problem="" if self._users is None else self._users.problem,
+            crowd=crowd_of(sessions) if len(sessions) >= self._router.limits.sessions_max else "",
+        )
+
+    @property
+    def port(self) -> int:
+        """The TCP port; after `start`."""
+        return self._listening_port(_TCP)
+
+    @property
+    def websocket_port(self) -> int:
+        """The WebSocket port; after `start`, and only if there is such a listener."""
+        return self._listening_port(_WEBSOCKET)
+
+    @property
+    def link_port(self) -> int:
+        """The port that neighbours dial, that of TLS if there is one; after `start`."""
+        return self._listening_port(_TCP if self._trust is None else _TLS)
+
+    @property
+    def ports(self) -> frozenset[int]:
+        """All ports on which it listens; after `start`."""
+        return frozenset(map(self._listening_port, self._listeners))
+
+    def _listening_port(self, listener: str) -> int:
+        if listener not in self._listeners:
+            _, chosen = self._addresses[listener]
+            if chosen:
+                return chosen
+            raise NotStarted(
+                "there is no port before the start or after the stop; ask within `async with`"
+            )
+        port: int = next(iter(self._listeners[listener].sockets)).getsockname()[1]
+        return port
+
+    # Start and stop.
+
+    async def start(self) -> None:
+        """Start the plugins and open the listeners.
+
+        Raises:
+            PortInUse: Another program uses one of the ports.
+            CannotListen: An address cannot be used for another reason.
+            PluginUnusable: A plugin does not start.
+        """
+        if self._plugins is not None:
+            await self._plugins.start()
+        try:
+            for name, (host, port) in self._addresses.items():
+                self._listeners[name] = await self._listen(name, host, port)
+        except BaseException:
+            for connection in list(self._connections.open):
+                connection.drop("the broker cannot start")
+            await self._close_listeners()
+            if self._plugins is not None:
+                await self._plugins.close()
+            raise
+        if (past := self.log.readers.get((Kind.PAST, ""))) is not None and not past.is_used:
+            self.log.close(past)
+        self._router.wills.start(self._router.sessions)
+        self._router.shares.start()
+        self._router.expiry.start(self._router.sessions.values())
+        self._router.sys_topics.start()
+
+    async def shutdown(self) -> None:
+        """Close the listeners, then every connection. Their wills are left to the next start.
+
+        Harmless when the broker is not running.
+        """
+        if not self._listeners:
+            return
+        for listener in self._listeners.values():
+            listener.close()
+        self._router.wills.close()
+        self._will_copies.close()
+        self._router.shares.close()
+        await self._connections.close_all("the broker is shutting down")
+        self._router.expiry.close()
+        self._router.backlogs.close()
+        self.log.store_counts()
+        self._router.sys_topics.close()
+        if self._logins is not None:
+            self._logins.close()
+        await self._close_listeners()
+        if self._plugins is not None:
+            await self._plugins.close()
+
+    async def _close_listeners(self) -> None:
+        for listener in self._listeners.values():
+            listener.close()
+            await listener.wait_closed()
+        self._listeners.clear()
+
+    async def _listen(self, name: str, host: str, port: int) -> _Listener:
+        address: dict[str, Any] = {"host": host or None, "port": port}
+        try:
+            if name == _TLS and self._trust is not None:
+                from flockmq_broker.server.admission.tls_listener import TlsListener  # noqa: PLC0415 - a device without an identity saves 0.3 MB
+
+                tls = TlsListener(
+                    self._trust, self._trust.server, self._connections, self._new_tls_connection
+                )
+                tls.listen(host, port)
+                return tls
+            # On `::`, asyncio would listen on IPv6 alone. For any address it starts a resolver, which takes 0.4 MB.
+            if is_any_ipv6(host) or is_ipv4(host):
+                address = {"sock": listen_on(host, port)}
+            if name == _WEBSOCKET:
+                from flockmq_broker.server.transport.websocket import listen_for_websockets  # noqa: PLC0415 - it takes 20 ms
+
+                return await listen_for_websockets(self._connections, self._new_connection, address)
+            loop = asyncio.get_running_loop()
+            return await loop.create_server(self._new_connection, reuse_address=True, **address)
+        except OSError as error:
+            if "sock" in address:
+                address["sock"].close()
+            if error.errno == errno.EADDRINUSE:
+                raise PortInUse(name, host or "*", port) from None
+            raise CannotListen(name, host or "*", port, error_text(error)) from None
+
+    def _new_connection(self) -> Connection:
+        return Connection(self._connections, self._router, self._authenticator, self._links)
+
+    def _new_tls_connection(self) -> Connection:
+        connection = self._new_connection()
+        connection.counted = connection.is_tls = True
+        return connection
+
+    def publish_for_plugin(self, topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
+        """Publish what an amqtt plugin publishes, through the node like everything else."""
+        try:
+            self._router.publisher.publish(None, topic, payload, qos, retained=retained)
+        except Refused:
+            self._router.counters.refused += 1
+        self._router.ingress.request_flush()

@@ -1,0 +1,726 @@
+"""Serves one client: connects it to its session, and turns its MQTT packets into calls of the router.
+
+Decides: what each packet does to the client's session, and whether the connection is a link to a neighbour. The client
+is authenticated first; only then is anything of its session touched. Unless a connection ends with DISCONNECT, its will
+is due (`wills/registry.py`).
+
+Assumes: calls of `ingress` return at once. On failure: a client that is refused gets a CONNACK with the reason. While
+the node is full, a publisher is not read from and its publish is retried; after `refused_stall_s` it is disconnected
+without an acknowledgement.
+
+Why not amqtt's handler: it makes several tasks per message (57 % of its time) and acknowledges before the message was
+handed on. It publishes the will of a client that sends DISCONNECT right after CONNACK, does not close the old
+connection on a clean take-over, and touches a session before its client is authenticated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.errors import MalformedPacket, Refused, TooLong
+from flockmq_broker.mqtt import client_packets, packets, properties
+from flockmq_broker.mqtt.client_packets import (
+    ACCEPTED,
+    REFUSED_UNAVAILABLE,
+    Connect,
+)
+from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX, PACKET_BYTES_MAX, PROPERTIES_BYTES_MAX
+from flockmq_broker.mqtt.reason_codes import (
+    BAD_AUTHENTICATION_METHOD,
+    IMPLEMENTATION_ERROR,
+    NO_SUBSCRIPTION_EXISTED,
+    OF_RETURN_CODE,
+    PACKET_TOO_LARGE,
+    PROTOCOL_ERROR,
+    QUOTA_EXCEEDED,
+    RECEIVE_MAXIMUM_EXCEEDED,
+    SERVER_BUSY,
+    SESSION_TAKEN_OVER,
+    SUCCESS,
+    UNSPECIFIED_ERROR,
+)
+from flockmq_broker.mqtt.topic_aliases import IncomingAliases
+from flockmq_broker.server.admission.logins import ConnectRefused
+from flockmq_broker.server.admission.topic_access import (
+    PUBLISH,
+    SUBSCRIBE,
+    AccessUndecided,
+    PluginFailed,
+    TopicAccess,
+)
+from flockmq_broker.server.clients.sessions.past_subscriptions import live_filter
+from flockmq_broker.server.clients.shared_subscriptions.registry import matched_filter
+from flockmq_broker.server.links.link import (
+    AcceptedLinkPipe,
+    choose_session,
+    claimed_device,
+    link_peer,
+)
+from flockmq_broker.server.transport.byte_stream import ByteStream, ConnectionTable
+from flockmq_broker.server.transport.connection_slots import COMMANDS_PREFIX, Place
+from flockmq_broker.server.transport.deadlines import Deadline
+from flockmq_broker.server.transport.sockets import is_local, peer_address
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterator
+
+    from flockmq_broker.mqtt.client_packets import ConnectOptions
+    from flockmq_broker.server.admission.admitted_client import AdmittedClient
+    from flockmq_broker.server.admission.authentication import ClientAuthenticator
+    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.wills.will import HeldWill
+    from flockmq_broker.server.ingress import LinkIngress
+    from flockmq_broker.server.links.padding import Rhythm
+
+
+class Connection(ByteStream):
+    """Serves one client, whatever the transport."""
+
+    def __init__(
+        self,
+        connections: ConnectionTable,
+        router: Router,
+        authenticator: ClientAuthenticator,
+        links: LinkIngress,
+    ) -> None:
+        super().__init__(connections)
+        self._router = router
+        self._writes = router.writes
+        self._authenticator = authenticator
+        self._admission: asyncio.Task[None] | None = None
+        self._session: Session | None = None
+        self._will: HeldWill | None = None
+        self._options: ConnectOptions | None = None  # of an MQTT 5 client
+        self._resolve_alias: Callable[[bytes, int], bytes] | None = None  # the same, once connected
+        self._is_connected = False  # between CONNACK and the end
+        self.is_command = False  # whether the client is one of flockmq's own commands
+        self._lag_deadline: Deadline | None = None
+        self._links = links
+        self._pipe: AcceptedLinkPipe | None = None
+        self._published = False  # since the last read
+        self._refusals = 0  # of the current publish
+        # Continues with a packet that waits for the node or for a plugin. Nothing is read meanwhile.
+        self._retry: asyncio.Handle | asyncio.Task[None] | None = None
+        self._handlers: dict[int, Callable[[Session, bytes], None]] = {
+            packets.PUBACK: self._on_puback,
+            packets.PUBREC: self._on_pubrec,
+            packets.PUBREL: self._on_pubrel,
+            packets.PUBCOMP: self._on_pubcomp,
+            packets.SUBSCRIBE: self._on_subscribe,
+            packets.UNSUBSCRIBE: self._on_unsubscribe,
+            packets.PINGREQ: self._on_pingreq,
+            packets.DISCONNECT: self._on_disconnect,
+        }
+
+    # Called by the byte stream.
+
+    def _handle(self, kind: int, flags: int, body: bytes) -> None:
+        session = self._session
+        if session is None:
+            if kind != packets.CONNECT:
+                raise MalformedPacket("another packet before CONNECT")
+            self._on_connect(client_packets.parse_connect(body))
+        elif kind == packets.PUBLISH:
+            pipe = self._pipe
+            if pipe is not None and body.startswith(pipe.incoming_prefix):
+                self._links.link_frame(pipe.peer, pipe, body[len(pipe.incoming_prefix) :])
+            else:
+                self._on_publish(session, flags, body)
+        elif (handler := self._handlers.get(kind)) is not None:
+            handler(session, body)
+        elif kind == packets.OVERSIZED:
+            self._on_oversized(session, flags, body)
+        else:
+            reason = f"packet type {kind}, which a client may not send now"
+            raise MalformedPacket(reason, PROTOCOL_ERROR)
+
+    def _after_read(self) -> None:
+        if self._published:
+            self._published = False
+            self._writes.write_early()
+        if self._writes.dirty:
+            self._router.ingress.request_flush()
+
+    def _release(self) -> None:
+        pipe, self._pipe = self._pipe, None
+        if self._retry is not None:
+            self._retry.cancel()
+        if pipe is not None:
+            self._links.link_detached(pipe.peer, pipe)
+        session, self._session = self._session, None
+        will, self._will = self._will, None
+        if self._admission is not None:
+            self._admission.cancel()
+        if session is None:
+            return
+        self._router.release_session(session, self)
+        if will is not None:
+            stays_s = 0 if session.is_removed else session.expiry_s
+            self._router.wills.client_lost(will, stays_s, silent_s=self._silent_s)
+        self._router.ingress.request_flush()
+
+    def pause_writing(self) -> None:
+        """Hold back QoS 0: the client reads more slowly than we write."""
+        if self._session is not None:
+            self._session.set_congested(congested=True)
+
+    def resume_writing(self) -> None:
+        """Write what waited, in the session or in the node's queue for a link."""
+        if self._session is not None:
+            self._session.set_congested(congested=False)
+            self._writes.touch(self._session)
+            self._router.ingress.request_flush()
+
+    # Called by its session.
+
+    def set_lagging(self, *, lagging: bool) -> None:
+        """Let local publishers wait until the client has caught up, but not for long."""
+        if self._lag_deadline is not None:
+            self._lag_deadline.cancel()
+            self._lag_deadline = None
+        if lagging:
+            let_go_on = partial(self._writes.let_publishers_go_on, self)
+            self._lag_deadline = Deadline(self._loop, self._limits.lag_max_s, let_go_on)
+            self._writes.lagging.add(self)
+        else:
+            self._writes.let_publishers_go_on(self)
+
+    @property
+    def heard_s(self) -> float:
+        """The time of the loop's clock at which the client has last sent something."""
+        return self._last_received_s
+
+    def on_taken_over(self) -> None:
+        """Leave the session to a new connection with the same client id (3.1.4-2)."""
+        if self._session is not None:
+            self._router.shared_ids.on_taken_over(self._session.sent_id)
+        self._release()
+        self.drop("its client id has connected again", SESSION_TAKEN_OVER)
+
+    def _send_disconnect(self, reason: str, code: int) -> bool:
+        if self._options is None or not self._is_connected:
+            return False
+        self._is_connected = False  # so that a client which does not read is dropped at once
+        encode = packets.encode_disconnect
+        self._write_fitting(self._options, encode(code, reason), encode(code, ""))
+        return True
+
+    def _write_fitting(self, options: ConnectOptions, *choices: bytes) -> None:
+        """Write the first packet that is not longer than the client accepts, if there is one (3.1.2-24)."""
+        fitting = (packet for packet in choices if len(packet) <= options.packet_bytes_max)
+        self.write(next(fitting, b""))
+
+    # CONNECT.
+
+    def _on_connect(self, connect: Connect) -> None:
+        self._options = connect.options
+        if connect.refusal != ACCEPTED:
+            self._refuse(connect.refusal)
+            return
+        if connect.options is not None and connect.options.authentication_method:
+            reason = "enhanced authentication is not supported"
+            self._refuse_mqtt5(connect.options, BAD_AUTHENTICATION_METHOD, reason)
+            return
+        self.name = connect.client_id or f"auto-{secrets.token_hex(8)}"
+        self._pause_reading()
+        self._set_deadline(self._limits.authentication_s, self._on_authentication_timeout)
+        self._connections.on_connect_received(self)
+        self._admission = self._loop.create_task(self._admit(connect))
+
+    async def _admit(self, connect: Connect) -> None:
+        """Authenticate the client, and open its session only then."""
+        transport = self._transport
+        assert transport is not None, "a packet has arrived"
+        try:
+            client = await self._authenticator.admit(
+                connect._replace(client_id=self.name), transport
+            )
+        except ConnectRefused as refusal:
+            self._refuse(refusal.code)
+            return
+        client_id = self.name
+        is_link = claimed_device(client_id) is not None
+        name = client_id if is_link else client.session_name(client_id)
+        before = self._router.sessions.get(name)
+        if before is not None and before.output is not None:
+            with suppress(TimeoutError):  # it may wait for a peer that takes nothing any more
+                async with asyncio.timeout(self._limits.refused_stall_s):
+                    await before.output.finish()
+        moves = None if is_link else self._router.moves
+        address = "" if is_local(transport) else peer_address(transport)
+        is_here = True
+        if moves is not None and address:
+            is_here = await moves.bring(name, client, address, clean=connect.clean)
+        if self._is_closed:
+            return
+        if not is_here:
+            self._connections.count_refused(f"client {self.name}: its session is still on its way")
+            self._refuse(REFUSED_UNAVAILABLE)
+            return
+        if client.holder is not None and not is_link:
+            most = self._limits.connections_per_member_max
+            others = self._router.connections_of(client.holder) - self._router.is_connected(name)
+            if others >= most:
+                who = client.described(self.name)
+                self._connections.count_refused(
+                    f"client {self.name}: {who} has {most} connections already"
+                )
+                self._refuse(REFUSED_UNAVAILABLE)
+                return
+        if not self._take_place(name, client):
+            self._refuse(REFUSED_UNAVAILABLE)
+            return
+        if connect.will is not None and not self._router.wills.has_room(name, connect.will):
+            self._counters.wills_refused += 1
+            self._refuse(REFUSED_UNAVAILABLE)
+            return
+        self.name = name
+        if connect.options is not None:
+            connack = self._encode_connack(client_id, connect, connect.options)
+            if len(connack) > connect.options.packet_bytes_max:
+                self._refuse_mqtt5(connect.options, IMPLEMENTATION_ERROR)
+                return
+        self._admission = None
+        session = self._open_session(client, client_id, connect)
+        if moves is not None:
+            moves.on_connected(session, address, clean=connect.clean)
+        self._start_keep_alive(self._keep_alive_s(connect))
+        self._resume_reading()
+
+    def _keep_alive_s(self, connect: Connect) -> int:
+        """Return the keep-alive that counts. If it is shorter than an MQTT 5 client asked for, CONNACK has it."""
+        if connect.options is None:
+            return connect.keep_alive_s
+        return min(connect.keep_alive_s, self._limits.keep_alive_s_max)
+
+    def _open_session(self, client: AdmittedClient, client_id: str, connect: Connect) -> Session:
+        name = choose_session(self.name, self._router.sessions)
+        options = connect.options
+        session, present = self._router.open_session(
+            name, self, clean=connect.clean, bridge=connect.bridge, options=options
+        )
+        self._session = session
+        session.client, session.sent_id = client, client_id
+        session.writable_topics.clear()
+        session.restrict(client.access)
+        if client.access is not None:
+            client.access.on_decided = partial(self._write_allowed, session)
+            client.access.on_failure = partial(self.drop, "a plugin failed")
+        self._take_will(session, client_id, connect)
+        self.on_admitted()
+        self._is_connected = True
+        if options is None:
+            self._parser.allow(PACKET_BYTES_MAX, mqtt31=connect.mqtt31)
+            present = present and not connect.mqtt31  # MQTT 3.1 has no such flag
+            self.write(packets.encode_connack(ACCEPTED, session_present=present))
+        else:
+            self._resolve_alias = IncomingAliases(self._limits.topic_aliases_max).resolve
+            self._parser.allow(
+                PACKET_BYTES_MAX + PROPERTIES_BYTES_MAX,
+                properties_bytes=packets.PROPERTIES_BYTES_KEPT,
+            )
+            self.write(self._encode_connack(client_id, connect, options, session_present=present))
+        return session
+
+    def _encode_connack(
+        self,
+        client_id: str,
+        connect: Connect,
+        options: ConnectOptions,
+        *,
+        session_present: bool = False,
+    ) -> bytes:
+        """Encode what an MQTT 5 client must know of this broker and its session.
+
+        There is no maximum packet size. A longer packet would have to end the connection (3.2.2.3.6), and many clients,
+        such as paho for Python, would send it again after each reconnect.
+        """
+        limits = self._limits
+        values: list[tuple[int, properties.Value]] = [
+            (properties.RECEIVE_MAXIMUM, limits.incoming_qos2_max),
+            (properties.TOPIC_ALIAS_MAXIMUM, limits.topic_aliases_max),
+        ]
+        if not connect.client_id:
+            values.append((properties.ASSIGNED_CLIENT_ID, client_id))
+        if connect.keep_alive_s > limits.keep_alive_s_max:
+            values.append((properties.SERVER_KEEP_ALIVE, limits.keep_alive_s_max))
+        if options.wants_response_information:
+            digest = blake2b(self.name.encode(), digest_size=8).hexdigest()
+            topic = f"response/{self._router.device}/{digest}"
+            values.append((properties.RESPONSE_INFORMATION, topic))
+        return packets.encode_connack(SUCCESS, values, session_present=session_present)
+
+    def _write_allowed(self, session: Session) -> None:
+        """Write messages that waited for the topic-access plugins."""
+        self._router.shares.hand_out()
+        self._writes.touch(session)
+        self._router.ingress.request_flush()
+
+    def _take_place(self, name: str, client: AdmittedClient) -> bool:
+        """Take a place among the connections. Returns False if there is none."""
+        assert self._transport is not None, "a packet has arrived"
+        if claimed_device(self.name) is not None:
+            kind = Place.NEIGHBOUR
+        elif client.is_operator(self._router.device) or (
+            self.name.startswith(COMMANDS_PREFIX) and is_local(self._transport)
+        ):
+            kind = Place.OPERATOR
+            self.is_command = self.name.startswith(COMMANDS_PREFIX)
+        else:
+            kind = Place.CLIENT
+        replaces = self._router.is_connected(name)
+        self.place = self._connections.places.take(kind, replaces=replaces)
+        if self.place is None:
+            most = self._limits.connections_max
+            self._connections.count_refused(f"client {self.name}: {most} are connected already")
+            return False
+        return True
+
+    def _take_will(self, session: Session, client_id: str, connect: Connect) -> None:
+        """Hold the client's will. One that cannot be published is dropped, and the client is served without it."""
+        will = connect.will
+        if connect.unfit_will:
+            self._router.publisher.count_unfit(session, f"a will on {connect.unfit_will}")
+        elif will is not None and self._router.publisher.may_publish(
+            session, will.topic, will.properties
+        ):
+            wills = self._router.wills
+            keep_alive_s = self._keep_alive_s(connect)
+            self._will = wills.hold(self.name, client_id, will, keep_alive_s, self)
+
+    def _refuse(self, code: int) -> None:
+        if self._options is not None:
+            self._refuse_mqtt5(self._options, OF_RETURN_CODE[code])
+            return
+        self._admission = None
+        self.write(packets.encode_connack(code))
+        self.close(f"CONNECT refused with {code}", told=True)
+
+    def _refuse_mqtt5(self, options: ConnectOptions, code: int, reason: str = "") -> None:
+        self._admission = None
+        encode = packets.encode_connack
+        values = [(properties.REASON_STRING, reason)] if reason else []
+        self._write_fitting(options, encode(code, values), encode(code, []))
+        self.close(f"CONNECT refused with {code:#04x}", told=True)
+
+    # PUBLISH and acknowledgements.
+
+    def _on_publish(self, session: Session, flags: int, body: bytes) -> None:
+        try:
+            topic, payload, packet_id, properties = packets.read_publish(
+                flags, body, self._resolve_alias
+            )
+        except packets.UnfitPublish as unfit:
+            self._drop_unfit(session, packets.PUBLISH, flags, body, unfit)
+            return
+        qos = flags >> 1 & 3
+        if qos == 2 and self._is_repetition(session, packet_id):
+            self._acknowledge(session, qos, packet_id)
+            return
+        try:
+            code = self._router.publisher.publish(
+                session, topic, payload, qos, retained=flags & 1 == 1, properties=properties
+            )
+        except TooLong as error:
+            too_long = packets.UnfitPublish(str(error), packet_id, topic)
+            self._drop_unfit(session, packets.PUBLISH, flags, body, too_long)
+            return
+        except Refused:
+            if qos:
+                self._retry_later(packets.PUBLISH, flags, body)
+            else:
+                self._counters.refused += 1
+            return
+        except AccessUndecided:
+            self._ask_plugins(session, topic, packets.PUBLISH, flags, body)
+            return
+        self._refusals = 0
+        self._counters.messages_in += 1
+        # If more was read, `_after_read` writes several messages together.
+        self._published = self._parser.has_rest
+        if not self._published:
+            self._writes.write_early()
+        if qos == 1 and code == SUCCESS:  # as most messages, without a call more
+            session.replies.acknowledge(packets.PUBACK, packet_id)
+            self._writes.touch(session)
+        elif qos:
+            self._acknowledge(session, qos, packet_id, code)
+
+    def _is_repetition(self, session: Session, packet_id: int) -> bool:
+        """Return whether a QoS 2 message was received before.
+
+        Raises:
+            MalformedPacket: It is new, and too many before it were never released.
+        """
+        incoming = session.replies.incoming
+        if packet_id not in incoming and len(incoming) >= self._limits.incoming_qos2_max:
+            reason = "too many QoS 2 messages without releasing them"
+            raise MalformedPacket(reason, RECEIVE_MAXIMUM_EXCEEDED)
+        return packet_id in incoming
+
+    def _acknowledge(self, session: Session, qos: int, packet_id: int, code: int = SUCCESS) -> None:
+        packet_type = packets.PUBACK if qos == 1 else packets.PUBREC
+        if code == SUCCESS or not session.mqtt5:
+            session.replies.acknowledge(packet_type, packet_id)
+        else:
+            session.replies.reject(packet_type, packet_id, code)
+        self._writes.touch(session)
+
+    def _on_oversized(self, session: Session, flags: int, head: bytes) -> None:
+        try:
+            # Its topic alias counts, although the message is dropped.
+            topic, _, packet_id, _ = packets.read_publish(
+                flags, head, self._resolve_alias, skipped=True
+            )
+        except packets.UnfitPublish as error:
+            unfit = error
+        else:
+            reason = f"a message over {MESSAGE_BYTES_MAX} bytes on {topic!r}"
+            unfit = packets.UnfitPublish(reason, packet_id, topic)
+        self._drop_unfit(session, packets.OVERSIZED, flags, head, unfit)
+
+    def _drop_unfit(
+        self, session: Session, kind: int, flags: int, body: bytes, unfit: packets.UnfitPublish
+    ) -> None:
+        """Drop a publish that cannot be passed on. It is acknowledged, or the client would send it for ever.
+
+        The retained value that it would have replaced is deleted, since it is outdated.
+        """
+        qos, code = flags >> 1 & 3, QUOTA_EXCEEDED
+        if qos == 2 and self._is_repetition(session, unfit.packet_id):
+            code = SUCCESS  # as before, since the packet id stays in use until PUBREL
+        else:
+            ingress = self._router.ingress
+            if flags & packets.FLAG_RETAIN and any(ingress.retained_matching(unfit.topic)):
+                publish = self._router.publisher.publish
+                try:
+                    publish(session, unfit.topic, b"", min(qos, 1), retained=True)
+                except Refused:
+                    self._retry_later(kind, flags, body)
+                    return
+                except AccessUndecided:
+                    self._ask_plugins(session, unfit.topic, kind, flags, body)
+                    return
+                self._refusals = 0
+            self._router.publisher.count_unfit(session, str(unfit))
+        if qos:
+            self._acknowledge(session, qos, unfit.packet_id, code)
+
+    def _retry_later(self, kind: int, flags: int, body: bytes) -> None:
+        """Keep a refused publish and read nothing more until the node takes it or the time is up."""
+        self._refusals += 1
+        if self._refusals * self._limits.refused_retry_s > self._limits.refused_stall_s:
+            self._counters.refused += 1
+            self.drop("the node has been full for too long", SERVER_BUSY)
+            return
+        if not self._is_paused:
+            self._pause_reading()
+        self._retry = self._loop.call_later(
+            self._limits.refused_retry_s, self._retry_publish, kind, flags, body
+        )
+
+    def _retry_publish(self, kind: int, flags: int, body: bytes) -> None:
+        self._retry = None
+        if self._session is None or self._is_closed:
+            return
+        try:
+            self._handle(kind, flags, body)
+        except Exception:
+            self.drop("internal error")  # as asyncio does after an exception in `buffer_updated`
+            raise
+        if self._retry is None:
+            self._resume_reading()
+
+    def _wait_for_plugins(self, question: Coroutine[None, None, None]) -> None:
+        """Read nothing more until the topic-access plugins have answered."""
+        if not self._is_paused:
+            self._pause_reading()
+        self._retry = self._loop.create_task(question)
+
+    def _ask_plugins(
+        self, session: Session, topic: str, kind: int, flags: int, body: bytes
+    ) -> None:
+        """Let the topic-access plugins decide about a publish, and handle it again."""
+        assert session.access is not None, "only they can be undecided"
+        self._wait_for_plugins(self._decide_publish(session.access, topic, kind, flags, body))
+
+    async def _decide_publish(
+        self, access: TopicAccess, topic: str, kind: int, flags: int, body: bytes
+    ) -> None:
+        try:
+            await access.decide(PUBLISH, topic)
+        except PluginFailed:
+            self.drop("a plugin failed")
+        else:
+            self._retry_publish(kind, flags, body)
+
+    def _on_puback(self, session: Session, body: bytes) -> None:
+        is_plain = len(body) == 2  # as nearly all are
+        packet_id = (
+            packets.parse_packet_id(body)
+            if is_plain
+            else client_packets.read_acknowledgement(body, mqtt5=session.mqtt5)[0]
+        )
+        if session.on_acknowledgement(packets.PUBACK, packet_id):
+            self._writes.touch(session)
+
+    def _on_pubrec(self, session: Session, body: bytes) -> None:
+        packet_id, code = client_packets.read_acknowledgement(body, mqtt5=session.mqtt5)
+        session.on_acknowledgement(packets.PUBREC, packet_id, failed=code >= UNSPECIFIED_ERROR)
+        self._writes.touch(session)
+
+    def _on_pubcomp(self, session: Session, body: bytes) -> None:
+        if session.on_acknowledgement(
+            packets.PUBCOMP, client_packets.read_acknowledgement(body, mqtt5=session.mqtt5)[0]
+        ):
+            self._writes.touch(session)
+
+    def _on_pubrel(self, session: Session, body: bytes) -> None:
+        session.replies.release(client_packets.read_acknowledgement(body, mqtt5=session.mqtt5)[0])
+        self._writes.touch(session)
+
+    # Other packets.
+
+    def _on_subscribe(self, session: Session, body: bytes) -> None:
+        if session.access is None:
+            self._run_steps(session, self._subscribe(session, body, set()))
+        else:
+            self._wait_for_plugins(self._decide_filters(session, session.access, body))
+
+    async def _decide_filters(self, session: Session, access: TopicAccess, body: bytes) -> None:
+        try:
+            denied = {
+                topic_filter
+                for topic_filter, _ in client_packets.read_subscribe(body, mqtt5=session.mqtt5)
+                if not await access.decide(SUBSCRIBE, matched_filter(live_filter(topic_filter)))
+            }
+        except MalformedPacket as error:
+            self._close_malformed(error)
+        except PluginFailed:
+            self.drop("a plugin failed")
+        else:
+            self._retry = None
+            self._continue_steps(session, self._subscribe(session, body, denied))
+
+    def _on_unsubscribe(self, session: Session, body: bytes) -> None:
+        self._run_steps(session, self._unsubscribe(session, body))
+
+    def _run_steps(self, session: Session, steps: Iterator[None]) -> bool:
+        """Run all steps, or continue in a later turn when the time slice is over.
+
+        A packet may bring thousands of filters, and each is matched against all retained messages. Returns whether
+        all steps have run.
+        """
+        slices = self._connections.slices
+        for _ in steps:
+            if slices.is_over():
+                self._pause_reading()
+                self._writes.touch(session)
+                slices.defer(partial(self._continue_steps, session, steps))
+                return False
+        return True
+
+    def _continue_steps(self, session: Session, steps: Iterator[None]) -> None:
+        if self._session is not session or self._is_closed:
+            return
+        try:
+            done = self._run_steps(session, steps)
+        except MalformedPacket as error:
+            self._close_malformed(error)
+            return
+        if done:
+            self._resume_reading()
+
+    def _subscribe(self, session: Session, body: bytes, denied: set[str]) -> Iterator[None]:
+        packet_id = packets.parse_packet_id(body[:2])
+        codes, peer = bytearray(), None
+        for topic_filter, options in client_packets.read_subscribe(body, mqtt5=session.mqtt5):
+            if topic_filter in denied:
+                self._counters.subscriptions_refused += 1
+                codes.append(packets.SUBACK_REFUSED)
+                continue
+            yield
+            linked = link_peer(self.name, topic_filter, self._router.device)
+            peer = linked or peer
+            codes.append(0 if linked else self._router.subscribe(session, topic_filter, options))
+        self._subscribed(session, self._encode_suback(session, packet_id, bytes(codes)), peer)
+
+    def _encode_suback(self, session: Session, packet_id: int, codes: bytes) -> bytes:
+        """Encode a SUBACK, with the session's remark if the client accepts it (3.1.2-29, 3.9.2-1)."""
+        remark, session.remark, options = session.remark, "", self._options
+        if remark and options is not None and options.wants_problem_information:
+            suback = packets.encode_suback(packet_id, codes, mqtt5=True, reason=remark)
+            if len(suback) <= options.packet_bytes_max:
+                return suback
+        return packets.encode_suback(packet_id, codes, mqtt5=session.mqtt5)
+
+    def _subscribed(self, session: Session, suback: bytes, peer: str | None) -> None:
+        if peer is None or self._pipe is not None:
+            self._answer(session, suback)
+            return
+        self.write(suback)  # before the first frame, which `link_attached` may send
+        assert self._transport is not None, "a packet has arrived"
+        low = self._limits.link_unsent_bytes_low
+        self._transport.set_write_buffer_limits(high=low, low=low // 2)
+        self._slices, self._is_neighbour = self._connections.link_slices, True
+        self._pipe = AcceptedLinkPipe(self, self._router.device, peer)
+        self._links.link_attached(peer, self._pipe)
+        self._published = True
+
+    def keep_rhythm(self, rhythm: Rhythm, topic_field: bytes) -> None:
+        """Write at this rhythm from now on, with padding on this topic."""
+        assert self._transport is not None, "the link is open"
+        self._transport = rhythm.steady(self._transport, topic_field, self.resume_writing)
+
+    def _unsubscribe(self, session: Session, body: bytes) -> Iterator[None]:
+        packet_id = packets.parse_packet_id(body[:2])
+        codes = bytearray()
+        for topic_filter in client_packets.read_unsubscribe(body, mqtt5=session.mqtt5):
+            yield
+            if self._pipe is not None and link_peer(self.name, topic_filter, self._router.device):
+                self.close("the link's subscription has ended")
+                return
+            existed = self._router.unsubscribe(session, topic_filter)
+            codes.append(SUCCESS if existed else NO_SUBSCRIPTION_EXISTED)
+        self._answer(session, packets.encode_unsuback(packet_id, bytes(codes), mqtt5=session.mqtt5))
+
+    def _answer(self, session: Session, packet: bytes) -> None:
+        if self._options is not None and len(packet) > self._options.packet_bytes_max:
+            self.drop("the answer is longer than the client accepts", PACKET_TOO_LARGE)
+            return
+        moves = self._router.moves
+        if moves is not None and moves.delays(session, partial(self._answer_late, session, packet)):
+            self._router.journal.binding = True  # for the changes of this turn
+        else:
+            session.replies.reply_when_durable(packet)
+        self._writes.touch(session)
+
+    def _answer_late(self, session: Session, packet: bytes) -> None:
+        if self._session is session:
+            session.replies.reply_when_durable(packet)
+            self._router.flush_session(session)
+
+    def _on_pingreq(self, session: Session, body: bytes) -> None:
+        if body:
+            raise MalformedPacket("a PINGREQ with a body")
+        session.replies.reply(packets.PINGRESP_PACKET)
+        self._writes.touch(session)
+
+    def _on_disconnect(self, session: Session, body: bytes) -> None:
+        code, expiry_s = client_packets.read_disconnect(body, mqtt5=session.mqtt5)
+        if expiry_s is not None:
+            if expiry_s and not session.expiry_s:
+                reason = "a session expiry interval in DISCONNECT, after none in CONNECT"
+                raise MalformedPacket(reason, PROTOCOL_ERROR)
+            self._router.expiry.client_connected(session, expiry_s)
+        if code == SUCCESS:
+            will, self._will = self._will, None
+            if will is not None:
+                self._router.wills.discard(will)
+        self.close("the client disconnected")

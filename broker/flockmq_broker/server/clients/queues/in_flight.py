@@ -1,0 +1,216 @@
+"""The QoS 1 and 2 messages of one session that were sent and are not yet acknowledged.
+
+Assumes: `limits` keeps the window far below 65,535 messages, so that a free packet id is near. On failure: an
+acknowledgement that fits no message is ignored.
+
+Why not amqtt's: its table is emptied when the connection drops, so nothing is sent again.
+"""
+
+from collections.abc import Callable, Iterator
+
+from flockmq_broker.mqtt.packets import (
+    FLAG_DUP,
+    PUBACK,
+    PUBCOMP,
+    PUBREC,
+    PUBREL,
+    encode_ack,
+    publish_frame,
+    split_publish,
+)
+from flockmq_broker.server.clients.queues.queued_message import (
+    HAS_PROPERTIES,
+    PUBLISH_FLAGS,
+    convert_frame,
+    encode_queued,
+    restored_flags,
+)
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredMessage
+
+
+class InFlightWindow:
+    """Messages in flight, in the order in which they were first sent. A journal records each step."""
+
+    __slots__ = (
+        "_client_id",
+        "_frames",
+        "_journal",
+        "_limits",
+        "last_id",
+        "messages_max",
+        "mqtt5",
+        "serials",
+        "shared",
+        "size_bytes",
+        "to_resend",
+    )
+
+    def __init__(
+        self, limits: Limits, client_id: str = "", journal: SessionJournal | None = None
+    ) -> None:
+        self._limits = limits
+        self.messages_max = limits.inflight_messages_max  # or fewer, if the client asks for it
+        self.mqtt5 = False  # the version of the frames
+        # By packet id of a message of a shared subscription: what to call once it is acknowledged.
+        self.shared: dict[int, Callable[[], None]] = {}
+        self._client_id = client_id
+        self._journal = journal
+        self.serials: dict[int, int] = {}  # by packet id, with a journal
+        # By packet id; None once the client has sent PUBREC and only the id is still in use.
+        self._frames: dict[int, bytes | None] = {}
+        # Packet ids of before the client reconnected, the first one last. A deque takes 0.7 KB for each client.
+        self.to_resend: list[int] = []
+        self.size_bytes = 0
+        self.last_id = 0
+
+    @property
+    def has_room(self) -> bool:
+        """Whether another message may be sent. An empty window has room for a message of any size."""
+        return (
+            len(self._frames) < self.messages_max
+            and self.size_bytes < self._limits.inflight_bytes_max
+        )
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the client has acknowledged everything."""
+        return not self._frames
+
+    @property
+    def oldest_id(self) -> int:
+        """The packet id of the oldest message, or else the next one."""
+        return next(iter(self._frames), self.last_id % 65_535 + 1)
+
+    def unfinished(self) -> list[tuple[int, tuple[int, bytes, bytes] | None]]:
+        """Return the packet ids with their messages as they were queued; None if only PUBCOMP is missing.
+
+        Those of shared subscriptions are left out.
+        """
+        found: list[tuple[int, tuple[int, bytes, bytes] | None]] = []
+        for packet_id, frame in self._frames.items():
+            if frame is None:
+                found.append((packet_id, None))
+            elif packet_id not in self.shared:
+                flags, topic_field, _, content = split_publish(frame)
+                flags |= HAS_PROPERTIES if self.mqtt5 else 0
+                found.append((packet_id, (flags, topic_field, content)))
+        return found
+
+    def send(
+        self,
+        flags: int,
+        topic_field: bytes,
+        payload: bytes,
+        serial: int = 0,
+        *,
+        recorded: bool = True,
+    ) -> bytes:
+        """Put a message in flight and return its frame. `serial` is its number in the journal, if it was queued."""
+        packet_id = self.last_id % 65_535 + 1
+        while packet_id in self._frames:
+            packet_id = packet_id % 65_535 + 1
+        self.last_id = packet_id
+        if self.mqtt5 or flags > PUBLISH_FLAGS:
+            frame = encode_queued(flags, topic_field, payload, packet_id, mqtt5=self.mqtt5)
+            flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # once it is sent it does not expire
+        else:
+            frame = publish_frame(flags, topic_field, payload, packet_id)
+        self._frames[packet_id] = frame
+        self.size_bytes += len(frame)
+        if (journal := self._journal) is not None and recorded:
+            sent = journal.next_serial()
+            if serial:
+                journal.record("sent", self._client_id, serial, packet_id, sent)
+            else:
+                serial = journal.next_serial()
+                values = (self._client_id, serial, packet_id, sent, flags, topic_field, payload)
+                journal.record("queue", *values)
+            self.serials[packet_id] = serial
+        return frame
+
+    def acknowledge(self, packet_type: int, packet_id: int) -> None:
+        """Handle a PUBACK, PUBREC or PUBCOMP."""
+        if packet_id not in self._frames:
+            return
+        frame = self._frames[packet_id]
+        qos = 2 if frame is None else frame[0] >> 1 & 3
+        if packet_type == PUBREC and qos == 2 and frame is not None:
+            self._frames[packet_id] = None
+            self.size_bytes -= len(frame)
+            if self._journal is not None:
+                self._journal.record("received", self._client_id, self.serials[packet_id])
+        elif (packet_type == PUBACK and qos == 1) or (packet_type == PUBCOMP and frame is None):
+            del self._frames[packet_id]
+            self.size_bytes -= 0 if frame is None else len(frame)
+            if self._journal is not None and (serial := self.serials.pop(packet_id, 0)):
+                self._journal.record("done", self._client_id, serial)
+            if self.shared and (acknowledged := self.shared.pop(packet_id, None)) is not None:
+                acknowledged()
+
+    def send_shared(
+        self, flags: int, topic_field: bytes, payload: bytes, acknowledged: Callable[[], None]
+    ) -> bytes:
+        """Put a message of a shared subscription in flight, and return its frame. That subscription stores it."""
+        frame = self.send(flags, topic_field, payload, recorded=False)
+        self.shared[self.last_id] = acknowledged
+        return frame
+
+    def take_back_shared(self) -> None:
+        """Drop the messages of shared subscriptions, which other members get."""
+        taken, self.shared = self.shared, {}
+        for packet_id in taken:
+            self.acknowledge(PUBACK, packet_id)
+
+    def restore(self, message: StoredMessage) -> None:
+        """Restore a message that was in flight before a restart."""
+        packet_id = self.last_id = message.packet_id
+        frame = None
+        if message.flags:
+            content = message.topic_field, message.payload
+            flags = restored_flags(message.flags)
+            frame = encode_queued(flags, *content, packet_id, mqtt5=self.mqtt5)
+            self.size_bytes += len(frame)
+        self._frames[packet_id] = frame
+        self.serials[packet_id] = message.serial
+
+    def use_version(self, *, mqtt5: bool) -> None:
+        """Encode the messages in flight anew if the client has changed its MQTT version."""
+        if mqtt5 == self.mqtt5:
+            return
+        self.mqtt5 = mqtt5
+        for packet_id, frame in self._frames.items():
+            if frame is not None:
+                self._frames[packet_id] = converted = convert_frame(frame, mqtt5=mqtt5)
+                self.size_bytes += len(converted) - len(frame)
+
+    def changes(self) -> list[Change]:
+        """Describe all messages, as if they had just been sent."""
+        found: list[Change] = []
+        assert self._journal is not None, "only persistent sessions are described"
+        for packet_id, message in self.unfinished():
+            flags, topic_field, payload = message or (0, b"", b"")
+            serial, sent = self.serials[packet_id], self._journal.next_serial()
+            values = (self._client_id, serial, packet_id, sent, flags, topic_field, payload)
+            found.append(("queue", values))
+        return found
+
+    def restart(self, packet_bytes_max: int) -> list[bytes]:
+        """Return the PUBREL packets for a client that reconnects. `resend` returns its PUBLISH packets (4.4).
+
+        Messages that are longer than the client now accepts count as acknowledged.
+        """
+        for packet_id, frame in list(self._frames.items()):
+            if frame is not None and len(frame) > packet_bytes_max:
+                for packet_type in (PUBACK, PUBREC, PUBCOMP):
+                    self.acknowledge(packet_type, packet_id)
+        self.to_resend = [each for each, frame in self._frames.items() if frame is not None]
+        self.to_resend.reverse()
+        return [encode_ack(PUBREL, each) for each, frame in self._frames.items() if frame is None]
+
+    def resend(self) -> Iterator[bytes]:
+        """Yield PUBLISH packets to send again, as many at once as the client accepts."""
+        while self.to_resend and len(self._frames) - len(self.to_resend) < self.messages_max:
+            frame = self._frames.get(self.to_resend.pop())
+            if frame is not None:
+                yield bytes((frame[0] | FLAG_DUP,)) + frame[1:]

@@ -1,0 +1,162 @@
+"""The QoS 1 and 2 messages of one session that wait for its window.
+
+The queue is only the head of what waits: when it is full, later messages go to the delivery log
+(`sessions/backlogs.py`). A client lags by the growth of its queue beyond its shortest length since it connected.
+"""
+
+import time
+from bisect import bisect_right
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from operator import itemgetter
+
+from flockmq_broker.server.clients.queues.queued_message import (
+    EXPIRES_SHIFT,
+    restored_flags,
+    stored_flags,
+)
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.storage.store.session_journal import (
+    FIRST_SERIAL,
+    Change,
+    SessionJournal,
+    StoredMessage,
+)
+
+# Memory of Python objects for each queued message (measured), so that a limit in bytes also limits empty messages.
+OVERHEAD_BYTES = 180
+
+# Messages that are described between two checks of the time. They take 0.8 ms (measured).
+DESCRIBED_AT_ONCE = 100
+
+# A queue is filled again when one of so many parts is left: 500 messages, which last while the log is read.
+SHORT_PARTS = 20
+
+_SERIAL = itemgetter(3)
+
+SessionMessage = tuple[int, bytes, bytes]  # flags, topic field, content: see `queued_message.py`
+QueuedMessage = tuple[int, bytes, bytes, int]  # the same, and its serial in the journal, or 0
+
+
+class MessageQueue:
+    """The waiting messages. Take them from `messages`, and then call `remove`."""
+
+    def __init__(self, client_id: str, limits: Limits, journal: SessionJournal | None) -> None:
+        self.messages: deque[QueuedMessage] = deque()
+        self.size_bytes = 0
+        self._since_s = 0.0  # monotonic time since which it is not empty; 0: since before the start
+        self._client_id = client_id
+        self._limits = limits
+        self._journal = journal
+        self._messages_min = 0  # the shortest length since the client connected
+        self._bytes_min = 0
+
+    def add(self, flags: int, topic_field: bytes, content: bytes, *, front: bool = False) -> None:
+        """Add a message, and store it if the session is persistent."""
+        if not self.messages:
+            self._since_s = time.monotonic()
+        serial = 0
+        if (journal := self._journal) is not None:
+            serial = journal.next_front_serial() if front else journal.next_serial()
+            stored = stored_flags(flags)
+            journal.record("queue", self._client_id, serial, 0, 0, stored, topic_field, content)
+        add = self.messages.appendleft if front else self.messages.append
+        add((flags, topic_field, content, serial))
+        self.size_bytes += len(content) + OVERHEAD_BYTES
+
+    def put_back(self, retained: list[SessionMessage]) -> None:
+        """Put retained messages that were not sent in front, in place of earlier ones on their topics."""
+        topics = {topic_field for _, topic_field, _ in retained}
+        others: list[QueuedMessage] = []
+        while self.messages and 0 < self.messages[0][3] < FIRST_SERIAL:  # put back before
+            message = self.messages.popleft()
+            if message[1] in topics:
+                self.remove(message[2], message[3])
+            else:
+                others.append(message)
+        self.messages.extendleft(reversed(others))
+        for flags, topic_field, content in reversed(retained):
+            self.add(flags, topic_field, content, front=True)
+
+    def remove(self, content: bytes, serial: int = 0) -> None:
+        """Account for a message that was taken from `messages`. One that is not sent has its `serial`."""
+        self.size_bytes -= len(content) + OVERHEAD_BYTES
+        if serial and self._journal is not None:
+            self._journal.record("done", self._client_id, serial)
+
+    # Limits.
+
+    @property
+    def since_ms(self) -> int:
+        """Wall time since which messages wait; 0: since before the start."""
+        return int((time.time() - time.monotonic() + self._since_s) * 1000) if self._since_s else 0
+
+    def client_connected(self) -> None:
+        """Measure growth from now on."""
+        self._messages_min, self._bytes_min = len(self.messages), self.size_bytes
+
+    def note_length(self) -> None:
+        """Note that messages were sent."""
+        self._messages_min = min(self._messages_min, len(self.messages))
+        self._bytes_min = min(self._bytes_min, self.size_bytes)
+
+    def backlog(self) -> float:
+        """Return how far a connected client's queue has grown; from 1 on the client lags."""
+        return max(
+            (len(self.messages) - self._messages_min) / self._limits.lag_messages,
+            (self.size_bytes - self._bytes_min) / self._limits.lag_bytes,
+        )
+
+    @property
+    def is_full(self) -> bool:
+        """Whether later messages must wait in the log."""
+        return (
+            len(self.messages) >= self._limits.queue_messages_max
+            or self.size_bytes >= self._limits.queue_bytes_max
+        )
+
+    @property
+    def is_short(self) -> bool:
+        """Whether it is time to read more from the log."""
+        return (
+            len(self.messages) <= self._limits.queue_messages_max // SHORT_PARTS
+            and self.size_bytes <= self._limits.queue_bytes_max // SHORT_PARTS
+        )
+
+    def drop_older_half(self) -> int:
+        """Drop the older half. Returns how many messages that are."""
+        dropped = (len(self.messages) + 1) // 2
+        for _ in range(dropped):
+            _, _, content, serial = self.messages.popleft()
+            self.remove(content, serial)
+        return dropped
+
+    # Storage.
+
+    def restore(self, message: StoredMessage) -> None:
+        """Add a message as it was stored."""
+        flags = restored_flags(message.flags)
+        self.messages.append((flags, message.topic_field, message.payload, message.serial))
+        self.size_bytes += len(message.payload) + OVERHEAD_BYTES
+
+    def changes(self) -> list[Change]:
+        """Describe all messages, for a journal that could not be stored."""
+        return self._describe(self.messages)
+
+    def expiring(self) -> Iterator[list[Change]]:
+        """Describe the messages that expire, some at a time. Others may be added and removed meanwhile."""
+        last = 0  # the messages are in the order of their serials
+        while True:
+            start = bisect_right(self.messages, last, key=_SERIAL)
+            some = list(islice(self.messages, start, start + DESCRIBED_AT_ONCE))
+            if not some:
+                return
+            last = some[-1][3]
+            yield self._describe(message for message in some if message[0] >> EXPIRES_SHIFT)
+
+    def _describe(self, messages: Iterable[QueuedMessage]) -> list[Change]:
+        return [
+            ("queue", (self._client_id, serial, 0, 0, stored_flags(flags), topic_field, content))
+            for flags, topic_field, content, serial in messages
+        ]

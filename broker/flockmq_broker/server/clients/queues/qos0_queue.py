@@ -1,0 +1,53 @@
+"""The QoS 0 messages of one session that wait while its client's socket is congested."""
+
+from collections import deque
+
+from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES
+from flockmq_broker.server.clients.queues.queued_message import has_expired, reduce_frame_expiry
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.server.statistics import Counters
+
+
+class Qos0Queue:
+    """Encoded PUBLISH packets, of which the oldest are dropped when there are too many."""
+
+    def __init__(self, limits: Limits, counters: Counters) -> None:
+        self._limits = limits
+        self._counters = counters
+        self._messages: deque[tuple[bytes, int]] = deque()  # with flags that say when they expire
+        self.size_bytes = 0
+
+    def __len__(self) -> int:
+        return len(self._messages)
+
+    def add(self, frame: bytes, expires: int) -> None:
+        """Add a message. `expires` are its flags from `expires_flags`."""
+        self._messages.append((frame, expires))
+        self.size_bytes += len(frame) + OVERHEAD_BYTES
+        while self.size_bytes > self._limits.qos0_queue_bytes_max:
+            self._pop()
+            self._counters.shed += 1
+
+    @property
+    def first(self) -> bytes:
+        """The oldest message."""
+        return self._messages[0][0]
+
+    def take(self, *, mqtt5: bool) -> list[bytes]:
+        """Remove the oldest message, and return it unless it has expired."""
+        frame, expires = self._pop()
+        if not expires:
+            return [frame]
+        if has_expired(expires):
+            return []
+        return [reduce_frame_expiry(frame, expires) if mqtt5 else frame]
+
+    def clear(self) -> None:
+        """Drop all messages."""
+        self._messages.clear()
+        self.size_bytes = 0
+
+    def _pop(self) -> tuple[bytes, int]:
+        frame, expires = self._messages.popleft()
+        self.size_bytes -= len(frame) + OVERHEAD_BYTES
+        return frame, expires

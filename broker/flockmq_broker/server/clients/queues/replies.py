@@ -1,0 +1,111 @@
+"""Replies to one client: acknowledgements of its publishes, and the answers to its other packets.
+
+Decides: when a reply may be sent. The acknowledgement of a publish waits until the node has committed it, until it is
+durable, and while a subscriber lags (`WriteScheduler.lagging`). In a persistent session, other replies also wait for
+the first two, since they confirm a change that must survive.
+
+Assumes: `end_turn` is called once per turn in which something was added. On failure: `hold_back` keeps the replies of
+turns that could not be stored. The node stores them as soon as it can, and the client gets its replies then.
+"""
+
+from collections import deque
+
+from flockmq_broker.mqtt.packets import PUBCOMP, PUBREC, encode_ack
+from flockmq_broker.storage.store.session_journal import SessionJournal
+
+
+class ReplyQueue:
+    """The replies of one session. Without a `journal` the session ends with its connection."""
+
+    def __init__(self, client_id: str, journal: SessionJournal | None) -> None:
+        self._client_id = client_id
+        self._journal = journal
+        self.incoming: set[int] = set()  # QoS 2 packet ids that the client has not released
+        self.ready: list[bytes] = []  # for the next write
+        self.is_waiting = False  # whether any of the following is not empty
+        self._uncommitted_acks: list[bytes] = []  # PUBACK and PUBREC
+        self._uncommitted_replies: list[bytes] = []  # other packets
+        # Committed acknowledgements and replies that are not yet durable, by turn.
+        self._unsynced: deque[tuple[int, list[bytes], list[bytes]]] = deque()
+        self.held_back: list[bytes] = []  # durable acknowledgements, while a subscriber lags
+
+    @property
+    def awaits_sync(self) -> bool:
+        """Whether replies wait until their turn is stored and durable."""
+        return bool(self._unsynced or self._uncommitted_acks or self._uncommitted_replies)
+
+    def reply(self, packet: bytes) -> None:
+        """Send a packet with the next write."""
+        self.ready.append(packet)
+
+    def reply_when_durable(self, packet: bytes) -> None:
+        """Send a packet with the next write, or in a persistent session once the change that it confirms is durable."""
+        if self._journal is None:
+            self.ready.append(packet)
+        else:
+            self._journal.binding = True
+            self._uncommitted_replies.append(packet)
+            self.is_waiting = True
+
+    def acknowledge(self, packet_type: int, packet_id: int) -> None:
+        """Acknowledge a PUBLISH with PUBACK or PUBREC once it is durable."""
+        self._uncommitted_acks.append(encode_ack(packet_type, packet_id))
+        self.is_waiting = True
+        if packet_type == PUBREC and packet_id not in self.incoming:
+            self.incoming.add(packet_id)
+            if self._journal is not None:
+                self._journal.binding = True
+                self._journal.record("take", self._client_id, packet_id)
+
+    def reject(self, packet_type: int, packet_id: int, reason_code: int) -> None:
+        """Answer a PUBLISH of an MQTT 5 client that was not passed on. At QoS 2 the packet id is free again then."""
+        packet = encode_ack(packet_type, packet_id, reason_code)
+        self._uncommitted_acks.append(packet)
+        self.is_waiting = True
+
+    def release(self, packet_id: int) -> None:
+        """Release a QoS 2 packet id after PUBREL, and answer with PUBCOMP."""
+        if packet_id in self.incoming:
+            self.incoming.remove(packet_id)
+            if self._journal is not None:
+                self._journal.record("release", self._client_id, packet_id)
+        self.reply_when_durable(encode_ack(PUBCOMP, packet_id))
+
+    def hold_back(self) -> bool:
+        """Keep the replies of this turn, and of those before it that are not durable, for the next turn that is stored.
+
+        Returns False if there are none.
+        """
+        for _, acknowledgements, replies in reversed(self._unsynced):
+            self._uncommitted_acks[:0] = acknowledgements
+            self._uncommitted_replies[:0] = replies
+        self._unsynced.clear()
+        return self.awaits_sync
+
+    def end_turn(self, turn: int, durable: int, *, acknowledge: bool) -> None:
+        """Release replies, now that this turn is committed, and turns up to `durable` are on the disk."""
+        if self._uncommitted_acks or self._uncommitted_replies:
+            self._unsynced.append((turn, self._uncommitted_acks, self._uncommitted_replies))
+            self._uncommitted_acks, self._uncommitted_replies = [], []
+        self.end_sync(durable, acknowledge=acknowledge)
+
+    def end_sync(self, durable: int, *, acknowledge: bool) -> None:
+        """Release replies of committed turns, now that turns up to `durable` are on the disk."""
+        while self._unsynced and self._unsynced[0][0] <= durable:
+            _, acknowledgements, replies = self._unsynced.popleft()
+            self.held_back += acknowledgements
+            self.ready += replies
+        if acknowledge:
+            self.ready += self.held_back
+            self.held_back.clear()
+        self.is_waiting = bool(
+            self._unsynced or self.held_back or self._uncommitted_acks or self._uncommitted_replies
+        )
+
+    def clear(self) -> None:
+        """Drop all replies, since their connection is gone."""
+        self._uncommitted_acks.clear()
+        self._uncommitted_replies.clear()
+        self._unsynced.clear()
+        self.held_back.clear()
+        self.ready.clear()

@@ -1,0 +1,130 @@
+"""A message on its way to sessions that the usual way does not serve.
+
+These are sessions with subscription options or identifiers, bridges, and clients with a maximum packet size. What
+several sessions get alike is encoded once.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mqtt import properties
+from flockmq_broker.mqtt.client_packets import (
+    IDENTIFIER_SHIFT,
+    NO_LOCAL,
+    QOS_MASK,
+    RETAIN_AS_PUBLISHED,
+)
+from flockmq_broker.mqtt.packets import FLAG_RETAIN, publish_frame
+from flockmq_broker.server.clients.queues.queued_message import (
+    EXPIRES_SHIFT,
+    HAS_PROPERTIES,
+    expires_flags,
+)
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.sessions.session import Session
+
+_IDENTIFIER: Final = bytes((properties.SUBSCRIPTION_ID,))
+
+
+def with_properties(
+    flags: int, payload: bytes, passed_on: bytes, options: tuple[int, ...]
+) -> tuple[int, bytes]:
+    """Return flags and content of a queued message for an MQTT 5 client.
+
+    Args:
+        flags: Of the PUBLISH, and when it expires if that is known.
+        payload: The payload.
+        passed_on: Its MQTT 5 properties.
+        options: Of the subscriptions that it is sent for, whose identifiers are added.
+    """
+    block = passed_on + _identifiers(options)
+    if not block:
+        return flags, payload
+    if flags < 1 << EXPIRES_SHIFT:  # otherwise its time has begun before
+        flags |= expires_flags(passed_on)
+    return flags | HAS_PROPERTIES, properties.with_length(block) + payload
+
+
+def _identifiers(options: tuple[int, ...]) -> bytes:
+    return b"".join(
+        _IDENTIFIER + properties.encode_variable(each >> IDENTIFIER_SHIFT)
+        for each in options
+        if each >> IDENTIFIER_SHIFT
+    )
+
+
+class RoutedMessage:
+    """One message for this device's sessions.
+
+    Args:
+        topic_field: The encoded topic.
+        payload: The payload.
+        qos: As published.
+        retained: Whether it was published as retained.
+        passed_on: Its MQTT 5 properties.
+    """
+
+    def __init__(
+        self, topic_field: bytes, payload: bytes, qos: int, *, retained: bool, passed_on: bytes
+    ) -> None:
+        self._topic_field = topic_field
+        self._payload = payload
+        self._qos = qos
+        self._retained = retained
+        self._passed_on = passed_on
+        self._expires = expires_flags(passed_on)
+        self._contents: dict[bytes, bytes] = {}
+        """By encoded subscription identifiers: properties with their length, and payload."""
+        self._frames: dict[tuple[int, bytes | None], bytes] = {}
+        """QoS 0 PUBLISH packets by flags and content; None for MQTT 3.1.1."""
+
+    def deliver(
+        self, session: Session, granted: int, options: tuple[int, ...], *, is_own: bool
+    ) -> None:
+        """Deliver to a session.
+
+        Args:
+            session: The session.
+            granted: Its highest QoS.
+            options: Of all its matching subscriptions, if one has any.
+            is_own: Whether its client has published the message.
+        """
+        flags, identifiers = 0, b""
+        if session.is_bridge and not options:
+            if is_own:
+                return
+            flags = FLAG_RETAIN if self._retained else 0
+        elif options:
+            options = tuple(each for each in options if not (is_own and each & NO_LOCAL))
+            if not options:
+                return
+            granted = max(each & QOS_MASK for each in options)
+            if self._retained and any(each & RETAIN_AS_PUBLISHED for each in options):
+                flags = FLAG_RETAIN
+            identifiers = _identifiers(options)
+        content = self._content(identifiers) if session.mqtt5 else self._payload
+        qos = min(self._qos, granted)
+        kind = flags | qos << 1 | (HAS_PROPERTIES if session.mqtt5 else 0)
+        if not session.takes(kind, self._topic_field, content):
+            return
+        if qos:
+            session.deliver_qos12(kind | self._expires, self._topic_field, content)
+        else:
+            frame = self._frame(flags, content, mqtt5=session.mqtt5)
+            session.deliver_qos0(frame, self._expires)
+
+    def _content(self, identifiers: bytes) -> bytes:
+        content = self._contents.get(identifiers)
+        if content is None:
+            block = properties.with_length(self._passed_on + identifiers)
+            content = self._contents[identifiers] = block + self._payload
+        return content
+
+    def _frame(self, flags: int, content: bytes, *, mqtt5: bool) -> bytes:
+        key = flags, content if mqtt5 else None
+        frame = self._frames.get(key)
+        if frame is None:
+            frame = self._frames[key] = publish_frame(flags, self._topic_field, content)
+        return frame

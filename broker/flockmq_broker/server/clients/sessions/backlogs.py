@@ -1,0 +1,252 @@
+"""Fills the queues of sessions from the delivery log, at the pace of their clients.
+
+A session whose queue is full gets a reader of the log, until it has caught up. Messages move from the log to the queue
+in the turn that also stores the reader's new position, so a restart neither loses nor repeats one.
+
+Decides: QoS, options and the client's longest packet count when a message is read. If the session has unsubscribed
+meanwhile, it gets what waited for it at QoS 1.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.base.values.durations import duration_text
+from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mqtt.client_packets import QOS_MASK
+from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.mqtt.topic_filters import overlap
+from flockmq_broker.mqtt.user_properties.timestamp import with_time
+from flockmq_broker.server.clients.queues.queued_message import expires_flags
+from flockmq_broker.server.clients.queues.routed_message import RoutedMessage, with_properties
+from flockmq_broker.server.clients.sessions.past_subscriptions import (
+    Past,
+    live_filter,
+    past_seconds,
+)
+from flockmq_broker.storage.delivery_log.losses import Cause, Kind, LogStatistics, Movable, Waiting
+from flockmq_broker.topics.topic_names import topic_matcher
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable, Iterable, Mapping
+
+    from flockmq_broker.server.clients.queues.message_queue import SessionMessage
+    from flockmq_broker.server.clients.sessions.migration_interface import Moves
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.sessions.trie import Targets
+    from flockmq_broker.storage.delivery_log.entry import Entry
+    from flockmq_broker.storage.delivery_log.log import DeliveryLog
+    from flockmq_broker.storage.delivery_log.reader import Reader
+
+__all__ = ["Backlogs"]
+
+MESSAGES_AT_ONCE: Final = 500
+"""Moved to a queue in one turn, which takes 2 ms (guess): as many as one read from a client brings."""
+BYTES_AT_ONCE: Final = 256 * 1024
+PASTS_MAX: Final = 256
+"""Filters of one session that still get past messages. The log is read once for each. Guess."""
+WAITING_SHOWN_MAX: Final = 20
+"""Readers that the statistics name, those with the most messages. More do not fit on a screen."""
+
+
+class Backlogs:
+    """What waits in the log for the sessions of one broker.
+
+    Args:
+        log: The log.
+        match: Returns the subscribers of a topic (`Trie.match`).
+        flush: Includes a session in a flush, which writes its messages and asks for more.
+    """
+
+    def __init__(
+        self,
+        log: DeliveryLog,
+        match: Callable[[str, int], tuple[Targets[object], bytes]],
+        flush: Callable[[Session], None],
+    ) -> None:
+        self.kept: list[str] = []
+        """The filters whose past messages are kept."""
+        self._log = log
+        self._match = match
+        self._flush = flush
+        self._filling: dict[Session, asyncio.Task[None]] = {}
+        self._queued: dict[Session, int] = {}
+        """The lengths of the queues of sessions with a reader, when they were last written."""
+
+    def restore(self, sessions: Mapping[str, Session]) -> None:
+        """Give stored sessions their readers. An earlier release may have removed a session since."""
+        for reader in list(self._log.readers.values()):
+            if reader.kind is Kind.CLIENT:
+                if reader.name in sessions and reader.waiting:
+                    self.reader_of(sessions[reader.name])
+                else:
+                    self._log.close(reader)
+
+    def reader_of(self, session: Session) -> Reader:
+        """Return the reader of a session, whose messages go to the log from now on."""
+        if session.reader is None:
+            stored = not session.clean
+            session.reader = self._log.open(Kind.CLIENT, session.client_id, stored=stored)
+            session.uses_log = True
+        return session.reader
+
+    def forget(self, session: Session) -> None:
+        """Drop what waits in the log for a session."""
+        if session.reader is not None:
+            self._log.close(session.reader)
+            session.reader = None
+            self._queued.pop(session, None)
+        session.uses_log = False
+
+    def past_of(self, session: Session, topic_filter: str, options: int) -> Past:
+        """Return the past that a filter with `$past/` asks for.
+
+        Raises:
+            ValueError: The filter is invalid, none of its topics is kept, or the session reads too many pasts.
+        """
+        seconds, inner = past_seconds(topic_filter), live_filter(topic_filter)
+        if not self.kept:
+            raise ValueError("this device keeps no past messages; set `keep` in [store]")
+        if not any(overlap(inner, each) for each in self.kept):
+            raise ValueError("`keep_topics` in [store] has none of these topics")
+        if len(session.pasts) >= PASTS_MAX:
+            raise ValueError(f"{PASTS_MAX} filters of this client still get past messages")
+        self._log.follow_clock()
+        entries, keep_s = self._log.entries, self._log.readers[Kind.PAST, ""].keep_s
+        since_ms = entries.clock.now_ms() - int(min(seconds, keep_s) * 1000)
+        past = Past(inner, options, since_ms, entries.end)
+        if seconds > keep_s:
+            past.shortened = f"this device keeps only the last {duration_text(keep_s)}"
+        return past
+
+    def fill(self, session: Session) -> None:
+        """Note whether the client of a session reads. Read more if it `wants_more`, unless that has begun."""
+        if session.reader is not None and session.output is not None:
+            queued = len(session.queue.messages)
+            # At first it counts as reading, since it may have had no time to.
+            if queued < self._queued.get(session, queued + 1):
+                self._log.pace.on_read(session.reader, 0)
+            self._queued[session] = queued
+        if session.wants_more and session not in self._filling:
+            task = self._filling[session] = start_task(self._fill(session), "reading the log")
+            task.add_done_callback(partial(self._on_filled, session))
+
+    def close(self) -> None:
+        """Read no more."""
+        self._log.pace.close()
+        for task in self._filling.values():
+            task.cancel()
+
+    def statistics(self, sessions: Iterable[Session], moves: Moves | None) -> LogStatistics:
+        """Return who waits, and who has lost messages."""
+        log = self._log
+        waiting = [_waiting_for(each) for each in sessions if each.waiting]
+        waiting += [
+            Waiting(each.kind.value, each.name, each.waiting, each.waiting_bytes, each.since_ms)
+            for each in log.readers.values()
+            if each.waiting and each.kind is not Kind.CLIENT
+        ]
+        waiting.sort(key=lambda each: -each.messages)
+        shown, lost = tuple(waiting[:WAITING_SHOWN_MAX]), tuple(reversed(log.losses))
+        movable = Movable() if moves is None else moves.statistics()
+        return LogStatistics(log.entries.segments.size_bytes, log.bytes_max, shown, lost, movable)
+
+    def _on_filled(self, session: Session, task: asyncio.Task[None]) -> None:
+        del self._filling[session]
+        if not task.cancelled() and task.exception() is None:
+            self._flush(session)
+
+    async def _fill(self, session: Session) -> None:
+        if session.pasts:
+            await self._fill_past(session, session.pasts[0])
+            return
+        reader = session.reader
+        if reader is not None and reader.waiting:
+            found = await reader.read(reader.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE)
+            if session.reader is not reader or session.output is None or session.loans:
+                return
+            # The reader was moved on meanwhile if the log is full.
+            entries = [entry for entry in found.entries if entry.position >= reader.position]
+            before_bytes = reader.waiting_bytes
+            reader.advance(entries)
+            self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
+            self._deliver(session, entries)
+        if reader is None or not reader.waiting:
+            self.forget(session)
+
+    def _deliver(self, session: Session, entries: list[Entry]) -> None:
+        subscriptions: dict[str, tuple[bytes, int, tuple[int, ...]]] = {}
+        for entry in entries:
+            if entry.has_expired:
+                continue
+            if not entry.origin:  # as the session had queued it on another device
+                _queue_again(session, entry)
+                continue
+            if entry.topic not in subscriptions:
+                subscriptions[entry.topic] = self._subscription(session, entry.topic)
+            field, granted, options = subscriptions[entry.topic]
+            message = RoutedMessage(
+                field, entry.payload, entry.qos, retained=entry.retained, passed_on=entry.properties
+            )
+            message.deliver(session, granted, options, is_own=False)
+
+    def _subscription(self, session: Session, topic: str) -> tuple[bytes, int, tuple[int, ...]]:
+        """Return the encoded topic, and QoS and options with which a session gets it."""
+        for named in (0, 1):  # topics of other sites have subscribers only by name
+            targets, field = self._match(topic, named)
+            for target, granted, options in targets:
+                if target is session and granted:
+                    return field, granted, options
+        return string_field(topic), 1, ()
+
+    async def _fill_past(self, session: Session, past: Past) -> None:
+        reader = self._log.readers[Kind.PAST, ""]
+        if past.position is None:
+            past.position = await reader.position_at(past.since_ms)
+        elif past.position < min(reader.position, past.end):
+            times_ms = past.since_ms, reader.since_ms
+            self._log.lose(Kind.CLIENT, session.client_id, 0, times_ms, Cause.PAST_GONE)
+        matches = topic_matcher(past.topic_filter)
+        found = await reader.read(past.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE, matches)
+        if not session.pasts or session.pasts[0] is not past:
+            return
+        past.position = found.position
+        session.add_past(
+            [
+                _past_message(entry, past.options, mqtt5=session.mqtt5)
+                for entry in found.entries
+                if entry.position < past.end and not entry.has_expired
+            ]
+        )
+        if past.position >= past.end:
+            del session.pasts[0]
+
+
+def _queue_again(session: Session, entry: Entry) -> None:
+    flags, content = (
+        entry.qos << 1 | entry.retained | expires_flags(entry.properties),
+        entry.payload,
+    )
+    if session.mqtt5:
+        flags, content = with_properties(flags, content, entry.properties, ())
+    field = string_field(entry.topic)
+    if session.takes(flags, field, content):
+        session.deliver_qos12(flags, field, content)
+
+
+def _past_message(entry: Entry, options: int, *, mqtt5: bool) -> SessionMessage:
+    flags = min(entry.qos, options & QOS_MASK) << 1 | expires_flags(entry.properties)
+    content = entry.payload
+    if mqtt5:
+        properties = with_time(entry.properties, wall_ms_of(entry.clock))
+        flags, content = with_properties(flags, content, properties, (options,))
+    return flags, string_field(entry.topic), content
+
+
+def _waiting_for(session: Session) -> Waiting:
+    size_bytes = session.queue.size_bytes + (session.reader.waiting_bytes if session.reader else 0)
+    since_ms = session.waiting_since_ms
+    return Waiting(Kind.CLIENT.value, session.client_id, session.waiting, size_bytes, since_ms)

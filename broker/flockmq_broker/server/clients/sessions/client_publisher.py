@@ -1,0 +1,170 @@
+"""Passes what clients publish to the node, if `flockmq_broker/security/acl/permissions.py` and the topic-access plugins allow it.
+
+Only a bridge reports the state of its connection below BRIDGE_STATES, as Mosquitto does; this stays on the device.
+Plugins of the broker may publish what a program on the device may. Refusals are counted, and returned as reason codes.
+"""
+
+from flockmq_broker.base.errors import NotBelieved
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mqtt.reason_codes import NOT_AUTHORIZED, SUCCESS, TOPIC_NAME_INVALID
+from flockmq_broker.mqtt.topic_filters import first_level, unfit_topic
+from flockmq_broker.mqtt.user_properties.alert import read_mark
+from flockmq_broker.security.acl.permissions import client_may_publish
+from flockmq_broker.security.acl.rights import Right, may
+from flockmq_broker.security.identity.member import Identity
+from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.clients.sessions.trie import LINKS
+from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource
+from flockmq_broker.server.ingress import Ingress
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.server.statistics import Counters
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+
+logger = get_logger(__name__)
+
+BRIDGE_STATES = "$SYS/broker/connection/"
+_SHOWN_CHARACTERS = 80  # of a forbidden topic
+
+
+def _publisher(session: Session | None) -> str:
+    """Return who published, for logs and status; None stands for a plugin."""
+    return "a plugin" if session is None else session.client.described(session.client_id)
+
+
+class ClientPublisher:
+    """Publishes for the clients of one broker.
+
+    Args:
+        ingress: The node.
+        device: This device's name.
+        limits: Bounds.
+        counters: Where refusals are counted.
+        secured: Whether the fleet has identities.
+    """
+
+    def __init__(
+        self, ingress: Ingress, device: str, limits: Limits, counters: Counters, *, secured: bool
+    ) -> None:
+        self._ingress = ingress
+        self._device = device
+        self._limits = limits
+        self._counters = counters
+        self._secured = secured
+        self._publishing: Session | None = None  # if its client may get nothing back
+        # By clock: which of these clients has published a message that the mesh has not returned yet. The node empties
+        # it at the end of each turn, unless a large message is unfinished.
+        self.own: dict[int, str] = {}
+
+    def publish(
+        self,
+        session: Session | None,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        *,
+        retained: bool,
+        properties: bytes = b"",
+    ) -> int:
+        """Pass a client's publish to the node; `session` is None for a plugin. Returns the reason code for its client.
+
+        A publish that is not allowed is counted and dropped: on a topic under `mesh/` or starting with `$`, on a topic
+        that the client may not write, or a manifest that no operator has signed. A client of MQTT 3.1.1 still gets its
+        acknowledgement, since that version offers only that or disconnecting it (3.3.5).
+
+        Raises:
+            Refused: The node is full; nothing was published.
+            AccessUndecided: The topic-access plugins must be asked first.
+        """
+        if (
+            session is None
+            or topic not in session.writable_topics
+            or (properties and read_mark(properties) is not None)
+        ):
+            deletes = retained and not payload
+            if not self.may_publish(session, topic, properties, deletes=deletes):
+                return TOPIC_NAME_INVALID if unfit_topic(topic) else NOT_AUTHORIZED
+        self._publishing = session if session is not None and session.skips_own else None
+        try:
+            clock = self._ingress.client_publish(
+                topic, payload, qos, retained=retained, properties=properties
+            )
+            if self._publishing is not None and clock:
+                self.own[clock] = self._publishing.client_id
+        except NotBelieved as error:
+            self._count_forbidden(session, topic, f": {error}")
+            return NOT_AUTHORIZED
+        finally:
+            self._publishing = None
+        return SUCCESS
+
+    def count_unfit(self, session: Session | None, unfit: str) -> None:
+        """Count a publish that cannot be passed on, and log it unless it repeats the last one."""
+        self._counters.unfit += 1
+        reason = f"{unfit}, by {_publisher(session)}"
+        if reason != self._counters.last_unfit:
+            logger.warning("dropping a publish: %s", reason)
+        self._counters.last_unfit = reason
+
+    def _count_forbidden(self, session: Session | None, topic: str, why: str = "") -> None:
+        self._counters.forbidden += 1
+        shown = topic[:_SHOWN_CHARACTERS]
+        self._counters.last_forbidden = f"{shown} by {_publisher(session)}{why}"
+
+    def may_publish(
+        self,
+        session: Session | None,
+        topic: str,
+        properties: bytes = b"",
+        *,
+        deletes: bool = False,
+    ) -> bool:
+        """Return whether a client may publish to a topic, and count it if not."""
+        reports_state = (
+            session is not None and session.is_bridge and topic.startswith(BRIDGE_STATES)
+        )
+        if not reports_state and (
+            topic[:1] == "$" or first_level(topic) == LINKS or topic == CLIENTS_TOPIC
+        ):
+            self._counters.ignored += 1
+            return False
+        unfit = unfit_topic(topic)
+        # Values that an older device accepted can still be deleted.
+        if unfit and not (deletes and any(self._ingress.retained_matching(topic))):
+            self.count_unfit(session, unfit)
+            return False
+        marked = bool(properties) and read_mark(properties) is not None
+        for who in (None,) if session is None else session.client.identities(self._device):
+            if reports_state:
+                allowed = self._has(who, Right.LOCAL)
+            else:
+                allowed = client_may_publish(topic, self._device, who, secured=self._secured)
+            if not allowed or (marked and not self._has(who, Right.ALERTS)):
+                why = ": its property `alert` says that a rule has sent it" if allowed else ""
+                self._count_forbidden(session, topic, why)
+                return False
+        return session is None or self._is_writable(session, topic, remember=not unfit)
+
+    def _has(self, who: Identity | None, right: Right) -> bool:
+        return may(who, right, self._device, secured=self._secured)
+
+    def _is_writable(self, session: Session, topic: str, *, remember: bool) -> bool:
+        """Ask the plugins about a topic that a client may publish on otherwise."""
+        if session.access is not None and not session.access.may_publish(topic):
+            self._count_forbidden(session, topic, ": a plugin does not allow it")
+            return False
+        if not remember:
+            return True
+        if len(session.writable_topics) >= self._limits.writable_topics_max:
+            session.writable_topics.clear()
+        session.writable_topics.add(topic)
+        return True
+
+    def is_own(self, session: Session, source: MessageSource | None) -> bool:
+        """Return whether a client has published the message that is being delivered itself."""
+        if self._publishing is not None:  # it is delivered at once
+            return session is self._publishing
+        return (
+            source is not None
+            and source[0] == self._device
+            and self.own.get(source[1]) == session.client_id
+        )

@@ -1,0 +1,700 @@
+"""Sessions, subscriptions and routing: the broker without its sockets.
+
+Decides: which sessions receive a message and at which QoS (the lower of the message's and the subscription's), which
+topics clients may use, and when a session is created, taken over, resumed and removed.
+
+Assumes: one event loop. The node calls `route` with valid topics, and `flush` once per turn in which
+`Ingress.request_flush` was called. On failure: `publish` passes the node's `Refused` on; nothing else raises.
+
+Why not amqtt's: a publish goes through an unbounded central queue and a task per receiver, at the subscriber's QoS
+instead of the lower one. A client that connects receives the retained messages of all clients' filters. A new SUBSCRIBE
+does not replace the QoS. A client without credentials can close another client's session.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from copy import copy
+from functools import partial
+from itertools import chain
+
+from flockmq_broker.base.errors import Refused
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mqtt.client_packets import (
+    NEVER_S,
+    NO_LOCAL,
+    QOS_MASK,
+    RETAIN_HANDLING_SHIFT,
+    SEND_RETAINED_IF_NEW,
+    ConnectOptions,
+)
+from flockmq_broker.mqtt.packets import (
+    FLAG_RETAIN,
+    SUBACK_REFUSED,
+    publish_frame,
+    string_field,
+)
+from flockmq_broker.mqtt.properties import MESSAGE_EXPIRY, encode_variable
+from flockmq_broker.mqtt.reason_codes import ADMINISTRATIVE_ACTION
+from flockmq_broker.mqtt.topic_filters import first_level, is_valid_filter
+from flockmq_broker.security.identity.member import Holder
+from flockmq_broker.security.users.users_file import ANYBODY, Users
+from flockmq_broker.server.clients.queues.message_queue import OVERHEAD_BYTES, SessionMessage
+from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, expires_flags
+from flockmq_broker.server.clients.queues.routed_message import RoutedMessage, with_properties
+from flockmq_broker.server.clients.sessions.backlogs import Backlogs
+from flockmq_broker.server.clients.sessions.client_publisher import ClientPublisher
+from flockmq_broker.server.clients.sessions.duplicate_ids import SharedIds
+from flockmq_broker.server.clients.sessions.migration_interface import Moves, Tap
+from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.past_subscriptions import (
+    Past,
+    asks_for_past,
+    live_filter,
+)
+from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.clients.sessions.session_expiry import SessionExpiry, least_used
+from flockmq_broker.server.clients.sessions.trie import LINKS, Trie
+from flockmq_broker.server.clients.sessions.writes import WriteScheduler
+from flockmq_broker.server.clients.shared_subscriptions.notice import MessageSource, ShareNotice
+from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
+from flockmq_broker.server.clients.shared_subscriptions.registry import (
+    PREFIX,
+    SharedSubscriptions,
+    matched_filter,
+)
+from flockmq_broker.server.clients.shared_subscriptions.subscription import SharedSubscription
+from flockmq_broker.server.clients.sys_topics import SysTopics
+from flockmq_broker.server.clients.wills.client_notice import (
+    ClientNotice,
+    encode_notice,
+    read_notice,
+)
+from flockmq_broker.server.clients.wills.registry import Wills
+from flockmq_broker.server.ingress import Ingress
+from flockmq_broker.server.limits import TURN_SLICE_S, Limits
+from flockmq_broker.server.statistics import Counters
+from flockmq_broker.server.transport.time_slices import TimeSlices
+from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.storage.delivery_log.log import DeliveryLog
+from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.delivery_log.reader import Reader
+from flockmq_broker.storage.delivery_log.store_interface import StoredLog
+from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredSession
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC, MOVING_LIST, MOVING_PART
+from flockmq_broker.topics.contract import Route, classify
+from flockmq_broker.topics.topic_names import unfit_character
+
+logger = get_logger(__name__)
+
+PLACE_S = 7 * 86_400
+"""How long a program that has left keeps its place in a work queue: longer than a weekend. Guess."""
+# Filters of one session that are removed between two checks of the time: 0.4 ms if each has 64 levels.
+_FILTERS_AT_ONCE = 16
+_UNICAST = Route.UNICAST  # a member of an enumeration takes 70 ns to look up
+
+
+def _expiry_s(options: ConnectOptions | None, *, clean: bool) -> int:
+    """Return how long a session stays without a connection."""
+    if options is not None:
+        return options.session_expiry_s
+    return 0 if clean else NEVER_S
+
+
+class Router:
+    """All sessions of one broker.
+
+    Args:
+        ingress: The node.
+        device: This device's name.
+        limits: Bounds.
+        secured: Whether the fleet has identities.
+        log: The delivery log as it was stored.
+    """
+
+    def __init__(
+        self,
+        ingress: Ingress,
+        device: str,
+        limits: Limits,
+        *,
+        secured: bool = False,
+        log: StoredLog | None = None,
+    ) -> None:
+        self.ingress = ingress
+        self.device = device
+        self.limits = limits
+        self.counters = Counters()
+        self.journal = SessionJournal()
+        self.publisher = ClientPublisher(ingress, device, limits, self.counters, secured=secured)
+        self.expiry = SessionExpiry(self.journal, self._on_expired)
+        self.sessions: dict[str, Session] = {}  # by name
+        self.wills = Wills(ingress, device, self.journal, limits, self.counters, self.sessions)
+        self.trie: Trie[Session | SharedSubscription | Reader | Tap] = Trie()
+        self.sys_topics, self.shared_ids = SysTopics(self), SharedIds(self.counters)
+        self.connected = self.connected_max = 0  # sessions with a connection, now and at most
+        self.slices = TimeSlices(TURN_SLICE_S, ingress.has_neighbours)  # shared by all clients
+        self.writes: WriteScheduler = WriteScheduler(ingress.request_flush, self.slices)
+        self.shares = SharedSubscriptions(
+            device,
+            limits,
+            self.counters,
+            self.journal,
+            self.trie,
+            wrote=self._wrote,
+            notify=self._notify_shares,
+            clock=ingress.clock,
+            has_neighbours=ingress.has_neighbours,
+        )
+        self.log = DeliveryLog(log)
+        self.log.on_lost, self.log.device = self._count_lost, device
+        self.backlogs = Backlogs(self.log, self.trie.match, self.flush_session)
+        self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
+        self.log.pace.on_ended = self.writes.release_slowed
+        self.reader_filters = 0  # those in the trie that are no subscriptions
+        self._last_remark = ""
+        self._copies_max = limits.copies_max  # or 0 while memory is short
+        self._unchecked_bytes = 0  # routed at QoS 1 and 2 since all queues were measured
+        self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
+        self.moves: Moves | None = None  # None: sessions stay on this device
+
+    # Messages.
+
+    def route(
+        self,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        *,
+        retained: bool = False,
+        properties: bytes = b"",
+        source: MessageSource | None = None,
+        named: int = 0,
+        via: int = 0,
+        is_history: bool = False,
+    ) -> None:
+        """Deliver a live message to the sessions that subscribed.
+
+        RETAIN is 0 (3.3.1.3), except for bridges: they receive it as it was published, and nothing that they published
+        themselves. Subscriptions of MQTT 5 can ask for the same. For `named`, see `Trie.match`. `via` is the mark
+        of the bridge that it came in through. Work queues get no history, since its jobs were done elsewhere.
+        """
+        targets, field = self.trie.match(topic, named)
+        if not targets:
+            if topic == CLIENTS_TOPIC:
+                self._on_notice(payload, source[0] if source is not None else "")
+            return
+        frame: bytes | None = None  # at QoS 0, for all sessions of one version
+        frame5: bytes | None = None
+        message: RoutedMessage | None = None
+        flags5, block, expires = 0, b"\0", 0  # for sessions of MQTT 5
+        if properties:
+            flags5, block = HAS_PROPERTIES, encode_variable(len(properties)) + properties
+            if properties[0] == MESSAGE_EXPIRY:
+                expires = expires_flags(properties)
+        readers: list[Reader] = []
+        taps: tuple[Tap, ...] = ()
+        is_for_many = len(targets) > self._copies_max
+        for session, granted, options in targets:
+            if not isinstance(session, Session):
+                if isinstance(session, Reader):
+                    if session.wants(topic, qos, via) and classify(topic).route is not _UNICAST:
+                        readers.append(session)  # calls are of no use later
+                elif not isinstance(session, SharedSubscription):
+                    taps += (session,)
+                elif not is_history:
+                    flags = qos << 1 | retained | expires
+                    self.shares.offer(session, flags, field, payload, properties, source)
+                continue
+            if session.is_removed:  # its last filters are being removed
+                continue
+            if (
+                qos
+                and granted
+                and (session.uses_log or (is_for_many and session.output is None))
+                and not (session.skips_own and self._is_skipped(session, options, source))
+            ):
+                readers.append(session.reader or self.backlogs.reader_of(session))
+                if session.output is not None:
+                    self.writes.touch(session)
+                continue
+            if not session.early_write_queued:
+                self.writes.queue_early_write(session)
+            if options or session.is_special:
+                if message is None:
+                    message = RoutedMessage(
+                        field, payload, qos, retained=retained, passed_on=properties
+                    )
+                is_own = session.skips_own and self.publisher.is_own(session, source)
+                message.deliver(session, granted, options, is_own=is_own)
+            elif qos and granted:
+                flags = min(qos, granted) << 1 | expires
+                if session.mqtt5:
+                    content = block + payload if properties else payload
+                    session.deliver_qos12(flags | flags5, field, content)
+                else:
+                    session.deliver_qos12(flags, field, payload)
+            elif session.mqtt5:
+                if frame5 is None:
+                    frame5 = publish_frame(0, field, payload, block=block)
+                session.deliver_qos0(frame5, expires)
+            else:
+                if frame is None:
+                    frame = publish_frame(0, field, payload)
+                session.deliver_qos0(frame, expires)
+        if readers or taps:
+            origin, clock, _ = source or (self.device, self.ingress.clock(), False)
+            entry = Entry(0, 0, b"", topic, payload, qos, origin, clock, retained, via, properties)
+            self._log(readers, taps, entry, source)
+        if qos and (copies := len(targets) - len(readers) - len(taps)):
+            self._unchecked_bytes += copies * (len(payload) + OVERHEAD_BYTES)
+            if self._unchecked_bytes > self.limits.queued_bytes_max // 64:
+                self._limit_queued_bytes()
+
+    def _log(
+        self,
+        readers: list[Reader],
+        taps: tuple[Tap, ...],
+        entry: Entry,
+        source: MessageSource | None,
+    ) -> None:
+        """Log a message for readers, and give it to the taps of other devices' sessions."""
+        if source is None:
+            self.ingress.request_flush()
+        elif taps and entry.qos:
+            readers = [*readers, *filter(None, [tap.take(copy(entry)) for tap in taps])]
+        if readers:
+            self.log.append(readers, entry)
+
+    def _on_notice(self, payload: bytes, sender: str) -> None:
+        if payload.startswith((MOVING_PART, MOVING_LIST)):
+            if self.moves is not None and sender not in {"", self.device}:
+                self.moves.on_message(payload, sender)
+            return
+        notice = read_notice(payload)
+        self.wills.on_notice(notice, sender)
+        if notice.shares is not None and sender:
+            self.shares.on_notice(notice.shares, sender)
+
+    def _is_skipped(
+        self, session: Session, options: tuple[int, ...], source: MessageSource | None
+    ) -> bool:
+        """Return whether a session gets a message at QoS 0 at most, since its own client has published it."""
+        if not self.publisher.is_own(session, source):
+            return False
+        if not options:
+            return session.is_bridge
+        return not any(each & QOS_MASK and not each & NO_LOCAL for each in options)
+
+    def log_reader(self, kind: Kind, name: str, filters: Iterable[str], keep_s: float) -> Reader:
+        """Log all messages that match these valid filters for a reader, and keep them so long at most."""
+        reader, before = self.log.open(kind, name, keep_s), self.trie.count
+        for topic_filter in filters:
+            self.trie.add(topic_filter, reader, 0)
+        self.reader_filters += self.trie.count - before
+        return reader
+
+    def _count_lost(self, kind: Kind, name: str, messages: int) -> None:
+        """Count a loss as a problem, unless it is what waited for a session that has expired, and is gone."""
+        if kind is Kind.CLIENT and (name in self.sessions or not messages):
+            self.counters.dropped_offline += messages
+            self.counters.last_dropped_offline = name
+
+    def _lose(self, session: Session, messages: int, cause: Cause) -> None:
+        """Name the loss of the oldest messages of a session."""
+        if messages:
+            times_ms = self._waiting_times_ms(session)
+            self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, cause)
+
+    def _waiting_times_ms(self, session: Session) -> tuple[int, int]:
+        now_ms = self.log.entries.clock.now_ms()
+        return session.waiting_since_ms if session.waiting else now_ms, now_ms
+
+    def _wrote(self, session: Session | ProgramMember) -> None:
+        """Write to a session that got a message of a shared subscription."""
+        if not isinstance(session, ProgramMember) and not session.early_write_queued:
+            self.writes.queue_early_write(session)
+        self.ingress.request_flush()
+
+    def flush_session(self, session: Session) -> None:
+        """Write a session at the end of this turn, and read more of its backlog."""
+        self.writes.touch(session)
+        self.ingress.request_flush()
+
+    def _notify_shares(self, notice: ShareNotice, qos: int) -> bool:
+        payload = encode_notice(ClientNotice(shares=notice))
+        try:
+            self.ingress.client_publish(CLIENTS_TOPIC, payload, qos, retained=False)
+        except Refused:
+            self.counters.refused += 1
+            return False
+        return True
+
+    def _limit_queued_bytes(self) -> None:
+        """Send waiting messages to the log while memory is short, and drop some if that is not enough."""
+        self._unchecked_bytes = 0
+        bytes_max = self.limits.queued_bytes_max
+        is_short = self._queued_bytes() > bytes_max // 2
+        self._copies_max = 0 if is_short else self.limits.copies_max
+        if not is_short:
+            return
+        for session in self.sessions.values():
+            if session.queue.messages:
+                session.uses_log = True
+        while self._queued_bytes() > bytes_max:
+            longest = max(self.sessions.values(), key=lambda session: session.queued_bytes)
+            if longest.output is not None:
+                longest.cut_off("all queues together are full, and its queue is the longest")
+            if longest.client_id not in self.sessions:
+                continue
+            if longest.queue.messages:
+                self._lose(longest, longest.queue.drop_older_half(), Cause.MEMORY_FULL)
+            else:
+                self._lose(longest, longest.unacknowledged, Cause.MEMORY_FULL)
+                logger.warning(
+                    "removing the session of %s: too much is in flight", longest.client_id
+                )
+                self.remove_session(longest)
+
+    def _queued_bytes(self) -> int:
+        return sum(session.queued_bytes for session in self.sessions.values())
+
+    # Sessions.
+
+    def open_session(
+        self,
+        client_id: str,
+        output: Output,
+        *,
+        clean: bool,
+        bridge: bool = False,
+        options: ConnectOptions | None = None,
+    ) -> tuple[Session, bool]:
+        """Attach a connection to its session. Returns the session, and whether it existed before.
+
+        An older connection with the same client id is closed.
+
+        Args:
+            client_id: The name of the session.
+            output: The connection.
+            clean: Whether to start a new session.
+            bridge: Whether the client is a bridging broker.
+            options: Of an MQTT 5 client.
+        """
+        known = self.sessions.get(client_id)
+        if known is not None and known.output is not None:
+            known.output.on_taken_over()
+            known = self.sessions.get(client_id)
+        present = known is not None and not clean and not known.clean
+        self.wills.client_returned(client_id, same_session=present)
+        expiry_s = _expiry_s(options, clean=clean)
+        if known is not None and not present:
+            self.remove_session(known)
+            known = None
+        session = known or self._create_session(client_id, clean=not expiry_s)
+        self.expiry.client_connected(session, expiry_s)
+        session.attach(output, options, bridge=bridge)
+        self.shares.client_connected(session)
+        self.connected += 1
+        self.connected_max = max(self.connected, self.connected_max)
+        if session.replaying:  # interrupted by a restart
+            for topic_filter, granted in session.subscriptions.items():
+                if not topic_filter.startswith(PREFIX):
+                    self._replay(session, topic_filter, granted)
+        self.writes.touch(session)
+        return session, present
+
+    def _create_session(self, client_id: str, *, clean: bool) -> Session:
+        journal = None if clean else self.journal
+        session = Session(client_id, self.limits, self.counters, journal)
+        self.sessions[client_id] = session
+        if journal is not None:
+            journal.record("open", client_id)
+        return session
+
+    def restore(self, stored: Iterable[StoredSession]) -> None:
+        """Restore the persistent sessions and wills that were stored."""
+        shared: list[StoredSession] = []
+        for one in stored:
+            self.journal.reserve_serials(one.messages)
+            if one.client_id.startswith("\0"):
+                shared.append(one)
+                continue
+            if "\0" in one.client_id:
+                self.wills.restore(one)
+                continue
+            self._restore_session(one)
+        for one in shared:  # once their members are there
+            self.shares.restore(one)
+        self.backlogs.restore(self.sessions)
+
+    def _restore_session(self, stored: StoredSession) -> Session:
+        session = Session(stored.client_id, self.limits, self.counters, self.journal)
+        self.sessions[stored.client_id] = session
+        session.restore(stored)
+        for topic_filter, options in stored.filters.items():
+            if matched_filter(topic_filter):  # release 0.1.0 accepted any name of a share
+                self._add_filter(session, topic_filter, options)
+        return session
+
+    def adopt(self, stored: StoredSession) -> Session:
+        """Open a session that comes from another device. Its backlog waits for the log's reader of its name."""
+        session = self._restore_session(stored)
+        self.journal.changes += session.changes()
+        self.backlogs.reader_of(session)
+        self.expiry.client_connected(session, stored.expiry_s)
+        self.expiry.client_left(session)
+        for topic_filter in stored.filters:
+            self.on_subscribed(topic_filter)
+        self.ingress.request_flush()
+        return session
+
+    def describe_all(self) -> list[Change]:
+        """Describe all persistent sessions, and all wills."""
+        return [
+            *self.wills.changes(),
+            *self.shares.changes(),
+            *(
+                change
+                for session in self.sessions.values()
+                if not session.clean
+                for change in session.changes()
+            ),
+        ]
+
+    def on_clock_set(self) -> None:
+        """Store all times anew that are stored by the wall clock, since it was set."""
+        self.log.follow_clock()
+        self.expiry.on_clock_set(self.sessions)
+        sessions = [session.expiring() for session in self.sessions.values() if not session.clean]
+        self._store_anew(chain(self.shares.expiring(), *sessions))
+
+    def _store_anew(self, messages: Iterator[list[Change]]) -> None:
+        """Store messages anew, or continue in a later turn when the time slice is over."""
+        for some in messages:
+            self.journal.replace(some)
+            if self.slices.is_over():
+                self.slices.defer(partial(self._store_anew, messages))
+                break
+        self.ingress.request_flush()
+
+    def release_session(self, session: Session, output: Output) -> None:
+        """Detach a connection from its session, unless a newer one has taken it. Call once per `open_session`."""
+        self.connected -= 1
+        if session.output is not None and session.output is not output:
+            return
+        if session.expiry_s and session.lacks_past:
+            now_ms = self.log.entries.clock.now_ms()
+            since_ms = min((each.since_ms for each in session.pasts), default=now_ms)
+            self.log.lose(Kind.CLIENT, session.client_id, 0, (since_ms, now_ms), Cause.PAST_LEFT)
+        session.detach()
+        self.shares.client_left(session)
+        if self.sessions.get(session.client_id) is not session:
+            return
+        if not session.expiry_s:
+            self.remove_session(session)
+            return
+        self.expiry.client_left(session)
+        if self.moves is not None:
+            self.moves.on_left(session)
+        if len(self.sessions) > self.limits.sessions_max:
+            absent = least_used(self.sessions.values(), session)
+            logger.warning(
+                "removing the session of %s, the least used of %d, with %d queued messages",
+                absent.client_id,
+                len(self.sessions),
+                absent.waiting,
+            )
+            self._lose(absent, absent.unacknowledged, Cause.TOO_MANY_SESSIONS)
+            self.remove_session(absent)
+
+    def drop_changed_users(self, users: Users) -> None:
+        """Disconnect users who were removed, or whose password or role has changed."""
+        for session in list(self.sessions.values()):
+            user, output = session.client.user, session.output
+            if output is None or user is None or user == ANYBODY:
+                continue
+            if users.get(user.name) != user:
+                output.drop("the user was removed or changed", ADMINISTRATIVE_ACTION)
+
+    def remove_session(self, session: Session) -> None:
+        """Remove a session that has no connection."""
+        self.expiry.forget(session)
+        self.wills.session_ended(session.client_id)
+        del self.sessions[session.client_id]
+        if not session.clean:
+            self.journal.record("forget", session.client_id)
+            if self.moves is not None:
+                self.moves.on_removed(session)
+        session.is_removed = True
+        self.backlogs.forget(session)
+        filters = []
+        for topic_filter in session.subscriptions:
+            if topic_filter.startswith(PREFIX):
+                self.shares.unsubscribe(session, topic_filter)
+            else:
+                filters.append(topic_filter)
+        session.subscriptions.clear()
+        self._unsubscribe(session, filters)
+
+    def _on_expired(self, session: Session) -> None:
+        logger.info("the session of %s has expired", session.client_id)
+        messages, times_ms = session.unacknowledged, self._waiting_times_ms(session)
+        self.remove_session(session)
+        if messages:
+            self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, Cause.EXPIRED)
+        self.ingress.request_flush()
+
+    def _unsubscribe(self, session: Session, filters: list[str]) -> None:
+        """Remove a session's filters, or continue in a later turn when the time slice is over.
+
+        A thousand deep filters take 20 ms, and many clients may leave at once.
+        """
+        while filters:
+            self.trie.remove(filters.pop(), session)
+            if filters and not len(filters) % _FILTERS_AT_ONCE and self.slices.is_over():
+                self.slices.defer(partial(self._unsubscribe, session, filters))
+                return
+
+    def is_connected(self, name: str) -> bool:
+        """Return whether a session has a connection."""
+        session = self.sessions.get(name)
+        return session is not None and session.output is not None
+
+    def connections_of(self, member: Holder) -> int:
+        """Count the connections with one member's certificate."""
+        name = member.identity.name
+        return sum(
+            session.output is not None
+            and (holder := session.client.holder) is not None
+            and holder.identity.name == name
+            for session in self.sessions.values()
+        )
+
+    # Subscriptions.
+
+    def subscribe(self, session: Session, topic_filter: str, options: int) -> int:
+        """Subscribe a session and send it the retained messages; returns the code for the SUBACK.
+
+        Subscribing to the same filter again replaces the options, and sends the retained messages again (3.8.4),
+        unless the client has asked for fewer. The options are those of MQTT 5; in MQTT 3.1.1 there is only the QoS.
+        For filters that begin in the past, see `past_subscriptions.py`.
+        """
+        past: Past | None = None
+        if asks_for_past(matched_filter(topic_filter)):
+            try:
+                past = self.backlogs.past_of(session, topic_filter, options)
+            except ValueError as error:
+                self.counters.subscriptions_refused += 1
+                self._remark(session, f"{topic_filter[:80]!r} is refused: {error}")
+                return SUBACK_REFUSED
+            if past.shortened:
+                self._remark(session, f"{topic_filter[:80]!r} begins later: {past.shortened}")
+            topic_filter = past.topic_filter
+        matched = matched_filter(topic_filter)
+        if (
+            not is_valid_filter(matched)
+            or first_level(matched) == LINKS
+            or (
+                topic_filter not in session.subscriptions
+                and self._exceeds_limits(session, topic_filter)
+            )
+        ):
+            self.counters.subscriptions_refused += 1
+            return SUBACK_REFUSED
+        is_new = topic_filter not in session.subscriptions
+        if is_new:
+            session.filter_levels += topic_filter.count("/") + 1
+        handling = options >> RETAIN_HANDLING_SHIFT & 3
+        options &= ~(3 << RETAIN_HANDLING_SHIFT)
+        session.skips_own = session.skips_own or options & NO_LOCAL > 0
+        is_changed = session.subscriptions.get(topic_filter) != options
+        session.subscriptions[topic_filter] = options
+        if is_changed and not session.clean:
+            self.journal.record("subscribe", session.client_id, topic_filter, options)
+            if self.moves is not None:
+                self.moves.on_filter(session, topic_filter)
+        self._add_filter(session, topic_filter, options)
+        self.on_subscribed(topic_filter)
+        if topic_filter.startswith(PREFIX):
+            return options & QOS_MASK
+        if past is not None:
+            if is_new or handling != SEND_RETAINED_IF_NEW:
+                session.begin_past(past)
+        elif handling == 0 or (handling == SEND_RETAINED_IF_NEW and is_new):
+            self._replay(session, topic_filter, options)
+        return options & QOS_MASK
+
+    def _remark(self, session: Session, remark: str) -> None:
+        """Say something about a filter in the SUBACK, and in the log, since MQTT 3.1.1 has no room for it."""
+        if remark != self._last_remark:
+            logger.warning("the filter %s", remark)
+        self._last_remark = session.remark = remark
+
+    def keep_place(self, name: str, topic_filter: str) -> Callable[[], None]:
+        """Let a shared subscription collect messages for a program, also while that does not run.
+
+        Returns what to call when the program leaves. It has a week to return.
+
+        Raises:
+            Refused: There are too many subscriptions.
+        """
+        session = self.sessions.get(name) or self._create_session(name, clean=False)
+        self.expiry.client_connected(session, PLACE_S)
+        if (
+            topic_filter not in session.subscriptions
+            and self.subscribe(session, topic_filter, 1) == SUBACK_REFUSED
+        ):
+            self.remove_session(session)
+            raise Refused(f"there is no room for {topic_filter}: too many subscriptions")
+        self.ingress.request_flush()
+        return partial(self.expiry.client_left, session)
+
+    def _add_filter(self, session: Session, topic_filter: str, options: int) -> None:
+        if topic_filter.startswith(PREFIX):
+            self.shares.subscribe(session, topic_filter, options)
+        else:
+            self.trie.add(topic_filter, session, options)
+
+    def _replay(self, session: Session, topic_filter: str, options: int) -> None:
+        qos = options & QOS_MASK
+        retained: list[SessionMessage] = []
+        for topic, payload, published in (
+            *self.ingress.retained_matching(topic_filter),
+            *self.sys_topics.matching(topic_filter),
+        ):
+            if unfit_character(topic):  # accepted by an older device
+                continue
+            flags, content = min(qos, published) << 1 | FLAG_RETAIN, payload
+            if session.mqtt5:
+                passed_on = self.ingress.retained_properties(topic)
+                flags, content = with_properties(flags, payload, passed_on, (options,))
+            retained.append((flags, string_field(topic), content))
+        session.replay(retained)
+
+    def _exceeds_limits(self, session: Session, topic_filter: str) -> bool:
+        limits = self.limits
+        levels = session.filter_levels + topic_filter.count("/") + 1
+        return (
+            len(session.subscriptions) >= limits.subscriptions_per_session_max
+            or levels > limits.subscription_levels_per_session_max
+            or ("+" in topic_filter and self.trie.shapes >= limits.subscription_shapes_max)
+            or self.trie.count >= limits.subscriptions_max
+            or self.trie.levels >= limits.subscription_levels_max
+        )
+
+    def unsubscribe(self, session: Session, topic_filter: str) -> bool:
+        """Remove a subscription. Returns False if there is none."""
+        if topic_filter not in session.subscriptions:
+            topic_filter = live_filter(topic_filter)
+        if session.subscriptions.pop(topic_filter, None) is None:
+            return False
+        session.end_past(topic_filter)
+        session.filter_levels -= topic_filter.count("/") + 1
+        if not session.clean:
+            self.journal.record("unsubscribe", session.client_id, topic_filter)
+            if self.moves is not None:
+                self.moves.on_filter(session, topic_filter)
+        if topic_filter.startswith(PREFIX):
+            self.shares.unsubscribe(session, topic_filter)
+        else:
+            self.trie.remove(topic_filter, session)
+        return True

@@ -1,0 +1,579 @@
+"""The state of one client, kept between its connections.
+
+Decides: what is written next, what waits and what is dropped.
+
+- QoS 0 waits only while the socket is congested, in a queue that drops its oldest messages.
+- QoS 1 and 2 are sent through a window of messages in flight, with a queue behind it, and the delivery log behind that
+  (`backlogs.py`). A client whose queue grows lags: local publishers then wait for their acknowledgements for a while
+  (`WriteScheduler.lagging`).
+- Retained or past messages for a new subscription go first, as fast as window and socket allow. Live messages wait
+  behind them, so that no client receives an old value after a new one.
+- Replies to the client's packets go before messages, once `queues/replies.py` releases them.
+- A persistent session records each change in the journal.
+
+No method raises. An acknowledgement that breaks the rules is answered as the standard requires, or ignored.
+
+Why not amqtt's `Session`: building its state machine takes 175 us, its queues are unbounded, and messages that were
+queued offline arrive with RETAIN set.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mqtt.client_packets import (
+    MQTT_PACKET_BYTES_MAX,
+    NEVER_S,
+    NO_LOCAL,
+    QOS_MASK,
+    ConnectOptions,
+)
+from flockmq_broker.mqtt.packets import (
+    FLAG_RETAIN,
+    PUBCOMP,
+    PUBREC,
+    PUBREL,
+    encode_ack,
+    split_publish,
+)
+from flockmq_broker.mqtt.properties import encode_variable
+from flockmq_broker.mqtt.reason_codes import IMPLEMENTATION_ERROR, QUOTA_EXCEEDED
+from flockmq_broker.mqtt.topic_aliases import OutgoingAliases
+from flockmq_broker.server.admission.admitted_client import AdmittedClient
+from flockmq_broker.server.admission.topic_access import TopicAccess
+from flockmq_broker.server.clients.queues.in_flight import InFlightWindow
+from flockmq_broker.server.clients.queues.message_queue import (
+    MessageQueue,
+    QueuedMessage,
+    SessionMessage,
+)
+from flockmq_broker.server.clients.queues.qos0_queue import Qos0Queue
+from flockmq_broker.server.clients.queues.queued_message import (
+    HAS_PROPERTIES,
+    PUBLISH_FLAGS,
+    encode_queued,
+    has_expired,
+)
+from flockmq_broker.server.clients.queues.replies import ReplyQueue
+from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.past_subscriptions import Past
+from flockmq_broker.server.ingress import TurnResult
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.server.statistics import Counters
+from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredSession
+from flockmq_broker.topics.topic_names import unfit_character
+
+if TYPE_CHECKING:
+    from flockmq_broker.storage.delivery_log.reader import Reader
+
+logger = get_logger(__name__)
+
+
+class Session:
+    """One client's subscriptions, queues and replies. `WriteScheduler` sets `dirty` and `early_write_queued`."""
+
+    def __init__(
+        self, client_id: str, limits: Limits, counters: Counters, journal: SessionJournal | None
+    ) -> None:
+        self.client_id = client_id
+        self.clean = journal is None
+        self.expiry_s = 0 if journal is None else NEVER_S  # how long it stays without a connection
+        self.left_s = 0  # wall time at which its client left; 0: connected, or unknown
+        self.used_ns = (0, 0)  # monotonic times at which a client connected first, and left last
+        self.mqtt5 = False  # the version of its client
+        self.replaying = False  # whether retained messages are still being sent; survives a restart
+        self.is_bridge = False  # whether the client is a bridging broker: see `Router.route`
+        self.is_special = False  # whether `RoutedMessage` must deliver to it
+        self.skips_own = False  # whether its client may get nothing back of what it publishes
+        self.client = AdmittedClient()
+        self.sent_id = client_id  # by its client; `client_id` may also say who that is
+        self.writable_topics: set[str] = set()  # on which the client has been allowed to publish
+        # Decisions of topic-access plugins. `_fill_next_write` waits for them, so it then handles all messages.
+        self.access: TopicAccess | None = None
+        self.dirty = self.early_write_queued = False
+        self.is_removed = False  # nothing is delivered any more
+        self.output: Output | None = None
+        self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
+        self.reader: Reader | None = None  # of those that do
+        self.loans = 0  # devices that read its backlog in the log, which must stay there meanwhile
+        self.pasts: list[Past] = []  # of subscriptions that still get past messages
+        self.remark = ""  # for the next SUBACK: why a filter is refused or shortened
+        self.subscriptions: dict[str, int] = {}
+        self.filter_levels = 0  # in all subscriptions
+        self.replies = ReplyQueue(client_id, journal)
+        self._limits = limits
+        self._counters = counters
+        self._journal = journal
+        self._is_lagging = False
+        self._ready: list[bytes] = []  # PUBLISH packets for the next write
+        self._ready_bytes = 0
+        self._packet_bytes_max = MQTT_PACKET_BYTES_MAX
+        self._aliases: OutgoingAliases | None = None
+        self._qos0_queue = Qos0Queue(limits, counters)
+        self._replay: deque[SessionMessage] = deque()
+        self.queue = MessageQueue(client_id, limits, journal)
+        self._waiting = self.queue.messages  # the same deque, for the hot path
+        self.window = InFlightWindow(limits, client_id, journal)
+        self._congested = False
+        self._blocked = True  # whether QoS 0 must go through its queue
+
+    # The connection.
+
+    def attach(
+        self, output: Output, options: ConnectOptions | None = None, *, bridge: bool = False
+    ) -> None:
+        """Take a connection, and send again what was in flight. `options` are those of an MQTT 5 client."""
+        self.output = output
+        self.is_bridge = bridge
+        self.skips_own = bridge or any(each & NO_LOCAL for each in self.subscriptions.values())
+        self.mqtt5 = options is not None
+        options = options or ConnectOptions()
+        self._packet_bytes_max = options.packet_bytes_max
+        self.is_special = bridge or options.packet_bytes_max < MQTT_PACKET_BYTES_MAX
+        aliases_max = min(options.topic_aliases_max, self._limits.topic_aliases_max)
+        self._aliases = None
+        if aliases_max:
+            self._aliases = OutgoingAliases(aliases_max, options.packet_bytes_max)
+        self.window.messages_max = min(options.receive_maximum, self._limits.inflight_messages_max)
+        self.window.use_version(mqtt5=self.mqtt5)
+        self._congested = False
+        # Left by packets that were handled after the last connection was dropped.
+        self.replies.clear()
+        self._ready.clear()
+        self._ready_bytes = 0
+        self.replies.ready += self.window.restart(options.packet_bytes_max)
+        self._ready += self.window.resend()
+        self._blocked = False
+        self.queue.client_connected()
+
+    def restrict(self, access: TopicAccess | None) -> None:
+        """Send only messages that the topic-access plugins let the client receive, while it is connected."""
+        self.access = access
+        self._blocked = self._blocked or access is not None
+
+    def detach(self) -> None:
+        """Release the connection. QoS 0 and replies are dropped; QoS 1 and 2 stay."""
+        self._set_lagging(lagging=False)
+        self.output = None
+        if self.access is not None:
+            self.access.close()
+            self.access = None
+        self._packet_bytes_max = MQTT_PACKET_BYTES_MAX  # the next connection may accept more
+        self.is_special = self.is_bridge
+        self._blocked = True
+        self.replies.clear()
+        self._ready.clear()
+        self._ready_bytes = 0
+        self._qos0_queue.clear()
+        self.queue.put_back(
+            [each for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
+        )
+        self._replay.clear()
+        self.pasts.clear()
+        self.remark = ""
+        self._set_replaying(replaying=False)
+
+    def set_congested(self, *, congested: bool) -> None:
+        """Note whether the socket's buffer is full."""
+        self._congested = congested
+        self._blocked = self._blocked or congested
+
+    def fits(self, flags: int, topic_field: bytes, content: bytes) -> bool:
+        """Return whether the client accepts a message of this length."""
+        if self._packet_bytes_max == MQTT_PACKET_BYTES_MAX:
+            return True
+        length = len(topic_field) + len(content) + (2 if flags & 0x06 else 0)
+        length += not flags & HAS_PROPERTIES  # their length, which is 0
+        return 1 + len(encode_variable(length)) + length <= self._packet_bytes_max
+
+    def takes(self, flags: int, topic_field: bytes, content: bytes) -> bool:
+        """Return whether the client accepts a message. Longer ones are dropped and counted (3.1.2-24)."""
+        if self.fits(flags, topic_field, content):
+            return True
+        self._counters.too_long_for_client += 1
+        return False
+
+    # Messages for the client.
+
+    def deliver_qos0(self, frame: bytes, expires: int = 0) -> None:
+        """Deliver an encoded QoS 0 PUBLISH. Sessions may share the bytes. For `expires` see `expires_flags`."""
+        if not self._blocked:
+            self._ready.append(frame)
+            self._ready_bytes += len(frame)
+            if self._ready_bytes > self._limits.qos0_queue_bytes_max:
+                self._requeue_qos0()
+        elif self.output is not None:
+            self._qos0_queue.add(frame, expires)
+
+    def deliver_qos12(self, flags: int, topic_field: bytes, payload: bytes) -> None:
+        """Deliver a message at the QoS in its flags, 1 or 2."""
+        if (
+            self.output is not None
+            and not self._waiting
+            and not self._replay
+            and not self.pasts
+            and self.window.has_room
+            and self.access is None
+        ):
+            self._ready.append(self.window.send(flags, topic_field, payload))
+            return
+        self.queue.add(flags, topic_field, payload)
+        if self.queue.is_full:
+            self.uses_log = True
+        if not self._is_lagging and self.reader is None and self.queue.backlog() > 1:
+            self._set_lagging(lagging=True)
+
+    @property
+    def takes_shared(self) -> bool:
+        """Whether the client may get another message of a shared subscription now."""
+        window = self.window
+        return (
+            self.output is not None
+            and not self._replay
+            and window.has_room
+            and len(window.shared) < self._limits.shared_in_flight_max
+        )
+
+    def deliver_shared(
+        self, flags: int, topic_field: bytes, content: bytes, acknowledged: Callable[[], None]
+    ) -> None:
+        """Deliver a QoS 1 message of a shared subscription, and call back once it is acknowledged."""
+        frame = self.window.send_shared(flags, topic_field, content, acknowledged)
+        self._ready.append(frame)
+
+    def take_back_shared(self) -> None:
+        """Drop what the client has not acknowledged of shared subscriptions, since other members get it."""
+        self.window.take_back_shared()
+
+    def replay(self, messages: Iterable[SessionMessage]) -> None:
+        """Deliver retained messages before all messages that follow."""
+        self._replay.extend(messages)
+        self._set_replaying(replaying=bool(self._replay))
+        self._blocked = self._blocked or bool(self._replay)
+        if len(self._replay) > self._limits.replay_messages_max:
+            self.cut_off(f"{len(self._replay)} retained messages wait")
+
+    def begin_past(self, past: Past) -> None:
+        """Deliver past messages before all that follow. They replace those that its filter still had to get."""
+        self.end_past(past.topic_filter)
+        self.pasts.append(past)
+        self._blocked = True
+
+    def end_past(self, topic_filter: str) -> None:
+        """Read no more past messages for a filter."""
+        self.pasts = [each for each in self.pasts if each.topic_filter != topic_filter]
+
+    def add_past(self, messages: list[SessionMessage]) -> None:
+        """Deliver past messages."""
+        self._replay.extend(messages)
+
+    @property
+    def lacks_past(self) -> bool:
+        """Whether past messages at QoS 1 or 2 may still have to be sent."""
+        return any(each.options & QOS_MASK for each in self.pasts) or any(
+            each[0] & 0x06 and not each[0] & FLAG_RETAIN for each in self._replay
+        )
+
+    @property
+    def wants_more(self) -> bool:
+        """Whether its client is ready for more messages from the log."""
+        if self.pasts:
+            return not self._replay
+        return self.uses_log and self.output is not None and self.queue.is_short and not self.loans
+
+    @property
+    def waiting(self) -> int:
+        """How many messages wait in its queue and in the log."""
+        return len(self._waiting) + (0 if self.reader is None else self.reader.waiting)
+
+    @property
+    def unacknowledged(self) -> int:
+        """How many messages wait, or are in flight and may not have arrived."""
+        return self.waiting + sum(each is not None for _, each in self.window.unfinished())
+
+    @property
+    def waiting_since_ms(self) -> int:
+        """Wall time since which they wait; 0: since before the start."""
+        if self._waiting or self.reader is None:
+            return self.queue.since_ms
+        return self.reader.since_ms
+
+    def unsent(self) -> list[SessionMessage]:
+        """Return the messages at QoS 1 and 2 that wait outside the log, without past ones."""
+        retained = [each for each in self._replay if each[0] & 0x06 and each[0] & FLAG_RETAIN]
+        return retained + [(each[0], each[1], each[2]) for each in self._waiting]
+
+    @property
+    def oldest_serial(self) -> int | None:
+        """The lowest serial of the messages in flight and in its queue; None if there are none."""
+        serials = [*self.window.serials.values(), *(each[3] for each in islice(self._waiting, 1))]
+        return min(serials, default=None)
+
+    # Acknowledgements.
+
+    def on_acknowledgement(self, packet_type: int, packet_id: int, *, failed: bool = False) -> bool:
+        """Handle a PUBACK, PUBREC or PUBCOMP for a delivered message. A PUBREC that reports a failure is the last.
+
+        Returns whether a message waits, for which there may be room now.
+        """
+        if failed:
+            self.window.acknowledge(packet_type, packet_id)
+            packet_type = PUBCOMP
+        elif packet_type == PUBREC:
+            # Also for unknown ids: after a restart the client has no other way to release them.
+            self.replies.reply_when_durable(encode_ack(PUBREL, packet_id))
+        self.window.acknowledge(packet_type, packet_id)
+        if self.window.to_resend:
+            self._ready += self.window.resend()
+        return bool(self._waiting or self._replay or self._ready)
+
+    # Writing.
+
+    def flush(self, result: TurnResult, *, acknowledge: bool, messages: bool = True) -> None:
+        """Write replies, then messages, in one write. See `can_write_more`.
+
+        A persistent session writes the messages that `prepare` has chosen.
+
+        Args:
+            result: How the turn ended. If it was not committed, programs get the replies of this turn later. Commands,
+                whose users wait, are disconnected with the reason.
+            acknowledge: Whether PUBACK and PUBREC may be sent, or stay for a later flush (`ReplyQueue.held_back`).
+            messages: Whether messages may be sent, or stay for a later turn.
+        """
+        replies = self.replies
+        if not result.committed:
+            if replies.hold_back() and self.output is not None and self.output.is_command:
+                self._counters.not_committed += 1
+                self.output.drop(
+                    f"the device cannot store messages: {result.problem}", IMPLEMENTATION_ERROR
+                )
+                self.detach()
+                return
+        elif replies.is_waiting:
+            replies.end_turn(result.turn, result.durable, acknowledge=acknowledge)
+        if messages:
+            if (
+                self._journal is None
+                and self.output is not None
+                and (self._waiting or self._blocked)
+            ):
+                self._fill_next_write()
+            self._write()
+        else:
+            self.write_replies()
+
+    def write_replies(self) -> None:
+        """Write the replies that are ready, without messages."""
+        if self.output is not None and (packets := self.replies.ready):
+            self._counters.packets_out += len(packets)
+            self.replies.ready = []
+            self.output.write_packets(packets)
+
+    def write_early(self) -> bool:
+        """Write what is ready without waiting for the flush, unless the session must be stored first.
+
+        Returns whether something is left for the flush.
+        """
+        self.early_write_queued = False
+        if self._journal is not None:
+            return True
+        if self._ready:
+            self._write()
+        return self.can_write_more
+
+    def _write(self) -> None:
+        """Write all replies and messages that are ready."""
+        replies, output = self.replies.ready, self.output
+        if output is None or not (replies or self._ready):
+            return
+        self._counters.messages_out += len(self._ready)
+        self._counters.packets_out += len(self._ready) + len(replies)
+        if self._aliases is not None:
+            self._ready = [self._aliases.shorten(frame) for frame in self._ready]
+        packets = [*replies, *self._ready]
+        replies.clear()
+        self._ready.clear()
+        self._ready_bytes = 0
+        output.write_packets(packets)
+
+    def prepare(self) -> None:
+        """Choose the next messages of a persistent session and their packet ids, so that they can be stored first."""
+        waits = self._waiting or self._blocked
+        if waits and self._journal is not None and self.output is not None:
+            self._fill_next_write()
+
+    @property
+    def can_write_more(self) -> bool:
+        """Whether queued messages could be written in the next turn."""
+        if self.output is None:
+            return False
+        if self._ready:
+            return True
+        if self.access is not None and self.access.is_asking:
+            return False
+        if self._replay:
+            needs_window = self._replay[0][0] & 0x06
+            return not self._congested and (not needs_window or self.window.has_room)
+        if self.pasts:
+            return False
+        if self._waiting:
+            return self.window.has_room
+        return self._qos0_queue.size_bytes > 0 and not self._congested
+
+    def _fill_next_write(self) -> None:
+        """Move queued messages to the next write, as far as window and socket allow."""
+        limits, access = self._limits, self.access
+        while self._replay and self._ready_bytes < limits.unsent_bytes_high:
+            flags, topic_field, payload = self._replay[0]
+            if self._congested or (flags & 0x06 and not self.window.has_room):
+                break
+            if access is not None and not access.may_receive(topic_field, _topics(self._replay)):
+                if access.is_asking:
+                    break
+                self._replay.popleft()
+                continue
+            self._replay.popleft()
+            if self._is_obsolete(flags, topic_field, payload):
+                continue
+            if flags & 0x06:
+                self._ready.append(self.window.send(flags, topic_field, payload))
+            else:
+                frame = encode_queued(flags, topic_field, payload, 0, mqtt5=self.mqtt5)
+                self._ready.append(frame)
+                self._ready_bytes += len(frame)
+        if self._replay or self.pasts:
+            return
+        self._set_replaying(replaying=False)
+        queue, waiting = self.queue, self._waiting
+        while waiting and self.window.has_room:
+            flags, topic_field, payload, serial = waiting.popleft()
+            if access is not None and not access.may_receive(topic_field, _topics(waiting)):
+                if access.is_asking:
+                    waiting.appendleft((flags, topic_field, payload, serial))
+                    break
+                queue.remove(payload, serial)
+                continue
+            if self._is_obsolete(flags, topic_field, payload):
+                queue.remove(payload, serial)
+                continue
+            queue.remove(payload)
+            self._ready.append(self.window.send(flags, topic_field, payload, serial))
+        queue.note_length()
+        if self._is_lagging and self.queue.backlog() < 3 / 4:
+            self._set_lagging(lagging=False)
+        if self._congested:
+            return
+        if access is not None:
+            self._take_allowed_qos0(access)
+            return
+        while self._qos0_queue:
+            self._ready += self._qos0_queue.take(mqtt5=self.mqtt5)
+        self._blocked = False
+
+    def _is_obsolete(self, flags: int, topic_field: bytes, content: bytes) -> bool:
+        """Return whether a queued message has expired, or is too long for a client with another maximum than before."""
+        return (flags > PUBLISH_FLAGS and has_expired(flags)) or not self.takes(
+            flags, topic_field, content
+        )
+
+    def _take_allowed_qos0(self, access: TopicAccess) -> None:
+        """Move QoS 0 messages to the next write, up to the first that the plugins have not decided about."""
+        while self._qos0_queue:
+            allowed = access.may_receive(split_publish(self._qos0_queue.first)[1])
+            if not allowed and access.is_asking:
+                return
+            message = self._qos0_queue.take(mqtt5=self.mqtt5)
+            if allowed:
+                self._ready += message
+
+    def _requeue_qos0(self) -> None:
+        """Put this turn's QoS 0 messages, too many for one write, into the queue that drops its oldest."""
+        frames, self._ready = self._ready, []
+        self._ready_bytes = 0
+        self._blocked = True
+        for frame in frames:
+            if frame[0] & 0x06:
+                self._ready.append(frame)
+            else:
+                self._qos0_queue.add(frame, 0)  # its delivery has begun, so it does not expire
+
+    def _set_replaying(self, *, replaying: bool) -> None:
+        if self._journal is not None and self.replaying != replaying:
+            self.replaying = replaying
+            self._journal.record("replaying", self.client_id, replaying)
+
+    def _set_lagging(self, *, lagging: bool) -> None:
+        if self._is_lagging != lagging and self.output is not None:
+            self._is_lagging = lagging
+            self.output.set_lagging(lagging=lagging)
+
+    # Storage.
+
+    def restore(self, stored: StoredSession) -> None:
+        """Restore a session as it was stored."""
+        self.subscriptions = dict(stored.filters)
+        self.filter_levels = sum(topic_filter.count("/") + 1 for topic_filter in stored.filters)
+        self.replies.incoming = set(stored.incoming)
+        self.replaying = stored.replaying
+        self.mqtt5 = True  # until its client connects, so that messages keep their properties
+        self.expiry_s, self.left_s = stored.expiry_s, stored.left_s
+        self.window.mqtt5 = any(
+            message.packet_id and message.flags & HAS_PROPERTIES for message in stored.messages
+        )
+        for message in stored.messages:
+            if self._journal is not None and unfit_character(message.topic_field[2:].decode()):
+                # An older release accepted this topic. Clients disconnect when they receive it.
+                self._journal.record("done", self.client_id, message.serial)
+            elif message.packet_id:
+                self.window.restore(message)
+            else:
+                self.queue.restore(message)
+        self.uses_log = self.queue.is_full
+
+    def changes(self) -> list[Change]:
+        """Describe the whole session, for a journal that could not be stored."""
+        name = self.client_id
+        found: list[Change] = [("open", (name,)), ("replaying", (name, self.replaying))]
+        if self.expiry_s != NEVER_S:
+            found.append(("expires", (name, self.expiry_s, self.left_s)))
+        found += [("subscribe", (name, *entry)) for entry in self.subscriptions.items()]
+        found += self.window.changes()
+        found += self.queue.changes()
+        found += [("take", (name, packet_id)) for packet_id in self.replies.incoming]
+        return found
+
+    def expiring(self) -> Iterator[list[Change]]:
+        """Describe the stored messages that may expire, some at a time, until the session is removed.
+
+        Those in flight do not, but they are stored with the time until which they could wait.
+        """
+        for changes in self.queue.expiring():
+            if self.is_removed:
+                return
+            yield changes
+        if self.window.mqtt5 and not self.is_removed:
+            yield self.window.changes()
+
+    # Limits.
+
+    @property
+    def queued_bytes(self) -> int:
+        """Bytes that are queued or in flight at QoS 1 and 2."""
+        return self.queue.size_bytes + self.window.size_bytes
+
+    def cut_off(self, reason: str) -> None:
+        """Disconnect a slow consumer. A persistent session stays."""
+        self._counters.slow_consumers += 1
+        self._counters.last_slow_consumer = f"{self.client_id}: {reason}"
+        logger.warning(
+            "disconnecting client %s, which reads too slowly: %s", self.client_id, reason
+        )
+        if self.output is not None:
+            self.output.drop("slow consumer", QUOTA_EXCEEDED)
+        self.detach()
+
+
+def _topics(queue: Iterable[SessionMessage | QueuedMessage]) -> Iterator[bytes]:
+    return (message[1] for message in queue)

@@ -1,0 +1,660 @@
+"""All shared subscriptions of one broker, and the notices that the devices exchange about them.
+
+Each device with members announces them every ANNOUNCE_S, at once when they change, and when a device asks, as it does
+when one of its links comes up or goes down. One that is silent for LOST_S, or does not answer within ANSWER_S, has none
+any more. Messages that are done are reported within REPORT_S, so that nobody repeats them if this device dies; reports
+of those that a device has are collected for up to TICK_S. All of it travels on the topic that `wills/registry.py` uses
+as well, which clients neither receive nor write.
+
+When a device gets its first member, or is linked again, the others copy to it what waits there, and leave it a part. So
+nothing is lost with one device, and new members help with a backlog. A message that a program hands back goes to the
+next device in the same way.
+
+A device that has no member any more hands over the messages that only it holds, since the members on other devices
+connected later. One whose members are all absent copies them.
+
+Devices of release 0.1.0 have no members, and their messages are handed out like all others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from hashlib import blake2b
+from itertools import chain
+from typing import TYPE_CHECKING, Final, Literal
+
+from flockmq_broker.mesh.clock import wall_ms_of
+from flockmq_broker.mesh.wire.expiry import reduce_expiry
+from flockmq_broker.server.clients.queues.queued_message import (
+    EXPIRES_SHIFT,
+    PUBLISH_FLAGS,
+    expires_flags,
+    left_ms,
+    now_ms,
+)
+from flockmq_broker.server.clients.shared_subscriptions.members import LEAD, Steps, next_steps
+from flockmq_broker.server.clients.shared_subscriptions.notice import (
+    DeviceMembers,
+    MessageIds,
+    MessageSource,
+    MovedMessage,
+    ShareNotice,
+)
+from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
+from flockmq_broker.server.clients.shared_subscriptions.shared_message import SharedMessage
+from flockmq_broker.server.clients.shared_subscriptions.subscription import (
+    LATE_S,
+    HeldTotal,
+    SharedSubscription,
+)
+from flockmq_broker.storage.store.session_journal import StoredMessage
+from flockmq_broker.topics.topic_names import topic_matcher
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from flockmq_broker.server.clients.sessions.migration_interface import Tap
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.sessions.trie import Trie
+    from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
+    from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
+    from flockmq_broker.server.limits import Limits
+    from flockmq_broker.server.statistics import Counters
+    from flockmq_broker.storage.delivery_log.reader import Reader
+    from flockmq_broker.storage.store.session_journal import (
+        Change,
+        SessionJournal,
+        StoredSession,
+    )
+
+__all__ = ["PREFIX", "SharedSubscriptions", "matched_filter", "split_shared"]
+
+PREFIX: Final = "$share/"
+TICK_S: Final = 0.5
+ANNOUNCE_S: Final = 1.0
+LOST_S: Final = 7.0
+"""After three announcements of release 0.3.0 that did not arrive."""
+LOST_MAX: Final = 1_024
+"""Devices that are remembered to have lost members, 100 KB."""
+ANSWER_S: Final = 2.0
+"""How long a device may take to answer. The answer may overtake the question, so the next announcement counts, too."""
+ANSWER_0_3_S: Final = 3.0
+"""The same for releases up to 0.3.0, which announce their members every 2 s."""
+REPORT_S: Final = 0.02
+"""Between two reports of messages that are done: 1 % of the processor's time at most."""
+SETTLE_S: Final = 0.5
+"""How long messages wait for the announcements and reports of other devices when members have changed. A mesh answers
+in a tenth of that."""
+REPORTED_BYTES_MAX: Final = 100_000
+"""Length of the reports of each kind in one notice, so that both kinds fit in a message."""
+_ID_BYTES: Final = 26
+"""What an id of a message takes in JSON, besides its origin; as much as that of a subscription."""
+MOVED_BYTES_MAX: Final = 64 * 1024
+"""Messages that are handed over in one notice, twice a second. A larger one goes alone."""
+MOVABLE_BYTES_MAX: Final = 180 * 1024
+"""A larger message does not fit into a notice."""
+FINISH_S: Final = 10.0
+"""How long the last member here counts after it has unsubscribed, while it has not acknowledged all that it has."""
+ALONE_S: Final = 60.0
+"""How long messages are kept when there is no member any more, here or on devices that can be reached: a program may
+start again."""
+
+
+def split_shared(topic_filter: str) -> tuple[str, str] | None:
+    """Return share name and filter of a shared subscription; None if it is not a valid one."""
+    _, share, inner = (*topic_filter.split("/", 2), "", "")[:3]
+    if not share or not inner or "+" in share or "#" in share:
+        return None
+    return share, inner
+
+
+def matched_filter(topic_filter: str) -> str:
+    """Return the filter that topics must match: a shared subscription's without its prefix, "" if that is invalid."""
+    if not topic_filter.startswith(PREFIX):
+        return topic_filter
+    return (split_shared(topic_filter) or ("", ""))[1]
+
+
+class SharedSubscriptions:
+    """The shared subscriptions of one broker.
+
+    Args:
+        device: This device.
+        limits: Bounds.
+        counters: Where dropped messages are counted.
+        journal: Where messages for persistent sessions are stored.
+        trie: Where the filters are.
+        wrote: Called with each session that has something to write.
+        notify: Sends a notice to all devices, at this QoS. Returns False if there is no room for it now.
+        clock: Returns the hybrid clock.
+        has_neighbours: Returns whether there are other devices.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        limits: Limits,
+        counters: Counters,
+        journal: SessionJournal,
+        trie: Trie[Session | SharedSubscription | Reader | Tap],
+        *,
+        wrote: Callable[[Session | ProgramMember], None],
+        notify: Callable[[ShareNotice, int], bool],
+        clock: Callable[[], int],
+        has_neighbours: Callable[[], bool],
+    ) -> None:
+        self._device = device
+        self._limits = limits
+        self._counters = counters
+        self._total = HeldTotal()
+        self._journal = journal
+        self._trie = trie
+        self._wrote = wrote
+        self._notify = notify
+        self._clock = clock
+        self._has_neighbours = has_neighbours
+        self._started = False
+        self._groups: dict[str, SharedSubscription] = {}
+        """By the hash of the name."""
+        self._steps: dict[str, Steps] = {}
+        """By the same: this device's members."""
+        self._connected: set[Session | ProgramMember] = set()
+        """The members that are connected."""
+        self._others: dict[str, tuple[float, dict[str, DeviceMembers]]] = {}
+        """By other device: until when it must announce its members again, and these."""
+        self.has_to_tell = False
+        """Whether `tell_division` must be called before the next message above QoS 0."""
+        self._divisions = Divisions()
+        self._division: tuple[int, frozenset[str]] = 0, frozenset()
+        """From which hybrid clock this device's messages are divided among which devices."""
+        self._lost: dict[str, int] = {}
+        """By other device: the hybrid clock at which it last lost members."""
+        self._left_s: dict[str, float] = {}
+        """By subscription without members here: since when."""
+        self._announced_s = 0.0
+        self._changed = self._asks = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._reports: asyncio.TimerHandle | None = None
+        self._reported_s = 0.0
+        self._unnamed = 0
+
+    def __len__(self) -> int:
+        return len(self._groups)
+
+    # Members.
+
+    def subscribe(self, session: Session | ProgramMember, name: str, options: int) -> None:
+        """Add a member. The name is valid."""
+        key = _key(name)
+        group = self._groups.get(key) or self._open(key, name)
+        self._left_s.pop(key, None)
+        group.add(session, options)
+        if session.output is not None:
+            self._connected.add(session)
+            self._members_changed((key,))
+
+    def _open(self, key: str, name: str) -> SharedSubscription:
+        group = self._groups[key] = SharedSubscription(
+            self._device,
+            name,
+            self._limits,
+            self._total,
+            self._journal,
+            self._divisions,
+            self._wrote,
+            self._report_soon,
+        )
+        self._trie.add(_filter(name), group, 2)
+        for device, (_, members) in self._others.items():
+            if key in members:
+                holds, steps = members[key]
+                group.set_members(device, steps, holds, SETTLE_S)
+        if self._started:
+            group.since = self._clock() + LEAD
+            if self._has_neighbours():
+                group.settles_s = time.monotonic() + SETTLE_S
+                self._ask()
+        return group
+
+    def on_link(self, *, up: bool) -> None:
+        """Learn the members of the devices that can be reached now."""
+        if up:
+            for group in self._groups.values():
+                group.settles_s = time.monotonic() + SETTLE_S
+            self.has_to_tell = self.has_to_tell or bool(self._division[1])
+        self._ask()
+
+    def on_joining(self) -> None:
+        """Note that this device joins a mesh, which does not deliver to it what was published before."""
+        for group in self._groups.values():
+            group.missed_before = self._clock() + LEAD
+
+    def _ask(self) -> None:
+        if self._groups or self._others:
+            self._asks = True
+            self._expect_answers()
+            self._tick_soon()
+
+    def _expect_answers(self) -> None:
+        now_s = time.monotonic()
+        for device, (due_s, members) in self._others.items():
+            answer_s = ANSWER_S if device in self._divisions else ANSWER_0_3_S
+            self._others[device] = min(due_s, now_s + answer_s), members
+
+    def unsubscribe(self, session: Session | ProgramMember, name: str) -> None:
+        """Remove a member."""
+        key = _key(name)
+        group = self._groups.get(key)
+        if group is None or session not in group.sessions:
+            return
+        if session.is_removed:
+            self.client_left(session)
+        group.remove(session)
+        if not group.sessions:
+            self._left_s[key] = time.monotonic()
+        self._members_changed((key,))
+        if not group.sessions:
+            self._wind_up(key, group)
+
+    def client_connected(self, session: Session) -> None:
+        """Count a member from now on."""
+        if any(session in group.sessions for group in self._groups.values()):
+            self._connected.add(session)
+            self._members_changed(self._groups)
+
+    def client_left(self, session: Session | ProgramMember) -> None:
+        """Give the messages of an absent member to others."""
+        if session not in self._connected:
+            return
+        self._connected.remove(session)
+        session.take_back_shared()
+        for group in self._groups.values():
+            group.client_left(session)
+        self._members_changed(self._groups)
+
+    def _members_changed(self, keys: Iterable[str]) -> None:
+        """Count this device's members of some subscriptions anew."""
+        has_others = self._has_neighbours()
+        clock = self._clock()
+        for key in keys:
+            group = self._groups[key]
+            count = sum(session in self._connected for session in group.sessions)
+            if not count and self._is_finishing(key, group):
+                continue
+            steps = next_steps(self._steps.get(key, []), count, clock, LEAD * has_others)
+            self._steps[key] = steps
+            group.set_members(self._device, steps, group.since, SETTLE_S * has_others)
+        self._changed = True
+        self._compare_division()
+        self._tick_soon()
+
+    def _compare_division(self) -> None:
+        """Find out whether this device's next message is divided among others than the last one."""
+        self.has_to_tell = self._known_devices() != self._division[1]
+
+    def _known_devices(self) -> frozenset[str]:
+        """Return the devices with members that this one knows."""
+        own = [self._device] if any(self._steps.values()) else []
+        return frozenset(
+            (*own, *(name for name, (_, each) in self._others.items() if _counts(each)))
+        )
+
+    def tell_division(self) -> None:
+        """Tell all devices among whom this device's next messages are divided."""
+        self.has_to_tell = False
+        division = self._clock(), self._known_devices()
+        if self._notify(self._announcement(division), 1):
+            self._division = division
+            self._divisions.note(self._device, *division)
+        else:
+            self.has_to_tell = True
+
+    def _announcement(self, division: tuple[int, frozenset[str]]) -> ShareNotice:
+        members = {
+            key: (group.since, self._steps.get(key, []))
+            for key, group in self._groups.items()
+            if group.sessions or self._steps.get(key)
+        }
+        clock, among = division
+        return ShareNotice(asks=self._asks, members=members, clock=clock, among=sorted(among))
+
+    def _is_finishing(self, key: str, group: SharedSubscription) -> bool:
+        left_s = self._left_s.get(key)
+        return left_s is not None and group.is_processing and time.monotonic() < left_s + FINISH_S
+
+    # Messages.
+
+    def offer(
+        self,
+        group: SharedSubscription,
+        flags: int,
+        topic_field: bytes,
+        payload: bytes,
+        passed_on: bytes,
+        source: MessageSource | None,
+    ) -> None:
+        """Give a message to a subscription that it matches. `source` is None if only this device has it."""
+        if source is None:
+            self._unnamed += 1
+            source = ("", self._unnamed, False)
+        origin, clock, late = source
+        message = SharedMessage((origin, clock), flags, topic_field, payload, passed_on)
+        message.arrived = self._clock()
+        group.offer(message, late=late)
+        self._limit_held()
+
+    def _limit_held(self) -> None:
+        limits, total = self._limits, self._total
+        while (
+            total.messages > limits.shared_messages_max
+            or total.size_bytes > limits.shared_bytes_max
+        ):
+            largest = max(self._groups.values(), key=lambda each: each.size_bytes)
+            largest.drop_oldest()
+            self._counters.dropped_offline += 1
+            self._counters.last_dropped_offline = largest.name
+
+    def hand_out(self) -> None:
+        """Give waiting messages to members that may receive them now."""
+        for group in self._groups.values():
+            group.hand_out()
+
+    def restore(self, stored: StoredSession) -> None:
+        """Restore the messages of a subscription. Its persistent members were restored before; a program may return."""
+        name = stored.client_id[1:]
+        key = _key(name)
+        group = self._groups.get(key)
+        if group is None:
+            group = self._open(key, name)
+            self._left_s[key] = time.monotonic()
+        group.restore(map(SharedMessage.restored, stored.messages))
+
+    def changes(self) -> list[Change]:
+        """Describe all stored messages."""
+        return [change for group in self._groups.values() for change in group.changes()]
+
+    def expiring(self) -> Iterator[list[Change]]:
+        """Describe the stored messages that expire, some at a time."""
+        return chain.from_iterable([group.expiring() for group in self._groups.values()])
+
+    # The other devices.
+
+    def start(self) -> None:
+        """Start to exchange notices."""
+        self._started = True
+        for group in self._groups.values():
+            group.since = self._clock() + LEAD
+        self._ask()
+
+    def close(self) -> None:
+        """Stop exchanging notices."""
+        self._started = False
+        for timer in (self._timer, self._reports):
+            if timer is not None:
+                timer.cancel()
+
+    def on_notice(self, notice: ShareNotice, device: str) -> None:
+        """Handle a notice of a device; this one receives its own, too."""
+        if device == self._device:
+            return
+        if notice.members is not None:
+            self._set_members(device, notice.members, time.monotonic() + LOST_S)
+            if _counts(notice.members):
+                self._divisions.heard(device)
+        if notice.among is not None:
+            among = frozenset(notice.among)
+            if self._divisions.note(device, notice.clock, among):
+                unknown = among - self._known_devices() - {self._device}
+                self._divisions.await_members(unknown, time.monotonic(), ANSWER_S)
+        for group, message_id in self._reported(notice.done):
+            group.on_done(message_id)
+        for group, message_id in self._reported(notice.taken):
+            group.on_taken(message_id, device, notice.clock)
+        if notice.taken and notice.clock < self._lost.get(device, 0):
+            return  # others have taken over what it copied
+        given = set(self._reported(notice.given.get(self._device, {})))
+        for moved in notice.moved:
+            self._on_moved(moved, given)
+        for heir, message_ids in notice.given.items():
+            for group, message_id in self._reported(message_ids):
+                group.on_given(message_id, heir, notice.clock)
+        if notice.asks:
+            self._expect_answers()
+            if self._groups:
+                self._changed = True
+                self._tick_soon()
+
+    def _set_members(self, device: str, members: dict[str, DeviceMembers], due_s: float) -> None:
+        _, former = self._others.get(device, (0.0, {}))
+        if not (members or former):
+            return
+        self._others[device] = due_s, members
+        if any(
+            steps and steps[:1] != members.get(key, (0, []))[1][:1]
+            for key, (_, steps) in former.items()
+        ):
+            self._lost.pop(device, None)
+            self._lost[device] = self._clock()
+            if len(self._lost) > LOST_MAX:
+                del self._lost[next(iter(self._lost))]
+        if _counts(former) != _counts(members):
+            self._compare_division()
+        if self._timer is None or members.keys() - former.keys():  # a backlog may wait for it
+            self._tick_soon()
+        for key, group in self._groups.items():
+            holds, steps = members.get(key, (0, []))
+            group.set_members(device, steps, holds, SETTLE_S, is_new=device not in self._lost)
+
+    def _reported(self, message_ids: MessageIds) -> list[tuple[SharedSubscription, MessageId]]:
+        return [
+            (self._groups[key], (origin, clock))
+            for key, origins in message_ids.items()
+            if key in self._groups
+            for origin, clocks in origins.items()
+            for clock in clocks
+        ]
+
+    def _on_moved(
+        self, moved: MovedMessage, given: set[tuple[SharedSubscription, MessageId]]
+    ) -> None:
+        group = self._groups.get(moved.share)
+        if group is None or not group.sessions:
+            return
+        try:
+            stored = StoredMessage(0, 0, moved.flags, moved.topic_field, moved.content)
+            message = SharedMessage.restored(stored)
+            matches = topic_matcher(_filter(group.name))(message.topic_field[2:].decode())
+        except (ValueError, IndexError):
+            matches = False
+        if matches:
+            # The stored time is by the other device's wall clock.
+            message.flags &= PUBLISH_FLAGS
+            if moved.left_ms > 0:
+                message.flags |= now_ms() + moved.left_ms << EXPIRES_SHIFT
+            else:
+                waited_ms = wall_ms_of(self._clock()) - wall_ms_of(message.message_id[1])
+                message.flags |= expires_flags(reduce_expiry(message.passed_on, waited_ms))
+            is_given = (group, message.message_id) in given
+            group.offer_moved(message, self._clock(), is_given=is_given)
+            self._limit_held()
+
+    # In the background.
+
+    def _tick_soon(self, delay_s: float = 0.0) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._started:
+            self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._tick()
+
+    def _tick(self) -> None:
+        now_s = time.monotonic()
+        for device, (due_s, members) in list(self._others.items()):
+            if members and due_s < now_s:
+                self._set_members(device, {}, due_s)
+            elif due_s < now_s - ALONE_S:
+                del self._others[device]
+        has_more = False
+        for group in self._groups.values():
+            has_more |= group.check()
+        has_room = self.report()
+        for key, group in self._groups.items():
+            self._share_backlog(key, group)
+            if group.sessions and not self._steps.get(key):
+                self._copy_for_absent(key, group)
+        for key in list(self._left_s):
+            self._wind_up(key, self._groups[key])
+        is_due = self._groups and self._announced_s < now_s - ANNOUNCE_S
+        if self._changed or self._asks or is_due:
+            self._announced_s = now_s
+            self._notify(self._announcement(self._division), 0)
+            self._changed = self._asks = False
+        if self._timer is None and (self._groups or self._others):
+            self._tick_soon(TICK_S / 50 if has_more and has_room else TICK_S)
+
+    def _report_soon(self) -> None:
+        """Report what is done, at the end of this turn if possible."""
+        if self._reports is None and self._started and self._has_neighbours():
+            delay_s = max(0.0, self._reported_s + REPORT_S - time.monotonic())
+            self._reports = asyncio.get_running_loop().call_later(delay_s, self._report_done)
+
+    def _report_done(self) -> None:
+        self._reports, self._reported_s = None, time.monotonic()
+        self.report()
+
+    def report(self) -> bool:
+        """Report which messages are done, and which this device has. Returns False if that must be tried again later.
+
+        The mesh keeps the reports for devices that are cut off now.
+        """
+        groups = self._groups
+        for group in groups.values():
+            group.withdraw_claims()
+        while any(group.done or group.taken for group in groups.values()):
+            done, taken = self._next_reports("done"), self._next_reports("taken")
+            notice = ShareNotice(done=_by_origin(done), taken=_by_origin(taken))
+            if taken:
+                notice.clock = self._clock()
+            if not self._notify(notice, 1):
+                return False
+            for key, message_ids in done.items():
+                del groups[key].done[: len(message_ids)]
+            for key, message_ids in taken.items():
+                del groups[key].taken[: len(message_ids)]
+                groups[key].on_reported(message_ids, notice.clock)
+        return True
+
+    def _next_reports(self, kind: Literal["done", "taken"]) -> dict[str, list[MessageId]]:
+        found: dict[str, list[MessageId]] = {}
+        left_bytes = REPORTED_BYTES_MAX
+        for key, group in self._groups.items():
+            for message_id in getattr(group, kind):
+                left_bytes -= _ID_BYTES * (1 + (key not in found)) + len(message_id[0])
+                if left_bytes < 0:
+                    return found
+                found.setdefault(key, []).append(message_id)
+        return found
+
+    def _share_backlog(self, key: str, group: SharedSubscription) -> None:
+        """Copy what waits here to devices that came later, and leave them their part of it."""
+        now = self._clock()
+        found: list[SharedMessage] = []
+        given: dict[str, list[MessageId]] = {}
+        for message, heir in group.to_share(MOVED_BYTES_MAX, now):
+            if message.size_bytes <= MOVABLE_BYTES_MAX:
+                found.append(message)
+                if heir:
+                    given.setdefault(heir, []).append(message.message_id)
+        if not found:
+            return
+        notice = ShareNotice(
+            clock=now,
+            taken=_by_origin({key: [each.message_id for each in found]}),
+            moved=[_moved(key, each) for each in found],
+            given={heir: _by_origin({key: message_ids}) for heir, message_ids in given.items()},
+        )
+        if not self._notify(notice, 1):
+            return  # they stay here
+        group.on_reported((each.message_id for each in found), now)
+        for heir, message_ids in given.items():
+            for message_id in message_ids:
+                group.on_given(message_id, heir, now)
+
+    def _copy_for_absent(self, key: str, group: SharedSubscription) -> None:
+        """Copy what waits for absent members here to devices whose connected members came later."""
+        others = (members[key] for _, members in self._others.values() if key in members)
+        since = min((holds for holds, steps in others if steps), default=0)
+        if since <= group.copied_before:
+            return
+        if time.monotonic() < group.settles_s + LATE_S:  # reports may be on the way
+            return
+        found = group.only_here(since, MOVED_BYTES_MAX)
+        if not found:
+            group.copied_before = since
+        moved = [_moved(key, each) for each in found if each.size_bytes <= MOVABLE_BYTES_MAX]
+        if not moved or self._notify(ShareNotice(moved=moved), 1):
+            for message in found:
+                message.arrived = since  # only devices that come later still get it again
+
+    def _wind_up(self, key: str, group: SharedSubscription) -> None:
+        """Hand over the messages of a subscription without members here, and forget it."""
+        if self._steps.get(key):
+            if self._is_finishing(key, group):
+                return
+            self._left_s[key] = time.monotonic()
+            self._members_changed((key,))
+        left_s = time.monotonic() - self._left_s[key]
+        holders = [members[key][0] for _, members in self._others.values() if key in members]
+        if holders and not group.is_empty:
+            if left_s < LATE_S:  # reports may be on the way
+                return
+            moved = group.only_here(min(holders), MOVED_BYTES_MAX)
+            if moved and moved[0].size_bytes > MOVABLE_BYTES_MAX:
+                self._counters.dropped_offline += 1
+                self._counters.last_dropped_offline = group.name
+                group.drop(moved)
+                return
+            if moved:
+                notice = ShareNotice(moved=[_moved(key, each) for each in moved])
+                if self._notify(notice, 1):
+                    group.drop(moved)
+                return
+        elif not group.is_empty and left_s < ALONE_S:
+            return
+        group.drop()
+        if group.is_empty:
+            self._trie.remove(_filter(group.name), group)
+            del self._groups[key], self._left_s[key]
+            self._steps.pop(key, None)
+
+
+def _counts(members: dict[str, DeviceMembers]) -> bool:
+    """Return whether any member of a device is connected."""
+    return any(steps for _, steps in members.values())
+
+
+def _key(name: str) -> str:
+    return blake2b(name.encode(), digest_size=8).hexdigest()
+
+
+def _filter(name: str) -> str:
+    split = split_shared(name)
+    assert split is not None, "it was checked"
+    return split[1]
+
+
+def _moved(key: str, message: SharedMessage) -> MovedMessage:
+    return MovedMessage(key, *message.stored(), left_ms(message.flags))
+
+
+def _by_origin(reported: dict[str, list[MessageId]]) -> MessageIds:
+    found: MessageIds = {}
+    for key, message_ids in reported.items():
+        origins = found[key] = {}
+        for origin, clock in message_ids:
+            origins.setdefault(origin, []).append(clock)
+    return found

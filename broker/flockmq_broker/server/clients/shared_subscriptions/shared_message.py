@@ -1,0 +1,103 @@
+"""A message that waits until a member of a shared subscription has acknowledged it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mqtt.packets import FLAG_RETAIN
+from flockmq_broker.mqtt.properties import take_block, with_length
+from flockmq_broker.server.clients.queues.queued_message import (
+    HAS_PROPERTIES,
+    restored_flags,
+    stored_flags,
+)
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
+    from flockmq_broker.storage.store.session_journal import StoredMessage
+
+__all__ = ["WAITS", "SharedMessage"]
+
+WAITS: Final = "?"
+"""Instead of the responsible device: none is chosen yet."""
+_CLOCK_BYTES: Final = 8
+
+
+class SharedMessage:
+    """One message, with the device that hands it out."""
+
+    __slots__ = (
+        "arrived",
+        "attempt",
+        "check_s",
+        "claimed",
+        "flags",
+        "is_offered",
+        "message_id",
+        "passed_on",
+        "payload",
+        "reported",
+        "responsible",
+        "serial",
+        "topic_field",
+    )
+
+    def __init__(
+        self,
+        message_id: MessageId,
+        flags: int,
+        topic_field: bytes,
+        payload: bytes,
+        passed_on: bytes,
+    ) -> None:
+        self.message_id = message_id
+        self.flags = flags  # as in `queues/queued_message.py`, without HAS_PROPERTIES
+        self.topic_field = topic_field
+        self.payload = payload
+        self.passed_on = passed_on  # MQTT 5 properties
+        self.responsible = WAITS  # the device that hands it out; empty if no member is connected
+        self.claimed = 0  # the hybrid clock at which that device reported to have it; 0: not yet
+        self.is_offered = False  # whether that device was given it, and has not reported it yet
+        self.reported = 0  # the hybrid clock at which this device last reported to have it
+        self.attempt = 0  # devices that should have handed it out and did not
+        self.check_s = 0.0  # when to check it again; 0: not planned
+        self.serial = 0  # in the journal; 0: not stored
+        self.arrived = 0  # by this device's hybrid clock, which may differ from the origin's; 0: before the last start
+
+    @property
+    def qos(self) -> int:
+        """The QoS that it was published with."""
+        return self.flags >> 1 & 3
+
+    @property
+    def retained(self) -> bool:
+        """Whether it was published as retained."""
+        return bool(self.flags & FLAG_RETAIN)
+
+    @property
+    def size_bytes(self) -> int:
+        """The size that counts towards the limits."""
+        return len(self.topic_field) + len(self.payload) + len(self.passed_on)
+
+    def stored(self) -> tuple[int, bytes, bytes]:
+        """Return flags, topic field and content for the journal. The content begins with the message's id."""
+        origin, clock = self.message_id
+        name = origin.encode()
+        head = bytes((len(name),)) + name + clock.to_bytes(_CLOCK_BYTES, "big")
+        content = head + with_length(self.passed_on) + self.payload
+        return stored_flags(self.flags | HAS_PROPERTIES), self.topic_field, content
+
+    @classmethod
+    def restored(cls, stored: StoredMessage) -> SharedMessage:
+        """Return a message as it was stored."""
+        content = stored.payload
+        end = 1 + content[0]
+        message_id = (
+            content[1:end].decode(),
+            int.from_bytes(content[end : end + _CLOCK_BYTES], "big"),
+        )
+        passed_on, start = take_block(content, end + _CLOCK_BYTES)
+        flags = restored_flags(stored.flags) & ~HAS_PROPERTIES
+        message = cls(message_id, flags, stored.topic_field, content[start:], passed_on)
+        message.serial = stored.serial
+        return message

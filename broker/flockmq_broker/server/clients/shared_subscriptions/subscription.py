@@ -1,0 +1,586 @@
+"""One shared subscription, as far as this device holds it: its local members, and the messages that are not finished.
+
+Every device with members holds each message until one of them reports it done. One device hands it out (`members.py`,
+`partitioning.py`). If that device loses its members, or does not report within UNCLAIMED_S that it has the message, the
+next one does. So a message can be processed twice after a failure, and is lost only if all devices that hold it fail.
+"""
+
+from __future__ import annotations
+
+import heapq
+import time
+from collections import OrderedDict, deque
+from functools import partial
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mqtt.client_packets import QOS_MASK, RETAIN_AS_PUBLISHED
+from flockmq_broker.mqtt.packets import FLAG_RETAIN
+from flockmq_broker.server.clients.queues.message_queue import DESCRIBED_AT_ONCE
+from flockmq_broker.server.clients.queues.queued_message import (
+    EXPIRES_SHIFT,
+    encode_queued,
+    has_expired,
+)
+from flockmq_broker.server.clients.queues.routed_message import with_properties
+from flockmq_broker.server.clients.shared_subscriptions.backlog import Backlog
+from flockmq_broker.server.clients.shared_subscriptions.members import LEAD, Members, Steps
+from flockmq_broker.server.clients.shared_subscriptions.program_member import ProgramMember
+from flockmq_broker.server.clients.shared_subscriptions.shared_message import WAITS, SharedMessage
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.clients.shared_subscriptions.members import MessageId
+    from flockmq_broker.server.clients.shared_subscriptions.partitioning import Divisions
+    from flockmq_broker.server.limits import Limits
+    from flockmq_broker.storage.store.session_journal import Change, SessionJournal
+
+__all__ = ["LATE_S", "SharedSubscription"]
+
+UNCLAIMED_S: Final = 6.0
+"""How long another device may take to report that it has a message. It does so after CLAIM_S, or LATE_S later if the
+message had to be repaired there."""
+CLAIM_S: Final = 1.0
+"""Messages that are done sooner, as most are, need no report that a device has them."""
+LATE_S: Final = 3.0
+"""How long a message that was repaired waits for reports that it is done: those are repaired at the same time."""
+TAKE_OVER_S: Final = 0.5
+"""How long a device that takes over a message waits for reports that another one does. The later report counts."""
+RETRY_S: Final = 1.0
+"""How long a message waits that a program has handed back, unless another device gets it at the next tick. One that
+always fails is then no load. Guess."""
+CHECKED_MAX: Final = 500
+"""Messages that are assigned at once, 2 ms."""
+MOVED_MAX: Final = 500
+"""Messages in one notice, which take 200 bytes each besides their content."""
+CLAIMED_MAX: Final = 1_000
+"""Messages that are reported at once, 2 ms."""
+EARLY_MAX: Final = 50_000
+"""Reports about messages that are not here, 10 MB. After a split as many can be repaired before the messages."""
+
+_DONE: Final = (0, "")
+"""Instead of the clock and device of a report that a device has a message."""
+
+
+class HeldTotal:
+    """Counts the unfinished messages of all shared subscriptions of one broker."""
+
+    def __init__(self) -> None:
+        self.messages = self.size_bytes = 0
+
+
+class SharedSubscription:
+    """One shared subscription.
+
+    Args:
+        device: This device.
+        name: `$share/{name}/{filter}`.
+        limits: Bounds.
+        total: Counts the messages of all subscriptions.
+        journal: Where messages are stored if a member has a persistent session.
+        divisions: Among which devices messages are divided.
+        wrote: Called with each session that has something to write.
+        on_done: Called when there is a message to report as done.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        name: str,
+        limits: Limits,
+        total: HeldTotal,
+        journal: SessionJournal,
+        divisions: Divisions,
+        wrote: Callable[[Session | ProgramMember], None],
+        on_done: Callable[[], None],
+    ) -> None:
+        self.name = name
+        self.members = Members()
+        self.sessions: dict[Session | ProgramMember, int] = {}
+        """Its members on this device with the options of their subscriptions, absent ones too."""
+        self.since = 0
+        """This device holds the messages published from this hybrid clock on."""
+        self.missed_before = 0
+        """Before this hybrid clock it may lack messages of other devices even so, since it has joined the mesh then."""
+        self.copied_before = 0
+        """What arrived before this hybrid clock has been copied to others, since all members here were absent."""
+        self.settles_s = 0.0
+        """Until then messages wait, since the other devices' members are not known yet."""
+        self.done: list[MessageId] = []
+        self.taken: list[MessageId] = []
+        """What to report to the other devices."""
+        self._device = device
+        self._limits = limits
+        self._total = total
+        self._journal = journal
+        self._divisions = divisions
+        self._wrote = wrote
+        self._on_done = on_done
+        self._turns: deque[Session | ProgramMember] = deque()
+        self._is_stored = False  # whether a member has a persistent session
+        self._held: dict[MessageId, SharedMessage] = {}
+        self.size_bytes = 0
+        """Of the messages that are not finished."""
+        self._ready: deque[SharedMessage] = deque()
+        """To be handed out here as soon as a member is free. Those that are not this device's any more are skipped."""
+        self._handed_out: dict[MessageId, Session | ProgramMember] = {}
+        self._unclaimed: dict[MessageId, float] = {}
+        """This device's messages that it has not reported to have, and since when it has them."""
+        self._checks: list[tuple[float, MessageId]] = []
+        """A heap of the messages to check again, by time. A row counts if its time is still `SharedMessage.check_s`."""
+        self._backlog = Backlog()
+        self._early: OrderedDict[MessageId, tuple[int, str]] = OrderedDict()
+        """Reports about messages that are not here: done, or when which device had them."""
+
+    # Members.
+
+    def add(self, session: Session | ProgramMember, options: int) -> None:
+        """Add a member, or change its options."""
+        if session not in self.sessions:
+            self._turns.append(session)
+        if isinstance(session, ProgramMember):
+            session.hand_out = self.hand_out
+        self.sessions[session] = options
+        if not session.clean and not self._is_stored:
+            self._is_stored = True
+            for message in self._held.values():
+                self._store(message)
+
+    def remove(self, session: Session | ProgramMember) -> None:
+        """Remove a member. What it has not acknowledged stays with it until its connection ends."""
+        if self.sessions.pop(session, None) is not None:
+            self._turns.remove(session)
+            if self.sessions:  # otherwise the last one may return
+                self._is_stored = any(not each.clean for each in self.sessions)
+
+    def client_left(self, session: Session | ProgramMember) -> None:
+        """Give what an absent member has not acknowledged to others."""
+        back = [name for name, member in self._handed_out.items() if member is session]
+        for message_id in reversed(back):
+            del self._handed_out[message_id]
+            message = self._held.get(message_id)
+            if message is None:
+                continue
+            if message.responsible == self._device:
+                self._ready.appendleft(message)
+            else:
+                self._check_at(message, time.monotonic())
+        self.hand_out()
+
+    def set_members(
+        self, device: str, steps: Steps, holds: int, settle_s: float, *, is_new: bool = False
+    ) -> None:
+        """Set the connected members of a device, and from which hybrid clock it holds all messages.
+
+        If it had none in between, its messages are assigned anew after `settle_s`: by then its reports are here.
+        `is_new`: it has had none before, so there are no reports to wait for.
+        """
+        former, was_empty = self.members.since(device), not self.members
+        self.members.set(device, steps, holds)
+        now_s = time.monotonic()
+        if former and former != self.members.since(device):
+            self._release(device, now_s + settle_s)
+        if steps and former != self.members.since(device) and device != self._device:
+            self._backlog.plan(now_s + LATE_S, at_once=is_new)
+        if was_empty and self.members:
+            self.settles_s = max(self.settles_s, now_s + settle_s)
+            self._release("", self.settles_s)
+
+    def _release(self, device: str, until_s: float) -> None:
+        for message in self._held.values():
+            if message.responsible == device and message.message_id not in self._handed_out:
+                message.responsible, message.claimed, message.attempt = WAITS, 0, 0
+                message.is_offered = False
+                self._check_at(message, until_s)
+        if device == self._device:
+            self._ready.clear()
+            self._unclaimed.clear()
+
+    # Messages.
+
+    def offer(self, message: SharedMessage, *, late: bool) -> None:
+        """Take a message that matches. `late`: it was repaired, so others may have it or have finished it."""
+        message_id = message.message_id
+        if message_id in self._held or self._early.get(message_id) == _DONE:  # more copies may come
+            return
+        early = self._early.pop(message_id, None)
+        if not message.qos:
+            if self._choose(message) == self._device:
+                self._hand_to_next(message)
+            return
+        self._hold(message)
+        now_s = time.monotonic()
+        if early is not None:
+            message.claimed, message.responsible = early
+        settles_s = 0.0 if self._divisions.of(message_id) else self.settles_s
+        waits = now_s < settles_s or self._divisions.waits(message_id, now_s)
+        if late or early is not None or waits:
+            self._check_at(message, max(settles_s, now_s + LATE_S * late))
+        else:
+            self._assign(message)
+            if len(self._ready) == 1:  # otherwise no member was free a moment ago
+                self.hand_out()
+
+    def offer_moved(self, message: SharedMessage, now: int, *, is_given: bool) -> None:
+        """Take another device's copy of a message. This one may have had it before, and may know that it is done.
+
+        A stamp ahead of `now` does not show that, since its origin's clock is wrong. One that `is_given` to this
+        device is always taken, since no other one would hand it out.
+        """
+        if is_given or not self._complete_since <= message.message_id[1] <= now + LEAD:
+            self.offer(message, late=True)
+
+    @property
+    def _complete_since(self) -> int:
+        """A message from this hybrid clock on that is not held here is done."""
+        return max(self.since, self.missed_before)
+
+    def restore(self, messages: Iterable[SharedMessage]) -> None:
+        """Take the messages from before the last start."""
+        for message in messages:
+            self._count(message, 1)
+            self._check_at(message, time.monotonic() + LATE_S)
+
+    def _hold(self, message: SharedMessage) -> None:
+        self._count(message, 1)
+        if self._is_stored:
+            self._store(message)
+
+    def _store(self, message: SharedMessage) -> None:
+        if not message.serial:
+            message.serial = self._journal.next_serial()
+            self._journal.record("queue", *self._stored(message))
+
+    def _stored(self, message: SharedMessage) -> tuple[object, ...]:
+        return (self.stored_as, message.serial, 0, 0, *message.stored())
+
+    def changes(self) -> list[Change]:
+        """Describe all stored messages, for a journal that could not be stored."""
+        return [
+            ("queue", self._stored(message)) for message in self._held.values() if message.serial
+        ]
+
+    def expiring(self) -> Iterator[list[Change]]:
+        """Describe the stored messages that expire, some at a time. Others may be added and removed meanwhile."""
+        held = iter([each for each in self._held.values() if each.flags >> EXPIRES_SHIFT])
+        while some := list(islice(held, DESCRIBED_AT_ONCE)):
+            yield [
+                ("queue", self._stored(message))
+                for message in some
+                if message.serial and self._held.get(message.message_id) is message
+            ]
+
+    def _count(self, message: SharedMessage, sign: int) -> None:
+        """Add a message (1), or account for one that was removed (-1)."""
+        if sign > 0:
+            self._held[message.message_id] = message
+        self.size_bytes += sign * message.size_bytes
+        self._total.messages += sign
+        self._total.size_bytes += sign * message.size_bytes
+
+    def drop_oldest(self) -> None:
+        """Drop the oldest message, since there are too many."""
+        self._forget(next(iter(self._held)))
+
+    @property
+    def stored_as(self) -> str:
+        """The name under which its messages are stored among the sessions. No client id begins with NUL."""
+        return f"\0{self.name}"
+
+    def _check_at(self, message: SharedMessage, at_s: float) -> None:
+        message.check_s = at_s
+        heapq.heappush(self._checks, (at_s, message.message_id))
+
+    def _choose(self, message: SharedMessage) -> str:
+        among = self._divisions.of(message.message_id)
+        return self.members.choose(message.message_id, message.attempt, among)
+
+    def _assign(self, message: SharedMessage) -> None:
+        """Decide which device hands out a message."""
+        message.responsible = self._choose(message)
+        message.check_s = 0.0
+        if message.responsible == self._device and message.attempt:
+            self.taken.append(message.message_id)
+            self._check_at(message, time.monotonic() + TAKE_OVER_S)
+        elif message.responsible == self._device:
+            self._ready.append(message)
+            self._unclaimed[message.message_id] = time.monotonic()
+        elif message.responsible:
+            self._check_at(message, time.monotonic() + UNCLAIMED_S)
+
+    def hand_out(self) -> None:
+        """Give waiting messages to members that are free."""
+        while self._ready:
+            message = self._ready[0]
+            message_id = message.message_id
+            if (
+                message.responsible != self._device
+                or message_id in self._handed_out
+                or self._held.get(message_id) is not message  # done elsewhere
+            ):
+                self._ready.popleft()
+            elif has_expired(message.flags):
+                self._ready.popleft()
+                self._finish(message)
+            elif self._hand_to_next(message):
+                self._ready.popleft()
+            else:
+                return
+
+    def _hand_to_next(self, message: SharedMessage) -> bool:
+        """Give a message to the next member that takes it. Returns False if none does now."""
+        refused = 0
+        for _ in range(len(self._turns)):
+            session = self._turns[0]
+            self._turns.rotate(-1)
+            if not session.takes_shared and (message.qos or not isinstance(session, ProgramMember)):
+                continue  # at QoS 0, a program has a queue
+            access = session.access
+            if message.qos and access is not None:
+                following = (other.topic_field for other in self._ready)
+                if not access.may_receive(message.topic_field, following):
+                    if access.is_asking:
+                        return False
+                    refused += 1
+                    continue
+            self._deliver(message, session)
+            self._wrote(session)
+            return True
+        if refused and refused == sum(session.output is not None for session in self._turns):
+            self._finish(message)  # the plugins let no member receive it
+            return True
+        return False
+
+    def _deliver(self, message: SharedMessage, session: Session | ProgramMember) -> None:
+        if isinstance(session, ProgramMember):
+            if message.qos:
+                self._handed_out[message.message_id] = session
+            session.deliver(message, partial(self._on_processed, message) if message.qos else None)
+            return
+        options, flags, content = self.sessions[session], message.flags, message.payload
+        if not options & RETAIN_AS_PUBLISHED:
+            flags &= ~FLAG_RETAIN
+        if session.mqtt5:
+            flags, content = with_properties(flags, content, message.passed_on, (options,))
+        qos = min(message.qos, options & QOS_MASK)
+        flags = flags & ~0x06 | qos << 1
+        if not session.takes(flags, message.topic_field, content):
+            self._finish(message)
+            return
+        if qos == 1:
+            self._handed_out[message.message_id] = session
+            acknowledged = partial(self._on_acknowledged, message)
+            session.deliver_shared(flags, message.topic_field, content, acknowledged)
+            return
+        if qos:  # from now on the session must complete the delivery (4.8.2-4)
+            session.deliver_qos12(flags, message.topic_field, content)
+        else:
+            field = message.topic_field
+            session.deliver_qos0(encode_queued(flags, field, content, 0, mqtt5=session.mqtt5))
+        self._finish(message)
+
+    def _on_processed(self, message: SharedMessage, is_done: bool) -> None:  # noqa: FBT001 - a callback
+        """Note that a program is done with a message, or has handed it back."""
+        if is_done:
+            self._on_acknowledged(message)
+        elif self._handed_out.pop(message.message_id, None) is not None:
+            self._check_at(message, time.monotonic() + RETRY_S)
+            if len(self.members) > 1:
+                self._backlog.pass_on(message.message_id)
+            self.hand_out()
+
+    def _on_acknowledged(self, message: SharedMessage) -> None:
+        self._handed_out.pop(message.message_id, None)
+        self._finish(message)
+        self.hand_out()
+
+    def _finish(self, message: SharedMessage) -> None:
+        if self._end(message.message_id):
+            self.done.append(message.message_id)
+            self._on_done()
+
+    def _end(self, message_id: MessageId) -> bool:
+        """Drop a message that is done. Returns False if it is not held."""
+        was_held = self._forget(message_id)
+        if not was_held or message_id[1] < self._complete_since:  # it may still come, or come again
+            self._note_early(message_id, _DONE)
+        return was_held
+
+    def _note_early(self, message_id: MessageId, report: tuple[int, str]) -> None:
+        self._early[message_id] = report
+        if len(self._early) > EARLY_MAX:
+            self._early.popitem(last=False)
+
+    def _forget(self, message_id: MessageId) -> bool:
+        """Drop a message. Returns False if it is not held."""
+        message = self._held.pop(message_id, None)
+        if message is None:
+            return False
+        self._count(message, -1)
+        self._unclaimed.pop(message_id, None)
+        if message.serial:
+            self._journal.record("done", self.stored_as, message.serial)
+        return True
+
+    # The other devices.
+
+    def on_done(self, message_id: MessageId) -> None:
+        """Drop a message that a member of another device has acknowledged."""
+        self._end(message_id)
+
+    def on_taken(self, message_id: MessageId, device: str, clock: int) -> None:
+        """Leave a message to a device that has reported at `clock` to have it, unless a later report counts."""
+        since = self.members.since(device)
+        if clock < since - LEAD:  # it has had no members in between
+            return
+        message = self._held.get(message_id)
+        if message is None:
+            if self._early.get(message_id) != _DONE:
+                self._note_early(message_id, (clock, device))
+        elif (clock, device) < (message.reported, self._device):
+            return  # that device leaves it to this one's report
+        elif (clock, device) > (message.claimed, message.responsible):
+            message.claimed, message.responsible, message.is_offered = clock, device, False
+            self._unclaimed.pop(message_id, None)
+            self._check_at(message, time.monotonic() + LATE_S)
+        elif device == message.responsible:
+            message.is_offered = False
+
+    def on_reported(self, message_ids: Iterable[MessageId], clock: int) -> None:
+        """Note that the other devices learn which messages this device has."""
+        for message_id in message_ids:
+            if self._is_here(message_id):
+                message = self._held[message_id]
+                message.claimed = message.reported = clock
+
+    def check(self) -> bool:
+        """Assign the messages whose time has come, and note what to report. Returns whether there are more."""
+        now_s = time.monotonic()
+        for _ in range(CHECKED_MAX):
+            if not self._checks or self._checks[0][0] > now_s:
+                break
+            at_s, message_id = heapq.heappop(self._checks)
+            message = self._held.get(message_id)
+            if (
+                message is not None
+                and message.check_s == at_s
+                and message_id not in self._handed_out
+            ):
+                self._check(message, now_s)
+        for message_id, since_s in self._unclaimed.items():
+            if since_s > now_s - CLAIM_S or len(self.taken) >= CLAIMED_MAX:
+                break
+            self.taken.append(message_id)
+        for message_id in self.taken:
+            self._unclaimed.pop(message_id, None)
+        self.withdraw_claims()
+        self.hand_out()
+        is_due = bool(self._checks) and self._checks[0][0] <= now_s
+        return is_due or len(self.taken) >= CLAIMED_MAX
+
+    def withdraw_claims(self) -> None:
+        """Report no message that is another device's by now: each would leave it to the other one."""
+        self.taken = [message_id for message_id in self.taken if self._is_here(message_id)]
+
+    def to_share(self, bytes_max: int, now: int) -> list[tuple[SharedMessage, str]]:
+        """Return what is to be copied to the other devices next: at most `bytes_max`, or one message.
+
+        With each comes the device that is to hand it out from now on; empty if it stays here.
+        """
+        found: list[tuple[SharedMessage, str]] = []
+        waiting = self._backlog.waiting(time.monotonic(), filter(self._is_here, self._held))
+        while waiting and len(found) < MOVED_MAX:
+            message_id, has_failed = next(iter(waiting.items()))
+            if self._is_here(message_id):
+                message = self._held[message_id]
+                bytes_max -= message.size_bytes
+                if found and bytes_max < 0:
+                    break
+                found.append((message, self._heir(message_id, now, has_failed=has_failed)))
+            del waiting[message_id]
+        return found
+
+    def _heir(self, message_id: MessageId, now: int, *, has_failed: bool) -> str:
+        """Return the next device if a message has failed here, else one that came too late to get its part."""
+        if message_id in self._handed_out:
+            return ""
+        if has_failed:
+            others = self.members.after(self._device)
+            return next((each for each in others if each in self._divisions), "")
+        heir = self.members.choose(message_id, 0, at=now + LEAD)
+        among = self._divisions.of(message_id)
+        is_late = self.members.came_after(heir, message_id[1]) or (among and heir not in among)
+        return heir if is_late and heir != self._device and heir in self._divisions else ""
+
+    def on_given(self, message_id: MessageId, device: str, clock: int) -> None:
+        """Leave a message to a device, which may be this one, since the one that had it has decided so.
+
+        Unless that device reports to have it, it is assigned anew.
+        """
+        self.on_taken(message_id, device, clock + 1)
+        message = self._held.get(message_id)
+        if message is None or message.responsible != device:
+            return
+        if device == self._device:
+            self.taken.append(message_id)
+            self._check_at(message, time.monotonic())
+        elif message.claimed == clock + 1:  # otherwise its report has come first
+            message.is_offered = True
+            self._check_at(message, time.monotonic() + UNCLAIMED_S)
+
+    def _is_here(self, message_id: MessageId) -> bool:
+        message = self._held.get(message_id)
+        return message is not None and message.responsible == self._device
+
+    def _check(self, message: SharedMessage, now_s: float) -> None:
+        if message.responsible == self._device:
+            self._ready.append(message)
+            return
+        if message.claimed:
+            since = self.members.since(message.responsible)
+            if 0 < since <= message.claimed + LEAD and not message.is_offered:
+                return  # that device has it
+            message.claimed, message.attempt, message.is_offered = 0, 0, False
+        elif now_s < self.settles_s:
+            self._check_at(message, self.settles_s)
+            return
+        elif self._divisions.waits(message.message_id, now_s):
+            self._check_at(message, now_s + TAKE_OVER_S)
+            return
+        elif message.responsible not in {"", WAITS}:
+            message.attempt += 1
+        self._assign(message)
+
+    # The end.
+
+    @property
+    def is_processing(self) -> bool:
+        """Whether a member here has not acknowledged a message yet."""
+        return bool(self._handed_out)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing left to hold or report."""
+        return not self._held and not self.done
+
+    def only_here(self, since: int, bytes_max: int) -> list[SharedMessage]:
+        """Return messages that arrived before `since`, and that no member here is processing.
+
+        At least one if there is any, and otherwise not more than `bytes_max`.
+        """
+        found: list[SharedMessage] = []
+        for message_id, message in self._held.items():
+            if message.arrived < since and message_id not in self._handed_out:
+                bytes_max -= message.size_bytes
+                if found and (bytes_max < 0 or len(found) == MOVED_MAX):
+                    break
+                found.append(message)
+        return found
+
+    def drop(self, messages: Iterable[SharedMessage] | None = None) -> None:
+        """Drop messages, or all that no member here is processing."""
+        for message in list(self._held.values()) if messages is None else messages:
+            if message.message_id not in self._handed_out:
+                self._forget(message.message_id)

@@ -1,0 +1,479 @@
+"""Holds the wills of clients while they are connected, and publishes them when the clients are lost.
+
+Decides: when. A client that ends without DISCONNECT may have moved to another device. So a device with neighbours asks
+the mesh whether the same client id with the same will topic is connected elsewhere, and publishes the will unless a
+device answers within `will_answer_s`. The device that answers publishes its own will when it loses the client. Nothing
+is sent when clients connect, and one question serves all clients that are lost together.
+
+Wills are stored with the sessions, since power may fail for device and client together. After a start, a client has one
+and a half times its keep-alive to reconnect before its will is due. So a device that shuts down leaves its wills to its
+next start.
+
+Neighbours keep copies (`replicas.py`), and take over the wills of a device that is lost: one of them asks the mesh
+and publishes, and notifies the others. If the device was merely cut off, it restores the value that the will has
+replaced (`replaced_values.py`).
+
+Assumes: sessions have unique names, and a client's session is opened before its next will is held. On failure: a will
+is retried while the node is full. If a question or answer is lost, or a device does not know the topic, a client that
+has moved counts as lost, as on any broker. Malformed notices are ignored.
+"""
+
+import asyncio
+from collections.abc import Callable, Container, Iterable, Mapping
+from functools import partial
+from typing import Final
+
+from flockmq_broker.base.errors import NotBelieved, Refused
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.clock import LOGICAL_BITS
+from flockmq_broker.mesh.events import Replaced
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mqtt.client_packets import NEVER_S, Will
+from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.server.clients.sessions.session import Session
+from flockmq_broker.server.clients.wills.client_notice import ClientNotice, encode_notice
+from flockmq_broker.server.clients.wills.presence_queries import Questions
+from flockmq_broker.server.clients.wills.replaced_values import ReplacedValues
+from flockmq_broker.server.clients.wills.will import HeldWill, read_stored
+from flockmq_broker.server.ingress import Ingress
+from flockmq_broker.server.limits import QUESTION_WILLS_MAX, Limits
+from flockmq_broker.server.statistics import Counters
+from flockmq_broker.server.transport.deadlines import Deadline
+from flockmq_broker.storage.store.session_journal import Change, SessionJournal, StoredSession
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+
+logger = get_logger(__name__)
+
+_TOGETHER_S: Final = 0.05
+"""Clients that are lost within this time share one question, for example all of an access point. Guess."""
+_YIELD_S: Final = 2.0
+"""How much longer than the first neighbour of a lost device the others wait before they ask. Guess."""
+_ASKED_S: Final = 10.0
+"""From the end of a client's time until the question about it has arrived: its device may be lost as well. Guess."""
+_RETRY_S: Final = 1.0
+"""Between attempts while the node is full, and between looks for a client. Guess."""
+
+
+class Wills:
+    """The wills of one broker's clients."""
+
+    def __init__(
+        self,
+        ingress: Ingress,
+        device: str,
+        journal: SessionJournal,
+        limits: Limits,
+        counters: Counters,
+        sessions: Mapping[str, Session],
+    ) -> None:
+        self._device = device
+        self.size_bytes = 0
+        """Of all wills."""
+        self._ingress = ingress
+        self._journal = journal
+        self._limits = limits
+        self._counters = counters
+        self._held: dict[str, HeldWill] = {}  # of connected clients, by session
+        self._here: dict[str, HeldWill] = {}  # the same by key
+        self._due: dict[str, HeldWill] = {}  # of clients that may be lost, by session
+        self._delays: dict[str, asyncio.TimerHandle] = {}  # of those whose delay has not passed
+        self._to_ask: list[HeldWill] = []
+        self._asked: set[str] = (
+            set()
+        )  # keys of wills taken over, for which this device has asked the mesh
+        self.on_change: Callable[[str, HeldWill | None], None] = lambda *_: None
+        """Called with the key and will of each client of this device, and with None when the will is settled."""
+        self.on_found: Callable[[str], None] = lambda _: None
+        """Called with the key of the will of each client that a device has reported as connected to it."""
+        self.has_met_others = False
+        """Whether there has been a link since the start."""
+        self._replaced_values = ReplacedValues(ingress, self._is_connected)
+        self._sessions = sessions
+        self._questions = Questions(
+            ingress,
+            limits,
+            sessions,
+            self._here,
+            self._newcomers,
+            lambda here: self._notify_mesh(ClientNotice(here=here)),
+        )
+        self._closed = False
+
+    # The client.
+
+    def has_room(self, session: str, will: Will) -> bool:
+        """Return whether a client's will can be held, in place of its last one."""
+        former = self._held.get(session) or self._due.get(session)
+        size_bytes = self.size_bytes - (former.will.size_bytes if former else 0) + will.size_bytes
+        return size_bytes <= self._limits.wills_bytes_max
+
+    def hold(
+        self,
+        session: str,
+        client_id: str,
+        will: Will,
+        keep_alive_s: int,
+        output: Output | None = None,
+    ) -> HeldWill:
+        """Hold the will of a client that has connected, until `client_lost` or `discard`."""
+        serial = self._journal.next_serial()
+        number, now = self._number(session, serial), self._ingress.clock()
+        held = HeldWill(
+            session, client_id, will, keep_alive_s, serial, number, output=output, connected=now
+        )
+        self._held[session] = self._here[held.key] = held
+        self.size_bytes += will.size_bytes
+        self._journal.record("queue", *held.stored)
+        self._guard(will, 1)
+        self.on_change(held.key, held)
+        self._ingress.request_flush()
+        self._give_back(each for each in self._taken_over() if each.key == held.key)
+        self._questions.client_connected(held.key)
+        return held
+
+    def client_returned(self, session: str, *, same_session: bool) -> None:
+        """Settle the will of a client's last connection before the client is admitted again.
+
+        That connection ended without DISCONNECT, so its will is published. Two kinds are dropped: a will that was
+        restored, since it was this device that was away, and one whose delay has not passed, if the client goes on with
+        the `same_session`.
+        """
+        held, due = self._held.get(session), self._due.get(session)
+        if held is not None:  # the end of its connection has not been noticed yet
+            held = self._release(held) or held
+            if held.will.delay_s and same_session:
+                self._finish(held)
+            else:
+                self._publish(held, last=True)
+        if due is None:
+            return
+        if due.restored or (session in self._delays and same_session):
+            self._finish(due)
+        else:
+            self._publish(due, last=True)
+
+    def discard(self, held: HeldWill) -> None:
+        """Drop the will of a client that sent DISCONNECT."""
+        if (held_last := self._release(held)) is not None:
+            self._finish(held_last)
+
+    def revoke(self, session: str) -> None:
+        """Drop the will of a client whose certificate is revoked."""
+        if (held := self._held.get(session)) is not None:
+            self.discard(held)
+        if (due := self._due.get(session)) is not None:
+            self._finish(due)
+
+    def publish_now(self, held: HeldWill) -> None:
+        """Publish the will of the program that this broker is a part of: it is about to end."""
+        if (held_last := self._release(held)) is not None:
+            self._publish(held_last, last=True)
+
+    def client_lost(
+        self, held: HeldWill, session_s: int = NEVER_S, *, silent_s: float = 0.0
+    ) -> None:
+        """Handle the end of a connection without DISCONNECT.
+
+        `session_s` is how long its session stays, and `silent_s` for how long the client may have been gone.
+        """
+        released = None if self._closed else self._release(held)
+        if released is None:
+            return
+        self._due[held.session] = held = released._replace(lost=self._clock_before(silent_s))
+        if delay_s := min(held.will.delay_s, session_s):
+            loop = asyncio.get_running_loop()
+            self._delays[held.session] = loop.call_later(delay_s, self._delay_passed, held)
+        else:
+            self._ask_or_publish(held)
+
+    def session_ended(self, session: str) -> None:
+        """Wait no longer with the will of a client whose session was removed (3.1.3.2.2)."""
+        held = self._due.get(session)
+        if held is not None and held.will.delay_s:
+            # In a later turn, since a session may be removed in the middle of another message.
+            asyncio.get_running_loop().call_soon(self._delay_passed, held)
+
+    def _delay_passed(self, held: HeldWill) -> None:
+        if (timer := self._delays.pop(held.session, None)) is not None:
+            timer.cancel()
+        self._ask_or_publish(held)
+
+    def _release(self, held: HeldWill) -> HeldWill | None:
+        """Note that a client is no longer connected. Returns its will, or None if that was known."""
+        present = self._held.get(held.session)
+        if present is None or present.output is not held.output:
+            return None
+        del self._held[held.session]
+        self._guard(held.will, -1)
+        if self._here.get(held.key) is present:
+            del self._here[held.key]
+        return present
+
+    def _number(self, session: str, serial: int) -> int:
+        """Return a number that no other will has, for copies at neighbours."""
+        return text_hash(f"{self._device}\0{session}\0{serial}") >> 1
+
+    def _clock_before(self, seconds: float) -> int:
+        return self._ingress.clock() - (int(seconds * 1000) << LOGICAL_BITS)
+
+    # Publishing.
+
+    def _ask_or_publish(self, held: HeldWill) -> None:
+        """Publish a will that is due, after asking the mesh if there are neighbours."""
+        if self._closed or self._due.get(held.session) is not held:
+            return
+        if not self._ingress.has_neighbours():
+            if self.has_met_others:  # after a split, they compare it with their clients
+                self._notify_mesh(ClientNotice(gone=[held.key], wills=[held.hashes]))
+            self._publish(held)
+            return
+        self._to_ask.append(held)
+        if len(self._to_ask) == 1:
+            asyncio.get_running_loop().call_later(_TOGETHER_S, self._ask_mesh)
+        elif len(self._to_ask) >= QUESTION_WILLS_MAX:
+            self._ask_mesh()
+
+    def _ask_mesh(self) -> None:
+        asked, self._to_ask = self._to_ask, []
+        asked = [held for held in asked if self._due.get(held.session) is held]
+        if asked and not self._closed:
+            self._asked.update(held.key for held in asked if held.neighbour)
+            self.search(asked)
+            answered = partial(self._publish_unanswered, asked)
+            Deadline(asyncio.get_running_loop(), self._limits.will_answer_s, answered)
+
+    def _publish_unanswered(self, asked: list[HeldWill]) -> None:
+        for held in asked:
+            if not self._closed and self._due.get(held.session) is held:
+                self._publish(held)
+
+    def _publish(self, held: HeldWill, *, last: bool = False) -> None:
+        """Publish a will, and retry while the node is full, unless this is the `last` chance."""
+        if held.neighbour and self._questions.has_moved_here(*held.hashes):
+            self._finish(held)
+            return
+        if not last and self._has_successor(held):
+            logger.info("client %s has connected again with another id", held.client_id)
+            self._finish(held)
+            return
+        will = held.will
+        if self._ingress.known_wills.has(will.topic, will.payload, held.number):
+            self._finish(held)
+            return
+        try:
+            self._ingress.client_publish(
+                will.topic,
+                will.payload,
+                will.qos,
+                retained=will.retained,
+                properties=will.properties,
+                will=held.number,
+            )
+        except Refused:
+            if not last:
+                asyncio.get_running_loop().call_later(_RETRY_S, self._publish_unanswered, [held])
+                return
+            self._counters.refused += 1
+            logger.warning("the will of %s is lost, since the node is full", held.session)
+        except NotBelieved as error:
+            self._counters.forbidden += 1
+            self._counters.last_forbidden = f"{will.topic} by the will of {held.session}: {error}"
+        if held.neighbour:
+            self._notify_mesh(ClientNotice(published=[held.number]))
+        self._finish(held)
+
+    def _has_successor(self, held: HeldWill) -> bool:
+        """Return whether the client of a retained will is here under another id, as boards with random ids are.
+
+        It has then connected since it was lost, with the same will, and has published another value since.
+        """
+        published = self._ingress.known_wills.published(held.hashes[1])
+        return (
+            published > held.lost
+            and held.will.retained
+            and any(
+                held.lost < other.connected <= published and other.will == held.will
+                for other in self._held.values()
+            )
+        )
+
+    def _newcomers(self) -> set[int]:
+        """Return the hashes of the topics of retained wills whose clients have just come, and published a value there.
+
+        They came so lately that another device may only now find their last connection dead.
+        """
+        limits, found = self._limits, set()
+        for held in self._held.values():
+            silent_s = held.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
+            if held.will.retained and held.connected > self._clock_before(silent_s + _ASKED_S):
+                topic_hash = held.hashes[1]
+                if self._ingress.known_wills.published(topic_hash) >= held.connected:
+                    found.add(topic_hash)
+        return found
+
+    def _finish(self, held: HeldWill) -> None:
+        if self._due.get(held.session) is held:
+            del self._due[held.session]
+        if (timer := self._delays.pop(held.session, None)) is not None:
+            timer.cancel()
+        self.size_bytes -= held.will.size_bytes
+        self._journal.record("done", held.stored_as, held.serial)
+        self._asked.discard(held.key)
+        if not held.neighbour:
+            self.on_change(held.key, None)
+        self._ingress.request_flush()
+
+    # Wills of neighbours' clients.
+
+    def take_over(self, neighbour: str, held: HeldWill, lost_s: float) -> None:
+        """Handle the will of a neighbour's client, lost some seconds ago, as if the client had been lost here."""
+        if self._closed or any(held.key == each.key for each in self._due.values()):
+            return
+        session = f"{neighbour}\0{held.number}\0{held.session}"
+        if held.key in self._here or not self.has_room(session, held.will):
+            return
+        serial, lost = self._journal.next_serial(), self._clock_before(lost_s)
+        held = held._replace(session=session, serial=serial, lost=lost)
+        self._due[session] = held
+        self.size_bytes += held.will.size_bytes
+        self._journal.record("queue", *held.stored)
+        self._ask_or_publish(held)
+
+    def taken_over_from(self, neighbour: str) -> list[str]:
+        """Return the keys of the wills that were taken over from a neighbour."""
+        return [held.key for held in self._taken_over() if held.neighbour == neighbour]
+
+    def give_back(self, neighbour: str, keys: Container[str]) -> None:
+        """Drop the wills with these keys that were taken over from a neighbour: it is back, and has them."""
+        self._give_back(
+            held for held in self._taken_over() if held.neighbour == neighbour and held.key in keys
+        )
+
+    def known(self) -> list[HeldWill]:
+        """Return the wills of this device's clients."""
+        return [*self._held.values(), *(held for held in self._due.values() if not held.neighbour)]
+
+    def _taken_over(self) -> list[HeldWill]:
+        return [held for held in self._due.values() if held.neighbour]
+
+    def _give_back(self, wills: Iterable[HeldWill]) -> None:
+        for held in wills:
+            self._finish(held)
+
+    def _let_another_publish(self, held: HeldWill) -> None:
+        """Wait until another neighbour of the lost device has published its client's will, and ask again if not."""
+        self._asked.discard(held.key)
+        self._due[held.session] = held = held._replace()  # the question so far counts no more
+        wait_s = self._limits.will_answer_s + _YIELD_S
+        asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, held)
+
+    # Values that wills replace.
+
+    def _guard(self, will: Will, by: int) -> None:
+        if will.retained:
+            topics = self._ingress.known_wills.guarded_topics
+            topics[will.topic] += by
+            if not topics[will.topic]:
+                del topics[will.topic]
+
+    def on_replaced(self, event: Replaced) -> None:
+        """Restore a retained value that a will has replaced, if the will's client is connected here."""
+        outputs = [
+            held.output
+            for held in self._held.values()
+            if held.will.retained and (held.will.topic, held.will.payload) == event[:2]
+        ]
+        if event.is_will and not outputs:
+            outputs = self._questions.moved_here(event.topic)
+        if outputs:
+            self._replaced_values.on_replaced(event, outputs)
+
+    def _is_connected(self, output: Output | None) -> bool:
+        """Return whether a connection still exists; None stands for that of the program in this process."""
+        if output is None:
+            return any(held.output is None for held in self._held.values())
+        return any(session.output is output for session in self._sessions.values())
+
+    # The mesh.
+
+    def on_notice(self, notice: ClientNotice, sender: str) -> None:
+        """Handle a device's notice about clients. This device receives its own, too."""
+        due = {held.key: held for held in self._due.values()}
+        if notice.published:
+            for held in [held for held in due.values() if held.number in notice.published]:
+                if not self._stands_above(held):
+                    self._finish(due.pop(held.key))
+            for held in [held for held in self._here.values() if held.number in notice.published]:
+                self._renew(held, asyncio.get_running_loop().time())
+        for key in notice.here:
+            self.on_found(key)
+            if key in due:
+                logger.info("client %s has moved to another device", due[key].client_id)
+                self._finish(due.pop(key))
+        for key in notice.gone:
+            taken_over = key in due and due[key].neighbour and sender != self._device
+            if taken_over and (key not in self._asked or sender < self._device):
+                self._let_another_publish(due[key])
+        if notice.gone and sender != self._device and not self._closed:
+            self._questions.on_notice(notice)
+
+    def _stands_above(self, held: HeldWill) -> bool:
+        """Return whether a value of this device's client is newer than the copy of its will that was published."""
+        known = self._ingress.known_wills
+        return held.will.retained and not held.neighbour and known.published(held.hashes[1]) > 0
+
+    def _renew(self, held: HeldWill, since_s: float) -> None:
+        """Give a will that neighbours have published another number, once its client is known to be here."""
+        if self._held.get(held.session) is not held:
+            return
+        if held.output is not None and not held.output.is_heard_since(since_s):
+            asyncio.get_running_loop().call_later(_RETRY_S, self._renew, held, since_s)
+            return
+        serial = self._journal.next_serial()
+        renewed = held._replace(serial=serial, number=self._number(held.session, serial))
+        self._held[held.session] = self._here[held.key] = renewed
+        self._journal.record("done", held.stored_as, held.serial)
+        self._journal.record("queue", *renewed.stored)
+        self.on_change(held.key, renewed)
+        self._ingress.request_flush()
+
+    def _notify_mesh(self, notice: ClientNotice) -> None:
+        try:
+            self._ingress.client_publish(CLIENTS_TOPIC, encode_notice(notice), 1, retained=False)
+        except Refused:
+            logger.warning("cannot notify neighbours about lost clients, since the node is full")
+
+    # Storage.
+
+    def restore(self, stored: StoredSession) -> None:
+        """Restore a will as it was stored."""
+        for held in read_stored(stored):
+            number = held.number or self._number(held.session, held.serial)
+            self._due[held.session] = held._replace(number=number)
+            self.size_bytes += held.will.size_bytes
+
+    def start(self, sessions: Container[str]) -> None:
+        """Give clients from before the start their time to reconnect. `sessions` are the names of those restored."""
+        loop = asyncio.get_running_loop()
+        for held in self._due.values():
+            wait_s = held.keep_alive_s * self._limits.keep_alive_factor
+            delay_s = held.will.delay_s if held.session in sessions else 0
+            wait_s = (wait_s or self._limits.reconnect_s) + delay_s
+            Deadline(loop, wait_s, partial(self._ask_or_publish, held))
+
+    def search(self, wills: list[HeldWill]) -> None:
+        """Ask the mesh for the clients of a neighbour whose link has ended. `on_found` is called for each answer."""
+        for at in range(0, len(wills), QUESTION_WILLS_MAX):
+            some = wills[at : at + QUESTION_WILLS_MAX]
+            keys, hashes = [held.key for held in some], [held.hashes for held in some]
+            self._notify_mesh(ClientNotice(gone=keys, wills=hashes))
+
+    def close(self) -> None:
+        """Publish nothing any more. The next start restores the wills."""
+        self._closed = True
+        self._replaced_values.close()
+        self._questions.close()
+
+    def changes(self) -> list[Change]:
+        """Describe all wills, for a journal that could not be stored."""
+        return [("queue", held.stored) for held in (*self._held.values(), *self._due.values())]

@@ -1,0 +1,287 @@
+"""Keeps copies of wills at neighbours, which publish them if the device is lost together with its clients.
+
+Power may fail for a device and its programs at the same time. So each device sends the wills of its clients to its
+neighbours, over their links. When a link ends, the neighbour asks the mesh for these clients. If the device answers, it
+has other links, and this neighbour's copies are needed no more. If nobody answers for as long as a client may be
+silent, the neighbour takes the will over: `registry.py` then asks again, and publishes it if there is still no answer.
+
+Assumes: a device that answers has copies at those neighbours through which it is reached. On failure: a will that is
+too long, has no room or may not be written by the neighbour is published by the client's own device only, once that is
+back. Malformed messages are ignored.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.limits import FRAME_BYTES_MAX, LINK_TIMEOUT_MS
+from flockmq_broker.mesh.wire.bundle import INTEGER_MAX
+from flockmq_broker.mqtt.client_packets import Will
+from flockmq_broker.security.acl.permissions import client_may_publish
+from flockmq_broker.server.clients.wills.registry import Wills
+from flockmq_broker.server.clients.wills.will import HeldWill
+from flockmq_broker.server.ingress import LinkIngress
+from flockmq_broker.server.limits import Limits
+from flockmq_broker.topics.contract import Route, classify
+from flockmq_broker.topics.topic_names import TopicError, check_topic_name
+
+logger = get_logger(__name__)
+
+MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX // 3
+"""A message ends with the will that reaches this size, so two of the longest fit into a frame with KEYS_MAX. Longer
+wills are not copied; usual ones have 100 bytes."""
+COPIES_BYTES_MAX: Final = 512 * 1024
+"""Of one neighbour: 1 KiB for each of 512 clients."""
+KEYS_MAX: Final = 500
+"""Keys of settled wills in one message: 17 KB."""
+WAIT_S_MAX: Final = 1 << 33
+"""A will's delay has 32 bits, and the time that a client may be silent comes on top."""
+
+
+class WillCopy(NamedTuple):
+    """A will as it is sent to neighbours."""
+
+    client_id: str
+    session: str
+    topic: str
+    payload: bytes
+    qos: Annotated[int, msgspec.Meta(ge=0, le=2)]
+    retained: bool
+    properties: bytes
+    wait_s: Annotated[float, msgspec.Meta(ge=0, lt=WAIT_S_MAX)]
+    """How long the client may be silent, with the will's own delay."""
+    number: Annotated[int, msgspec.Meta(ge=0, le=INTEGER_MAX - 1)]
+    """That of the will, with which all devices publish it."""
+
+
+class WillChanges(msgspec.Struct, array_like=True):
+    """A message to a neighbour: how the wills of the sender's clients have changed."""
+
+    everything: bool
+    """Whether this begins a full list, which replaces the last one."""
+    held: list[WillCopy]
+    settled: list[str]
+    """Keys of wills that are no longer needed."""
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(WillChanges).decode
+
+
+class _Neighbour:
+    """What a neighbour has sent."""
+
+    def __init__(self, boot: int) -> None:
+        self.boot = boot
+        """The number of its process."""
+        self.copies: dict[str, WillCopy] = {}
+        """By key."""
+        self.timers: dict[str, asyncio.TimerHandle] = {}
+        """By key, while there is no link: when the will is taken over."""
+        self.size_bytes = 0
+
+    def put(self, key: str, copy: WillCopy) -> None:
+        """Keep a copy, in place of the last one with this key."""
+        self.drop(key)
+        self.copies[key] = copy
+        self.size_bytes += _size_bytes(copy)
+
+    def drop(self, key: str) -> WillCopy | None:
+        """Remove a copy, and return it."""
+        if (timer := self.timers.pop(key, None)) is not None:
+            timer.cancel()
+        copy = self.copies.pop(key, None)
+        if copy is not None:
+            self.size_bytes -= _size_bytes(copy)
+        return copy
+
+
+class WillCopies:
+    """The copies that one broker sends and keeps.
+
+    Args:
+        wills: The wills of its clients; takes over those of neighbours.
+        links: The links to neighbours.
+        device: This device's name.
+        limits: Bounds.
+        secured: Whether the fleet has identities.
+    """
+
+    def __init__(
+        self, wills: Wills, links: LinkIngress, device: str, limits: Limits, *, secured: bool
+    ) -> None:
+        self._wills = wills
+        self._links = links
+        self._device = device
+        self._limits = limits
+        self._secured = secured
+        self.due = False
+        """Whether `send` has something to do."""
+        self._informed: dict[str, bool] = {}
+        """By linked neighbour: whether it has had the full list."""
+        self._changes: dict[str, HeldWill | None] = {}
+        """By key: wills that neighbours do not know yet, or None for those that are settled."""
+        self._neighbours: dict[str, _Neighbour] = {}
+        """Former ones, too, as long as this device has wills of theirs."""
+        wills.on_change = self._on_change
+        wills.on_found = self._on_found
+        links.receive_wills(self._on_message)
+
+    def close(self) -> None:
+        """Take over nothing any more."""
+        for neighbour in self._neighbours.values():
+            for key in list(neighbour.copies):
+                neighbour.drop(key)
+
+    def revoke(self, peer: str) -> None:
+        """Drop the wills from a device whose certificate is revoked."""
+        neighbour = self._neighbours.pop(peer, None)
+        if neighbour is not None:
+            for key in list(neighbour.copies):
+                neighbour.drop(key)
+            self._wills.give_back(peer, self._wills.taken_over_from(peer))
+
+    def on_link(self, peer: str, *, up: bool) -> None:
+        """Note that the link to a neighbour came up or went down."""
+        if up:
+            self._wills.has_met_others = True
+            self._informed[peer] = False
+            self.due = True
+            self._neighbours = {
+                name: each
+                for name, each in self._neighbours.items()
+                if name in self._informed or each.copies or self._wills.taken_over_from(name)
+            }
+            return
+        self._informed.pop(peer, None)
+        neighbour = self._neighbours.get(peer)
+        if neighbour is None:
+            return
+        loop = asyncio.get_running_loop()
+        for key, copy in neighbour.copies.items():
+            if key not in neighbour.timers:
+                timer = loop.call_later(copy.wait_s, self._take_over, peer, key)
+                neighbour.timers[key] = timer
+        self._wills.search(list(map(self._held, neighbour.copies.values())))
+
+    def _on_found(self, key: str) -> None:
+        """Drop a copy from a neighbour that is reached through others now: they have one, too."""
+        for name, neighbour in self._neighbours.items():
+            if name not in self._informed:
+                neighbour.drop(key)
+
+    # Sending.
+
+    def _on_change(self, key: str, held: HeldWill | None) -> None:
+        if self._informed:
+            self._changes[key] = held
+            self.due = True
+
+    def send(self) -> None:
+        """Send what has changed, at the end of a turn. New neighbours get everything once their end is up."""
+        changes, self._changes = self._changes, {}
+        held = [will for will in changes.values() if will is not None]
+        settled = [key for key, will in changes.items() if will is None]
+        news = self._messages(held, settled) if changes else []
+        for peer, informed in self._informed.items():
+            if informed:
+                for message in news:
+                    self._links.send_wills(peer, message)
+            else:
+                everything = self._messages(self._wills.known(), [], everything=True)
+                self._informed[peer] = all(
+                    self._links.send_wills(peer, message) for message in everything
+                )
+        self.due = not all(self._informed.values())
+
+    def _messages(
+        self, wills: Iterable[HeldWill], settled: list[str], *, everything: bool = False
+    ) -> list[bytes]:
+        """Encode changes as messages that fit into a frame."""
+        messages = []
+        changes = WillChanges(everything, [], settled[:KEYS_MAX])
+        size_bytes = 0
+        for copy in map(self._copy, wills):
+            if _size_bytes(copy) > MESSAGE_BYTES_MAX or classify(copy.topic).route is Route.LOCAL:
+                continue
+            changes.held.append(copy)
+            size_bytes += _size_bytes(copy)
+            if size_bytes > MESSAGE_BYTES_MAX:
+                messages.append(_encode(changes))
+                changes, size_bytes = WillChanges(everything=False, held=[], settled=[]), 0
+        messages.append(_encode(changes))
+        if settled[KEYS_MAX:]:
+            messages += self._messages([], settled[KEYS_MAX:])
+        return messages
+
+    def _copy(self, held: HeldWill) -> WillCopy:
+        wait_s = held.keep_alive_s * self._limits.keep_alive_factor or self._limits.reconnect_s
+        topic, payload, qos, retained, properties, delay_s = held.will
+        return WillCopy(
+            held.client_id,
+            held.session,
+            topic,
+            payload,
+            qos,
+            retained,
+            properties,
+            wait_s + delay_s,
+            held.number,
+        )
+
+    # Receiving.
+
+    def _on_message(self, peer: str, message: bytes) -> None:
+        try:
+            changes = _decode(message)
+        except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
+            logger.warning("%s: malformed wills from %s: %s", self._device, peer, error)
+            return
+        if peer not in self._informed:
+            return
+        boot = self._links.boot_of(peer)
+        is_known = peer in self._neighbours
+        neighbour = self._neighbours.setdefault(peer, _Neighbour(boot))
+        if changes.everything and is_known and neighbour.boot == boot:
+            # The same process knows what it does not mention.
+            changes.settled.extend((*neighbour.copies, *self._wills.taken_over_from(peer)))
+        neighbour.boot = boot
+        for key in changes.settled:
+            neighbour.drop(key)
+        held = [self._held(copy) for copy in changes.held]
+        self._wills.give_back(peer, {*changes.settled, *(will.key for will in held)})
+        for will, copy in zip(held, changes.held, strict=True):
+            neighbour.drop(will.key)
+            if neighbour.size_bytes + _size_bytes(copy) > COPIES_BYTES_MAX:
+                logger.warning("%s: %s has more wills than fit here", self._device, peer)
+                return
+            if self._may_publish(peer, copy):
+                neighbour.put(will.key, copy)
+
+    def _held(self, copy: WillCopy) -> HeldWill:
+        will = Will(copy.topic, copy.payload, copy.qos, copy.retained, copy.properties)
+        return HeldWill(copy.session, copy.client_id, will, int(copy.wait_s), 0, copy.number)
+
+    def _may_publish(self, peer: str, copy: WillCopy) -> bool:
+        """Return whether a program may publish a will, both on the neighbour and on this device."""
+        try:
+            check_topic_name(copy.topic)
+        except TopicError:
+            return False
+        return classify(copy.topic).route in {Route.TREE, Route.FLOOD} and all(
+            client_may_publish(copy.topic, device, None, secured=self._secured)
+            for device in (peer, self._device)
+        )
+
+    def _take_over(self, peer: str, key: str) -> None:
+        copy = self._neighbours[peer].drop(key)
+        if copy is not None:
+            # The link has ended when the neighbour had been silent for a while.
+            self._wills.take_over(peer, self._held(copy), copy.wait_s + LINK_TIMEOUT_MS / 1000)
+
+
+def _size_bytes(copy: WillCopy) -> int:
+    return len(_encode(copy))

@@ -1,0 +1,82 @@
+"""The will of one client, as a device holds and stores it."""
+
+from collections.abc import Iterator
+from hashlib import blake2b
+from typing import Final, NamedTuple
+
+from flockmq_broker.mesh.wire.hashes import text_hash
+from flockmq_broker.mqtt.client_packets import Will
+from flockmq_broker.mqtt.packets import FLAG_RETAIN, string_field
+from flockmq_broker.mqtt.properties import take_block, with_length
+from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES
+from flockmq_broker.server.clients.sessions.output import Output
+from flockmq_broker.storage.store.session_journal import StoredSession
+
+_DELAY_SHIFT: Final = 8
+"""Where the flags of a stored will have its delay."""
+
+
+class HeldWill(NamedTuple):
+    """A will, and the client that left it."""
+
+    session: str  # of a neighbour's client, after the neighbour's name and a NUL
+    client_id: str
+    will: Will
+    keep_alive_s: int
+    serial: int  # in the journal
+    number: int = 0  # by which devices recognise copies of what is published
+    restored: bool = False  # from before the last start
+    output: Output | None = (
+        None  # the client's connection; None: there is none, as for a program of this process
+    )
+    connected: int = 0  # the hybrid clock when its client connected
+    lost: int = 0  # the same when it was last there; 0: before the start
+
+    @property
+    def key(self) -> str:
+        """Identifies it in messages between devices: the same wherever the client connects."""
+        text = f"{self.client_id}\0{self.will.topic}"
+        return blake2b(text.encode(), digest_size=16).hexdigest()
+
+    @property
+    def hashes(self) -> tuple[int, int]:
+        """Those of the client id and of the topic."""
+        return text_hash(self.client_id), text_hash(self.will.topic)
+
+    @property
+    def neighbour(self) -> str:
+        """The lost neighbour that it was taken over from; empty if the client was connected here."""
+        return self.session.partition("\0")[0] if "\0" in self.session else ""
+
+    @property
+    def stored_as(self) -> str:
+        """The name under which it is stored among the sessions. No client id can have a NUL."""
+        return f"{self.session}\0{self.client_id}"
+
+    @property
+    def stored(self) -> tuple[str, int, int, int, int, bytes, bytes]:
+        """The will as the only message of a session that no client can have. Older releases ignore it."""
+        will = self.will
+        flags, content = will.qos << 1 | will.retained | will.delay_s << _DELAY_SHIFT, will.payload
+        if will.properties:
+            flags |= HAS_PROPERTIES
+            content = with_length(will.properties) + content
+        topic_field = string_field(will.topic)
+        return self.stored_as, self.serial, self.keep_alive_s, 0, flags, topic_field, content
+
+
+def read_stored(stored: StoredSession) -> Iterator[HeldWill]:
+    """Yield the wills of a stored session: one. Only that of a neighbour's client has its number."""
+    session, _, client_id = stored.client_id.rpartition("\0")
+    number = int(session.split("\0")[1]) if "\0" in session else 0
+    for serial, keep_alive_s, flags, topic_field, payload, _ in stored.messages:
+        passed_on, start = take_block(payload, 0) if flags & HAS_PROPERTIES else (b"", 0)
+        will = Will(
+            topic_field[2:].decode(),
+            payload[start:],
+            flags >> 1 & 3,
+            bool(flags & FLAG_RETAIN),
+            passed_on,
+            flags >> _DELAY_SHIFT,
+        )
+        yield HeldWill(session, client_id, will, keep_alive_s, serial, number, restored=True)

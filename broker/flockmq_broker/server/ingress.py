@@ -1,0 +1,146 @@
+"""The interface between the embedded broker and the node.
+
+Decides: the calls in both directions. The node's publisher handles what clients do (`Ingress`), its links what
+neighbours do (`LinkIngress`). Assumes: one event loop; every call is synchronous. On failure: `Refused` and
+`NotBelieved` are the only exceptions that a call may raise; any other one is a defect.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import NamedTuple, Protocol
+
+from flockmq_broker.server.links.padding import Rhythm
+
+
+class TurnResult(NamedTuple):
+    """How a turn of the node's event loop ended, which decides which acknowledgements may be written."""
+
+    committed: bool = True
+    """Whether everything published so far is stored. If not, acknowledgements of QoS 1 and 2 wait until it is."""
+    congested: bool = False
+    """Whether the mesh is behind, so that publishers must wait for their acknowledgements."""
+    turn: int = 0
+    """The number of this turn; it never falls."""
+    durable: int = 0
+    """The last turn whose publishes may be acknowledged."""
+    problem: str = ""
+    """Why nothing can be stored, for the commands that are disconnected; empty if it can."""
+    unfinished: bool = False
+    """Whether a large message that was published here is not complete yet, and those behind it wait."""
+
+
+class Pipe(Protocol):
+    """This device's end of a link to a neighbour."""
+
+    ahead_bytes: int
+    """How many unsent bytes it takes before the mesh keeps the rest."""
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Bytes written that the kernel has not accepted; 0 on a closed pipe.
+
+        If it was above `Limits.link_unsent_bytes_low`, `Ingress.request_flush` is called when half of that is left.
+        """
+
+    def send(self, frames: list[bytes]) -> None:
+        """Write each frame (at most 64 KiB) as one QoS 0 PUBLISH, all of them in one write.
+
+        Does nothing on a closed pipe, which `LinkIngress.link_detached` has reported.
+        """
+
+    def close(self) -> None:
+        """Close the connection; `LinkIngress.link_detached` follows. Harmless when closed."""
+
+    def keep_rhythm(self, rhythm: Rhythm) -> bool:
+        """Write at this rhythm from now on. Return False if that is impossible, as at a hub."""
+
+
+class KnownWills(Protocol):
+    """What the mesh knows about wills, and about the values that they replace."""
+
+    @property
+    def guarded_topics(self) -> Counter[str]:
+        """Topics for which `EmbeddedBroker.on_replaced` is called, and how often each is needed.
+
+        It is also called if another device's will replaces a value that this device has published.
+        """
+
+    def published(self, topic_hash: int) -> int:
+        """Return the clock of a topic's retained value, or of its deletion; 0 if another device has published it."""
+
+    def has(self, topic: str, payload: bytes, number: int) -> bool:
+        """Return whether another device has published a will, and nothing has replaced it."""
+
+
+class Ingress(Protocol):
+    """What the broker needs of the node. `Publisher` implements it."""
+
+    def client_publish(
+        self,
+        topic: str,
+        payload: bytes,
+        qos: int,
+        *,
+        retained: bool,
+        properties: bytes = b"",
+        will: int = 0,
+    ) -> int:
+        """Publish a client's message or will, after the broker has checked that it is allowed.
+
+        Returns the clock with which `EmbeddedBroker.route` gets it later; 0 if it got it at once.
+
+        `properties` are those of MQTT 5 that subscribers get, encoded. `will` is the number of a will, by which devices
+        recognise copies.
+
+        Local sessions receive messages only through `EmbeddedBroker.route`. The acknowledgement of QoS 1 and 2 waits
+        for `EmbeddedBroker.flush`.
+
+        Raises:
+            Refused: The node is full. The broker drops and counts a QoS 0 publish. At QoS 1 and 2 it stops reading from
+                the client for a while and retries.
+            NotBelieved: No device would accept the message.
+        """
+
+    def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
+        """Return topic, payload and QoS of the retained messages that match a valid filter."""
+
+    def retained_properties(self, topic: str) -> bytes:
+        """Return the MQTT 5 properties of a retained message; empty if there are none."""
+
+    @property
+    def known_wills(self) -> KnownWills:
+        """What the mesh knows about wills."""
+
+    def retained_count(self) -> int:
+        """Return the number of retained messages."""
+
+    def clock(self) -> int:
+        """Return the hybrid clock, which orders the messages of all devices."""
+
+    def has_neighbours(self) -> bool:
+        """Return whether there is a link now, which clients must leave time for."""
+
+    def request_flush(self) -> None:
+        """Schedule one `EmbeddedBroker.flush` at the end of this turn, however often this is called."""
+
+
+class LinkIngress(Protocol):
+    """What the broker needs of the node's links. `Links` implements it."""
+
+    def link_attached(self, peer: str, pipe: Pipe) -> None:
+        """Add a link that a neighbour has dialled. The pipe accepts frames at once."""
+
+    def link_frame(self, peer: str, pipe: Pipe, frame: bytes) -> None:
+        """Handle one frame from a neighbour."""
+
+    def link_detached(self, peer: str, pipe: Pipe) -> None:
+        """Remove a pipe that has closed, on either side; called once per attached pipe."""
+
+    def send_wills(self, peer: str, message: bytes) -> bool:
+        """Send a neighbour a message about wills. Return False if its end of the link is not up yet."""
+
+    def receive_wills(self, callback: Callable[[str, bytes], None]) -> None:
+        """Call back with the neighbour and each of its messages about wills."""
+
+    def boot_of(self, peer: str) -> int:
+        """Return the number of a neighbour's process; 0 if it is unknown."""

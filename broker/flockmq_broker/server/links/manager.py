@@ -1,0 +1,418 @@
+"""A node's links: one per neighbour, whichever end dialled, and the diallers that keep them up.
+
+Decides which link to use when there are two to one neighbour. Both ends choose the same one:
+
+- a direct link before one through a hub;
+- of two direct links, the one that the smaller id dialled;
+- of two links through hubs, the one whose session has the smaller rank;
+- otherwise the newer one, since the older is left over from a lost connection.
+
+Dialling goes on while the only link goes through a hub.
+
+Assumes that device names are genuine: `flockmq_broker/security/trust.py` checks them. On failure: a node has at most
+LINKS_MAX links; further ones are closed and reported.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.wire.frame import (
+    DIRECT,
+    HEAD_BYTES,
+    LINK_MESSAGE_BYTES_MAX,
+    PADDING,
+    WILLS,
+    decode_link_message,
+    encode_link_message,
+    is_telemetry,
+)
+from flockmq_broker.server.links.dialler import Dialler, LinkPresence
+from flockmq_broker.server.links.link import DialledPipe, NameTaken
+from flockmq_broker.server.links.name_check import NameCheck
+from flockmq_broker.server.links.padding import Rhythm
+from flockmq_broker.server.links.telemetry_frames import TelemetryFrames
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from random import Random
+
+    from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.security.trust import TlsAt
+    from flockmq_broker.server.ingress import Pipe
+    from flockmq_broker.server.links.fault_switch import FaultSwitch
+    from flockmq_broker.server.links.link import Neighbour
+
+__all__ = ["LINKS_MAX", "Links"]
+
+logger = get_logger(__name__)
+
+LINKS_MAX: Final = 64
+"""Links of one device. Plumtree and HyParView work with 5; a hub of a small site may have more. Guess."""
+
+QUIET_S: Final = 10.0
+"""How long link messages are logged at debug level after another device with this name was found. Links to it are tried
+every 5 s for as long as it is there."""
+
+
+_LINK_MESSAGES: Final = bytes((DIRECT,))
+"""The kinds of link messages and padding begin here."""
+
+
+class _Link(NamedTuple):
+    pipe: Pipe
+    dialled_by: str | None
+    """None for a link through a hub, which both ends dialled."""
+    rank: tuple[int, int]
+    """The smaller one stays: (0, 0 if the smaller id dialled, else 1), or (1, rank of the session at a hub)."""
+
+
+class Links:
+    """The links of one device. Passes frames to and from the mesh, and notifies it of links that come up or go down.
+
+    Args:
+        device: This device's id.
+        mesh: The mesh.
+        fault_switch: Which neighbours can be reached.
+        random: For jitter.
+        tls: Checks certificates of neighbours, and says whether links are steady; None: plain MQTT.
+        request_flush: Ends this turn with a flush.
+    """
+
+    def __init__(
+        self,
+        device: str,
+        mesh: Mesh,
+        fault_switch: FaultSwitch,
+        random: Random,
+        tls: TlsAt | None,
+        request_flush: Callable[[], None],
+    ) -> None:
+        self._trust = tls.trust if tls is not None else None
+        steady_kbit_s = tls.steady_kbit_s if tls is not None else None
+        self.rhythm = Rhythm(steady_kbit_s) if steady_kbit_s is not None else None
+        """When new links write; None: when there is something to send."""
+        self._padded: set[str] = set()
+        """Neighbours whose end of the link is steady."""
+        self._device = device
+        self._mesh = mesh
+        self._fault_switch = fault_switch
+        self._silenced = fault_switch.silenced
+        self._random = random
+        self._links: dict[str, _Link] = {}
+        self._diallers: dict[str, tuple[Dialler, asyncio.Task[None]]] = {}
+        self._link_down = asyncio.Event()
+        self._closed = False
+        self._name_taken_s = -QUIET_S
+        self._watchers: list[Callable[[str, bool], None]] = []
+        self._receivers: dict[int, list[Callable[[str, bytes], None]]] = {DIRECT: [], WILLS: []}
+        """By kind of link message."""
+        self.own_ports: frozenset[int] = frozenset()
+        """The ports on which this device listens, so that it notices if it dials itself."""
+        self.refused = ""
+        """Why the last rejected link was rejected."""
+        self.request_flush = request_flush
+        """Called when a pipe has room again."""
+        self._telemetry = TelemetryFrames(self._receive, request_flush)
+        self.name_check = NameCheck(mesh, self)
+
+    def __contains__(self, peer: str) -> bool:
+        return peer in self._links
+
+    def watch(self, callback: Callable[[str, bool], None]) -> None:
+        """Call back with the neighbour and True when a link comes up, and False when it goes down."""
+        self._watchers.append(callback)
+
+    def reachable(self) -> list[str]:
+        """Return the neighbours that can be sent to."""
+        return [peer for peer in self._links if peer not in self._silenced]
+
+    def send_frames(self, now_ns: int) -> bool:
+        """Write the mesh's frames to the neighbours, at the end of a turn. Returns whether there were any."""
+        sent = False
+        for peer in self._mesh.peers_to_serve(now_ns):
+            link = self._links.get(peer)
+            if link is None or peer in self._silenced:
+                continue
+            room = link.pipe.ahead_bytes - link.pipe.unsent_bytes
+            frames = self._mesh.frames_to_send(peer, room, now_ns)
+            if frames:
+                sent = True
+                link.pipe.send(frames)
+                if sum(map(len, frames)) >= room:
+                    # There may be more, and a socket that took everything does not call back.
+                    self.request_flush()
+        return sent
+
+    def is_all_written(self) -> bool:
+        """Return whether the kernel has accepted all that was written to the neighbours that can be sent to."""
+        return not any(self._links[peer].pipe.unsent_bytes for peer in self.reachable())
+
+    def is_direct(self, peer: str) -> bool:
+        """Return whether messages may go straight to a device: it is a neighbour, and nothing waits in its link.
+
+        On steady links everything waits, and the mesh knows what is urgent.
+        """
+        link = self._links.get(peer)
+        return (
+            link is not None
+            and link.dialled_by is not None
+            and self.rhythm is None
+            and not link.pipe.unsent_bytes
+            and self._mesh.takes_direct(peer)
+            and peer not in self._silenced
+        )
+
+    def is_steady(self, peer: str) -> bool:
+        """Return whether an end of a link waits for its rhythm, so that the round trip says little of the network."""
+        return self.rhythm is not None or peer in self._padded
+
+    def send_direct(self, peer: str, message: bytes) -> bool:
+        """Send a message to a neighbour for which `is_direct` is true, past the mesh. Return False if it is too long.
+
+        It arrives once, unless the link breaks, which `watch` reports.
+        """
+        if len(message) > LINK_MESSAGE_BYTES_MAX:
+            return False
+        self._send_beside_mesh(peer, DIRECT, message)
+        return True
+
+    def _send_beside_mesh(self, peer: str, kind: int, message: bytes) -> None:
+        frame = encode_link_message(kind, message)
+        self._mesh.on_direct_sent(peer, len(frame))
+        self._links[peer].pipe.send([frame])
+
+    def receive_direct(self, callback: Callable[[str, bytes], None]) -> None:
+        """Call back with the neighbour and each message that it sends straight to this device."""
+        self._receivers[DIRECT].append(callback)
+
+    def send_wills(self, peer: str, message: bytes) -> bool:
+        """Send a neighbour a message about wills. Return False if its end of the link is not up yet.
+
+        At a hub, where names are not proven, nothing is sent.
+        """
+        link = self._links.get(peer)
+        if link is None or not self._mesh.is_established(peer):
+            return False
+        if link.dialled_by is not None and peer not in self._silenced:
+            self._send_beside_mesh(peer, WILLS, message)
+        return True
+
+    def receive_wills(self, callback: Callable[[str, bytes], None]) -> None:
+        """Call back with the neighbour and each of its messages about wills."""
+        self._receivers[WILLS].append(callback)
+
+    def boot_of(self, peer: str) -> int:
+        """Return the number of a neighbour's process; 0 if it is unknown."""
+        return self._mesh.boot_of(peer)
+
+    def judge_again(self) -> None:
+        """Close dialled links whose certificates are no longer valid; the broker closes the accepted ones."""
+        for link in list(self._links.values()):
+            if isinstance(link.pipe, DialledPipe):
+                link.pipe.judge_again()
+
+    # Dialling.
+
+    def dial(self, neighbour: Neighbour) -> None:
+        """Keep a link to a neighbour up. Replaces the address it was dialled at before."""
+        self._stop_dialler(neighbour.name)
+        state = LinkPresence(self._has_direct, self._wait_until_lost)
+        dialler = Dialler(
+            self._device, neighbour, self, state, self._fault_switch, self._random, self._trust
+        )
+        name = f"{self._device} dial {neighbour.name}"
+        self._diallers[neighbour.name] = (dialler, start_task(dialler.run(), name))
+
+    def stop_dialling(self, peer: str) -> None:
+        """Stop dialling a neighbour, and close the link if this device dialled it."""
+        self._stop_dialler(peer)
+        link = self._links.get(peer)
+        if link is not None and link.dialled_by == self._device:
+            self.drop(peer)
+
+    def dial_now(self, peer: str) -> None:
+        """Dial a neighbour at once if attempts had become rare: it has been seen on the network."""
+        if peer in self._diallers:
+            self._diallers[peer][0].dial_now()
+
+    def absent_s(self, peer: str) -> float:
+        """Return how long dialling a neighbour has failed; 0 if there is a link, or it is not dialled."""
+        if peer in self._links or peer not in self._diallers:
+            return 0.0
+        return self._diallers[peer][0].absent_s
+
+    def failures(self) -> dict[str, str]:
+        """Return why the last attempt failed, by neighbour that is dialled and has no direct link."""
+        return {
+            name: dialler.last_failure
+            for name, (dialler, _) in self._diallers.items()
+            if dialler.failures and not self._has_direct(name)
+        }
+
+    # Called by pipes: accepted ones, dialled ones (`Owner`) and those at hubs (`HubOwner`).
+
+    def link_attached(self, peer: str, pipe: Pipe) -> None:
+        """Take a connection that a neighbour dialled."""
+        self.name_check.add(peer, pipe, partial(self._attach_direct, peer, pipe, dialled_by=peer))
+
+    def link_dialled(self, peer: str, pipe: Pipe) -> None:
+        """Take a connection that this device dialled."""
+        attach = partial(self._attach_direct, peer, pipe, dialled_by=self._device)
+        self.name_check.add(peer, pipe, attach)
+
+    def link_at_hub(self, peer: str, pipe: Pipe, rank: int) -> None:
+        """Take a session at a hub."""
+        link = _Link(pipe, None, (1, rank))
+        self.name_check.add(peer, pipe, partial(self._attach, peer, link))
+
+    def wants_link(self, peer: str) -> bool:
+        """Return whether there is no link to a device, and room for one."""
+        room = len(self._links) < LINKS_MAX and not self._closed
+        return room and peer not in self._links and peer not in self._silenced
+
+    def link_frame(self, peer: str, pipe: Pipe, frame: bytes) -> None:
+        """Pass a frame to the mesh, or to the name check if the pipe is not a link yet."""
+        link = self._links.get(peer)
+        if link is None or link.pipe is not pipe:
+            self.name_check.on_frame(pipe, frame)
+            return
+        found = None
+        if frame[HEAD_BYTES : HEAD_BYTES + 1] >= _LINK_MESSAGES and link.dialled_by is not None:
+            found = decode_link_message(frame)
+        if found is not None and found[0] == PADDING:
+            if peer not in self._silenced:  # it shows that the neighbour is there
+                self._padded.add(peer)
+                self._mesh.on_direct(peer, 0, time.monotonic_ns())
+            return
+        if peer in self._silenced:
+            if found is not None:  # the mesh repeats what is lost, but not these
+                self.drop(peer)
+            return
+        if found is not None and (receivers := self._receivers[found[0]]):
+            self._mesh.on_direct(peer, len(frame), time.monotonic_ns())
+            for callback in receivers:
+                callback(peer, found[1])
+            return
+        if is_telemetry(frame) and self._telemetry.hold(peer, frame):
+            return
+        if peer in self._telemetry.waiting:
+            self._telemetry.pass_on(peer)  # so that this frame does not overtake them
+        self._mesh.receive(peer, frame, time.monotonic_ns())
+        self.request_flush()
+
+    def link_detached(self, peer: str, pipe: Pipe) -> None:
+        """Remove a pipe that has closed."""
+        self.name_check.remove(pipe)
+        link = self._links.get(peer)
+        if link is not None and link.pipe is pipe:
+            self._remove(peer)
+
+    # Closing.
+
+    def drop(self, peer: str) -> None:
+        """Close the link to a neighbour, if there is one."""
+        link = self._links.get(peer)
+        if link is not None:
+            self._remove(peer)
+            self._fault_switch.close(peer, link.pipe)
+
+    def drop_all_name_taken(self) -> None:
+        """Close all links because another device has this one's name. Diallers go on asking."""
+        self._name_taken_s = time.monotonic()
+        for peer, link in list(self._links.items()):
+            if isinstance(link.pipe, DialledPipe):
+                reason = f"another device called {self._device} is there already"
+                link.pipe.refusal = NameTaken(reason)
+            self.drop(peer)
+
+    async def close(self) -> None:
+        """Stop dialling, close all links, and accept no more."""
+        self.name_check.close()
+        self._closed = True
+        tasks = [task for _, task in self._diallers.values()]
+        for peer in list(self._diallers):
+            self._stop_dialler(peer)
+        await asyncio.gather(*tasks, return_exceptions=True)
+        for peer in list(self._links):
+            self.drop(peer)
+        self._fault_switch.restore()
+
+    # Inside.
+
+    def _attach_direct(self, peer: str, pipe: Pipe, *, dialled_by: str) -> None:
+        if dialled_by == self._device and peer not in self._diallers:
+            pipe.close()  # dialling was stopped while the name was checked
+            return
+        rank = (0, int(dialled_by != min(peer, self._device)))
+        self._attach(peer, _Link(pipe, dialled_by, rank))
+
+    def _attach(self, peer: str, new: _Link) -> None:
+        """Make a pipe the link to a neighbour, or close it."""
+        if peer == self._device or not is_id(peer) or self._closed or peer in self._silenced:
+            new.pipe.close()
+            return
+        link = self._links.get(peer)
+        if link is None and len(self._links) >= LINKS_MAX:
+            self.refused = f"no room for a link to {peer}: there are {LINKS_MAX} already"
+            new.pipe.close()
+            return
+        if link is not None:
+            if new.rank > link.rank:
+                new.pipe.close()
+                return
+            self._remove(peer)
+            link.pipe.close()
+        self._links[peer] = new
+        how = "through a hub" if new.dialled_by is None else f"dialled by {new.dialled_by}"
+        logger.log(self._log_level(), "%s: link to %s is up, %s", self._device, peer, how)
+        steady_bytes = 0
+        if self.rhythm is not None and new.pipe.keep_rhythm(self.rhythm):
+            steady_bytes = self.rhythm.frame_bytes
+        self._mesh.link_up(peer, time.monotonic_ns(), steady_bytes)
+        self._notify(peer, up=True)
+
+    def _receive(self, peer: str, frame: bytes) -> None:
+        self._mesh.receive(peer, frame, time.monotonic_ns())
+
+    def _remove(self, peer: str) -> None:
+        self._telemetry.pass_on(peer)
+        self._padded.discard(peer)
+        del self._links[peer]
+        self._link_down.set()
+        logger.log(self._log_level(), "%s: link to %s is down", self._device, peer)
+        self.name_check.link_down(peer)
+        self._mesh.link_down(peer, time.monotonic_ns())
+        self._notify(peer, up=False)
+
+    def _notify(self, peer: str, *, up: bool) -> None:
+        for callback in self._watchers:
+            callback(peer, up)
+        self.request_flush()
+
+    def _stop_dialler(self, peer: str) -> None:
+        _, task = self._diallers.pop(peer, (None, None))
+        if task is not None:
+            task.cancel()
+
+    def _log_level(self) -> int:
+        """Links that come and go while another device has this one's name are logged at debug level."""
+        quiet = time.monotonic() - self._name_taken_s < QUIET_S
+        return logging.DEBUG if quiet else logging.INFO
+
+    def _has_direct(self, peer: str) -> bool:
+        link = self._links.get(peer)
+        return link is not None and link.dialled_by is not None
+
+    async def _wait_until_lost(self, peer: str) -> None:
+        """Return when there is no direct link to the neighbour."""
+        while self._has_direct(peer):
+            self._link_down.clear()
+            await self._link_down.wait()

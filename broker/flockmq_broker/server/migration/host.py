@@ -1,0 +1,161 @@
+"""What sessions that move need of their device: its sessions, its place in the mesh, and its disk."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.events import MeshFull
+from flockmq_broker.mesh.wire.bundle import KEPT, PRIORITIES
+from flockmq_broker.server.migration.checkpoints import covers
+from flockmq_broker.server.migration.limits import LOOK_S
+from flockmq_broker.server.migration.reconciled_values import Compared
+from flockmq_broker.server.migration.wire import NUMBER_MAX
+from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Coroutine, Iterator
+
+    from flockmq_broker.mesh.state_machine import Mesh
+    from flockmq_broker.server.clients.sessions.router import Router
+    from flockmq_broker.server.migration.checkpoints import Vector
+
+__all__ = ["Declined", "Host", "NotMoved", "wait_until"]
+
+logger = get_logger(__name__)
+
+_PREFIX: Final = "moving "
+"""Of the names of stored values, among those of the delivery log."""
+
+
+class NotMoved(Exception):
+    """A session cannot be fetched now. Its source still has all of it."""
+
+
+class Declined(NotMoved):
+    """The other device has answered that it cannot go on, mostly since the session has changed."""
+
+
+async def wait_until(condition: Callable[[], object], seconds: float) -> bool:
+    """Wait for a condition, but no longer than this. Return whether it holds."""
+    until_s = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() >= until_s:
+            return False
+        await asyncio.sleep(LOOK_S)
+    return True
+
+
+class Host:
+    """One device.
+
+    Args:
+        router: Its sessions.
+        mesh: Its mesh.
+        values: What its delivery log had stored.
+        settle: Ends the turn. Returns whether sessions then have exactly the messages that the mesh has passed.
+        saved: Returns when all changes so far survive a power cut, or raises `StoreFailed`.
+        gaps: Returns how many gaps the mesh has given up.
+    """
+
+    def __init__(
+        self,
+        router: Router,
+        mesh: Mesh,
+        values: dict[str, bytes],
+        settle: Callable[[], bool],
+        saved: Callable[[], Awaitable[None]],
+        gaps: Callable[[], int],
+    ) -> None:
+        self.device, self.router, self.log, self.mesh = router.device, router, router.log, mesh
+        self.settle, self.saved, self.gaps = settle, saved, gaps
+        self.compared = Compared(mesh)
+        self.linked: set[str] = set()
+        """Its neighbours."""
+        self._values = {name: value for name, value in values.items() if name.startswith(_PREFIX)}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+
+    def vector(self) -> Vector:
+        """Return how far it has come. Call `settle` first."""
+        return self.mesh.positions()
+
+    def passed(self) -> Vector:
+        """Return all that it will never deliver again: also what it had sent, but not stored, when it was killed."""
+        vector, begun = self.mesh.positions(), (self.mesh.incarnation, 0)
+        for priority in range(PRIORITIES):
+            stream = self.device, priority << 1 | KEPT
+            vector[stream] = max(vector.get(stream, begun), begun)
+        return vector
+
+    async def reach(self, vector: Vector, seconds: float) -> bool:
+        """Wait until sessions have all messages up to a vector, and return whether they have. It is then settled.
+
+        Raises:
+            NotMoved: It does not settle, since large messages follow each other without a pause.
+        """
+        has_all = await wait_until(lambda: covers(self.passed(), vector), seconds)
+        if not await wait_until(self.settle, seconds):
+            raise NotMoved("large messages leave no pause")
+        return has_all
+
+    def epoch_above(self, epoch: int) -> int:
+        """Return a higher epoch. Of two that are unrelated, the later one is higher if clocks are right."""
+        return min(max(epoch + 1, self.router.ingress.clock()), NUMBER_MAX)
+
+    def lose(
+        self, name: str, messages: int, cause: Cause, since_ms: int = 0, to_ms: int = 0
+    ) -> None:
+        """Name what a client has lost between two times, by default now. 0 messages: nobody knows how many."""
+        now_ms = self.log.entries.clock.now_ms()
+        self.log.lose(Kind.CLIENT, name, messages, (since_ms or now_ms, to_ms or now_ms), cause)
+        self.router.ingress.request_flush()
+
+    def send(self, payload: bytes, to: str = "", deadline_s: float = 0.0) -> bool:
+        """Send a message to one device or to all, where no client gets it. Return False if the mesh has no room."""
+        now_ns, lifetime_ms = time.monotonic_ns(), int(deadline_s * 1000)
+        try:
+            self.mesh.publish(CLIENTS_TOPIC, payload, now_ns, qos=1, to=to, lifetime_ms=lifetime_ms)
+        except MeshFull:
+            return False
+        self.router.ingress.request_flush()
+        return True
+
+    def store(self, kind: str, name: str, value: object) -> None:
+        """Store a value in the same commit as sessions and log; None deletes it."""
+        encoded = None if value is None else msgspec.msgpack.encode(value)
+        self.log.entries.set_value(f"{_PREFIX}{kind} {name}", encoded)
+        self.router.ingress.request_flush()
+
+    def take_stored(self, kind: str, form: object) -> Iterator[tuple[str, Any]]:
+        """Yield the names and values of a kind that were stored before the start. Damaged ones are left out."""
+        prefix = f"{_PREFIX}{kind} "
+        for name in [each for each in self._values if each.startswith(prefix)]:
+            try:
+                value = msgspec.msgpack.decode(self._values.pop(name), type=form)
+            except ValueError:
+                logger.error("what is stored as %r is damaged, and ignored", name)
+            else:
+                yield name.removeprefix(prefix), value
+
+    def spawn(self, coroutine: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        """Run a task until it ends, or the device stops."""
+        task = start_task(coroutine, f"{self.device} moving sessions")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        if self._is_closed:
+            task.cancel()
+        return task
+
+    def close(self) -> list[asyncio.Task[None]]:
+        """Cancel all tasks, and return them."""
+        self._is_closed = True
+        for task in self._tasks:
+            task.cancel()
+        return list(self._tasks)

@@ -1,0 +1,1 @@
+"""Transfers a session or its replica from one device to another."""

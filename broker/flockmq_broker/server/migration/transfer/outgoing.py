@@ -1,0 +1,163 @@
+"""The source's side of a fetch: lends a session, or its copy, to another device. The source loses nothing by that.
+
+From its beginning, a loan notes which messages the session gets, so that the other device can leave these out of what
+it collects itself. At the cut it fixes what waits; the other device then reads that page by page.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_broker.mesh.wire.expiry import expiry_ms, reduce_expiry, with_expiry
+from flockmq_broker.mqtt.packets import FLAG_RETAIN
+from flockmq_broker.mqtt.properties import take_block
+from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, has_expired, left_ms
+from flockmq_broker.server.migration.host import NotMoved
+from flockmq_broker.server.migration.limits import CATCH_UP_S, PAGE_BYTES, PAGE_MESSAGES, SEEN_MAX
+from flockmq_broker.server.migration.local_session import new_number
+from flockmq_broker.server.migration.replication.replica import Copy
+from flockmq_broker.server.migration.tap import Listening, hash_of, may_leave
+from flockmq_broker.server.migration.wire import Frozen, Opened, Page, State
+from flockmq_broker.storage.delivery_log.entry import Entry
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.queues.message_queue import SessionMessage
+    from flockmq_broker.server.migration.host import Host
+    from flockmq_broker.server.migration.local_session import Held
+    from flockmq_broker.server.migration.wire import Cut
+    from flockmq_broker.storage.delivery_log.reader import Reader
+
+__all__ = ["Loan"]
+
+
+class Loan:
+    """One session that is lent. Make it while the device is settled.
+
+    Args:
+        host: The device.
+        source: The session or its copy.
+        moves: Whether its client is on the other device. It must then not return here meanwhile.
+    """
+
+    def __init__(self, host: Host, source: Held | Copy, *, moves: bool) -> None:
+        filters = source.filters if isinstance(source, Copy) else source.session.subscriptions
+        self.opened = Opened(new_number(), dict(filters), host.vector())
+        self.used_s = time.monotonic()
+        self.is_closed = False
+        self._host, self._source = host, source
+        self._version = source.version
+        self._visit = None if isinstance(source, Copy) or not moves else source.visit
+        self._gaps = host.gaps()
+        self._seen = bytearray()
+        self._values: dict[str, tuple[int, str]] = {}
+        self._listening = Listening(host.router, filters, self._see)
+        self._is_cut = False
+        self._head: deque[tuple[int, SessionMessage]] = deque()
+        """What was in flight or queued, with packet ids."""
+        self._reader: Reader | None = None
+        self._position = self._end = self._unread = 0
+
+    async def cut(self, request: Cut) -> Frozen:
+        """Fix what waits, once the session has all messages up to the other device's vector."""
+        has_all = await self._host.reach(request.vector, CATCH_UP_S)
+        self._check(is_cut=False)
+        self._listening.close()
+        self._is_cut, source = True, self._source
+        if isinstance(source, Copy):
+            source.loans += 1
+            source.use_log()
+            source.store()
+            state, self._reader = msgspec.structs.replace(source.state), source.reader
+        else:
+            state, self._reader = self._cut_session(source), source.session.reader
+        if self._reader is not None:
+            self._position, self._unread = self._reader.position, self._reader.waiting
+            self._end = self._reader.end
+        state.is_whole &= has_all and self._host.gaps() == self._gaps
+        state.unsure = state.unsure | self._host.compared.lacking(request.compared)
+        return Frozen(state, self._host.vector(), bytes(self._seen), self._values)
+
+    async def read(self) -> Page:
+        """Return the next messages."""
+        self._check(is_cut=True)
+        if self._head:
+            entries = self._read_head()
+        elif self._reader is not None and self._position < self._end:
+            found = await self._reader.read(self._position, PAGE_MESSAGES, PAGE_BYTES)
+            self._check(is_cut=True)
+            self._position = found.position
+            entries = [each for each in found.entries if each.position < self._end]
+            self._unread -= len(entries)
+            for entry in () if isinstance(self._source, Copy) else entries:
+                entry.clock *= bool(entry.origin)  # a packet id of an earlier move
+        else:
+            entries = []
+        is_last = not self._head and (self._position >= self._end or self._unread <= 0)
+        given = [each for each in entries if may_leave(each.topic)]
+        return Page(given, is_last, max(0, self._unread) * is_last, len(entries) - len(given))
+
+    def close(self) -> None:
+        """End it, and let the session go on. Harmless if repeated."""
+        self._listening.close()
+        if self._is_cut and not self.is_closed:
+            if isinstance(self._source, Copy):
+                self._source.loans -= 1
+            else:
+                self._source.session.loans -= 1
+                self._host.router.flush_session(self._source.session)
+        self.is_closed = True
+
+    def _check(self, *, is_cut: bool) -> None:
+        source, self.used_s = self._source, time.monotonic()
+        if isinstance(source, Copy):
+            is_gone = source.is_closed
+        else:
+            is_gone = source.session.is_removed or self._visit not in {None, source.visit}
+        if is_gone or self.is_closed or source.version != self._version or self._is_cut != is_cut:
+            raise NotMoved("the session has changed meanwhile")
+
+    def _see(self, entry: Entry) -> None:
+        if len(self._seen) < 8 * SEEN_MAX:
+            self._seen += hash_of(entry)
+            if entry.retained:
+                self._values[entry.topic] = entry.clock, entry.origin
+
+    def _cut_session(self, held: Held) -> State:
+        session = held.session
+        session.loans += 1
+        in_flight = session.window.unfinished()
+        self._head.extend((packet_id, each) for packet_id, each in in_flight if each is not None)
+        self._head.extend((0, each) for each in session.unsent())
+        released = [packet_id for packet_id, each in in_flight if each is None]
+        is_exact = (session.output is None or self._visit is not None) and not held.doubtful_ids
+        # Another client that is given these ids would lose its own messages under them.
+        incoming = list(session.replies.incoming) if session.output is None else []
+        standing = held.standing
+        if held.doubtful_ids:  # its client has not been here yet
+            standing.packet_id = held.doubtful_ids[0]
+        ahead_ms = 0 if self._visit is None else held.name.ahead_ms
+        return State(held.name.epoch, standing, is_exact, released, incoming, ahead_ms=ahead_ms)
+
+    def _read_head(self) -> list[Entry]:
+        entries: list[Entry] = []
+        size_bytes = 0
+        while self._head and len(entries) < PAGE_MESSAGES and size_bytes < PAGE_BYTES:
+            packet_id, message = self._head.popleft()
+            if not has_expired(message[0]):
+                entries.append(_entry_of(packet_id, message))
+                size_bytes += entries[-1].size_bytes
+        return entries
+
+
+def _entry_of(packet_id: int, message: SessionMessage) -> Entry:
+    flags, topic_field, content = message
+    properties, start = take_block(content, 0) if flags & HAS_PROPERTIES else (b"", 0)
+    if remaining_ms := left_ms(flags):
+        properties = properties or with_expiry(remaining_ms / 1000)
+        properties = reduce_expiry(properties, expiry_ms(properties) - remaining_ms)
+    topic, qos, retained = topic_field[2:].decode(), flags >> 1 & 3, bool(flags & FLAG_RETAIN)
+    return Entry(0, 0, b"", topic, content[start:], qos, "", packet_id, retained, 0, properties)

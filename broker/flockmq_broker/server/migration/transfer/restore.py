@@ -1,0 +1,84 @@
+"""Makes a session of what has arrived: its filters, what was in flight, and the rest as its backlog in the log."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.mqtt.client_packets import QOS_MASK
+from flockmq_broker.mqtt.packets import string_field
+from flockmq_broker.server.clients.queues.queued_message import HAS_PROPERTIES, PUBLISH_FLAGS
+from flockmq_broker.server.clients.queues.routed_message import with_properties
+from flockmq_broker.server.migration.limits import RELEASED_MAX
+from flockmq_broker.server.migration.tap import may_leave
+from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.store.session_journal import StoredMessage, StoredSession
+
+if TYPE_CHECKING:
+    from flockmq_broker.server.clients.sessions.session import Session
+    from flockmq_broker.server.migration.host import Host
+    from flockmq_broker.server.migration.transfer.fetch import Fetched
+
+__all__ = ["doubtful_ids", "name_losses", "open_session"]
+
+_IDS: Final = 65_535
+_SPARE_IDS: Final = 64
+"""For messages that a copy does not have, such as retained ones. Guess."""
+
+
+def open_session(host: Host, name: str, fetched: Fetched) -> Session:
+    """Open a session that has arrived."""
+    state, reader, journal = fetched.state, fetched.reader, host.router.journal
+    messages: dict[int, StoredMessage] = {}
+    if state.is_exact:
+        for packet_id in state.released:
+            messages[packet_id] = StoredMessage(journal.next_serial(), packet_id, 0, b"", b"")
+        for entry in fetched.in_flight:
+            flags, content = with_properties(
+                entry.qos << 1 | entry.retained, entry.payload, entry.properties, ()
+            )
+            flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # once it is sent it does not expire
+            field, serial = string_field(entry.topic), journal.next_serial()
+            messages[entry.clock] = StoredMessage(serial, entry.clock, flags, field, content)
+        reader.advance(fetched.in_flight)
+    incoming = set(state.incoming if state.is_exact else ())
+    stored = StoredSession(
+        name,
+        replaying=False,
+        filters=fetched.filters,
+        messages=list(messages.values()),
+        incoming=incoming,
+        expiry_s=state.standing.expiry_s,
+    )
+    host.log.rename(reader, Kind.CLIENT, name)
+    for entry in host.compared.entries(state.unsure):
+        if may_leave(entry.topic):
+            host.log.append([reader], entry)
+    session = host.router.adopt(stored)
+    if not messages:
+        # After a kill, the client may still have messages under the ids that followed the last report.
+        away = 0 if state.is_exact else _IDS // 2
+        session.window.last_id = (state.standing.packet_id - 1 + away) % _IDS
+    return session
+
+
+def doubtful_ids(fetched: Fetched) -> list[int]:
+    """Return the packet ids of messages at QoS 2 that a killed device may not have released.
+
+    A client that still has such an id would take a later message with it for a repetition, and drop it.
+    """
+    state = fetched.state
+    if state.is_exact or all(options & QOS_MASK < 2 for options in fetched.filters.values()):
+        return []
+    count = min(fetched.reader.waiting + len(state.released) + _SPARE_IDS, RELEASED_MAX)
+    return [(state.standing.packet_id - 1 + n) % _IDS + 1 for n in range(count)]
+
+
+def name_losses(host: Host, name: str, fetched: Fetched) -> None:
+    """Name what has not arrived with a session."""
+    state, since_ms = fetched.state, fetched.reader.since_ms
+    if state.lost or not state.is_whole:
+        from_ms, to_ms = state.lost_ms
+        to_ms = to_ms if state.is_whole else 0  # or later ones may be missing, too
+        host.lose(name, state.lost, Cause.NOT_IN_COPY, from_ms or since_ms, to_ms)
+    if fetched.withheld:
+        host.lose(name, fetched.withheld, Cause.STAYED, since_ms)

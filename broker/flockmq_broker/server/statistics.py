@@ -1,0 +1,56 @@
+"""Counters of the embedded broker. They start at zero with the process and only increase."""
+
+from dataclasses import dataclass, field
+
+from flockmq_broker.storage.delivery_log.losses import LogStatistics
+
+
+@dataclass(slots=True)
+class Counters:
+    """Counts since start."""
+
+    messages_in: int = 0  # PUBLISH from clients, without link frames
+    messages_out: int = 0  # PUBLISH to clients, without link frames
+    packets_in: int = 0  # of any type, links included
+    packets_out: int = 0  # of any type, to clients
+    bytes_in: int = 0  # links included
+    bytes_out: int = 0
+    shed: int = 0  # QoS 0 messages dropped for subscribers that read too slowly
+    dropped_offline: int = 0  # QoS 1 and 2 messages that waited for a client, and were dropped
+    last_dropped_offline: str = ""  # client id
+    slow_consumers: int = 0  # clients disconnected because they read too slowly
+    too_long_for_client: int = 0  # messages over an MQTT 5 client's maximum packet size
+    malformed: int = 0  # connections closed because of what the peer sent
+    ignored: int = 0  # publishes on topics that no client may write: $... and mesh/...
+    forbidden: int = 0  # publishes on topics that this client may not write
+    unfit: int = 0  # publishes and wills that cannot be passed on: control characters, or too long
+    last_unfit: str = ""  # the reason, and who published
+    last_forbidden: str = ""  # the topic, and who published
+    subscriptions_refused: int = 0  # filters answered with 0x80 in the SUBACK
+    refused: int = 0  # QoS 0 publishes dropped, or clients disconnected: the node was full
+    wills_refused: int = 0  # clients refused because all wills together are too long
+    logins_refused: int = 0  # wrong or missing user name or password, or refused by a plugin
+    logins_put_off: int = 0  # passwords not checked: too many at once, or too many wrong ones
+    last_login_refused: str = ""  # the last of both: the reason, and the address
+    connections_refused: int = 0  # over the limit of connections, or of their rate
+    last_connection_refused: str = ""  # who, and the reason
+    handshakes_dropped: int = 0  # the oldest of too many at once
+    timed_out: int = 0  # no CONNECT in time, or silent for longer than the keep-alive allows
+    not_committed: int = 0  # commands disconnected because their publishes could not be stored
+    last_slow_consumer: str = ""  # client id and reason
+    shared_ids: int = 0  # times that clients were found to throw each other out: they have one id
+    last_shared_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerStatistics:
+    """The current numbers of the broker, and its counters."""
+
+    connections: int
+    sessions: int
+    subscriptions: int
+    counters: Counters
+    users: int | None = None  # who may log in by password; None: names are ignored
+    users_problem: str = ""  # why none of them can log in now
+    crowd: str = ""  # who has taken all places for sessions; empty: some are free
+    log: LogStatistics = field(default_factory=LogStatistics)  # who waits, and what was lost

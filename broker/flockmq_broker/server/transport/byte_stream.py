@@ -1,0 +1,500 @@
+"""Reads and writes the bytes of a connection, splits them into packets, and closes it.
+
+Decides: when reading pauses and resumes, how long a peer may be silent, and what happens to one that does not read.
+
+Assumes: a transport like asyncio's, which calls back from one event loop. On failure: a malformed packet closes the
+connection and is counted. An exception from a handler is a defect; asyncio reports it and closes this connection alone.
+
+Why not amqtt's stream adapters: they await every field of every packet, continue after a malformed one, and never
+enforce keep-alive.
+"""
+
+import abc
+import asyncio
+from collections.abc import Callable
+from typing import Final, cast
+
+from flockmq_broker.base.errors import MalformedPacket
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.quickack import acknowledge_now, descriptor_of
+from flockmq_broker.base.token_bucket import TokenBuckets
+from flockmq_broker.mqtt.limits import CONNECT_BYTES_MAX
+from flockmq_broker.mqtt.packets import PacketParser
+from flockmq_broker.mqtt.reason_codes import QUOTA_EXCEEDED, UNSPECIFIED_ERROR
+from flockmq_broker.server.limits import LINK_SLICE_S, READ_BYTES, Limits
+from flockmq_broker.server.statistics import Counters
+from flockmq_broker.server.transport.addresses import network_of
+from flockmq_broker.server.transport.connection_slots import Place, Places
+from flockmq_broker.server.transport.deadlines import READ_GRACE_S, Deadline
+from flockmq_broker.server.transport.lost_transport import LostTransport
+from flockmq_broker.server.transport.sockets import (
+    acknowledged_ago_s,
+    enable_keepalive,
+    has_closed,
+    peer_address,
+    probe,
+    read_rest,
+)
+from flockmq_broker.server.transport.time_slices import TimeSlices
+
+logger = get_logger(__name__)
+
+# How long a closing connection waits for its peer to read the rest, and to close it.
+_LINGER_S: Final = 2.0
+# With Nagle's algorithm a client may send this much and then wait for an acknowledgement.
+_NAGLE_BYTES: Final = 4096
+
+
+class ConnectionTable:
+    """All connections of one broker, and what they share."""
+
+    def __init__(self, limits: Limits, counters: Counters, slices: TimeSlices) -> None:
+        self.limits = limits
+        self.counters = counters
+        self.open: set[ByteStream] = set()
+        self.slices = slices  # of clients
+        self.link_slices = TimeSlices(LINK_SLICE_S)
+        self.places = Places(limits)
+        self._open_max = (
+            limits.connections_max
+            + limits.neighbours_max
+            + limits.operators_max
+            + limits.unauthenticated_when_full_max
+        )
+        self._admissions = TokenBuckets(
+            limits.connections_burst_per_address,
+            limits.connections_per_address_per_s,
+            limits.addresses_max,
+        )
+        self.incomplete_bytes = 0  # of packets that have arrived in part, in all connections
+        # One buffer for all connections, since the callback that fills it also empties it. A buffer for each read,
+        # which asyncio would allocate, costs 256 KiB of fresh memory each time.
+        self.read_buffer = memoryview(bytearray(READ_BYTES))
+        self._leaving: dict[
+            ByteStream, asyncio.Transport
+        ] = {}  # told why they must, the first one first
+        # WebSocket handshakes, the oldest first.
+        self.upgrades: dict[object, asyncio.Transport] = {}
+        self._one_removed = asyncio.Event()
+        self._closed = False
+        # Connections that have not sent CONNECT, the oldest first, by whether they use TLS.
+        self._unauthenticated: dict[bool, dict[ByteStream, None]] = {False: {}, True: {}}
+
+    def has_room(self, address: str, *, counted: bool = False, neighbour: bool = False) -> bool:
+        """Return whether a new connection is accepted. Whether the client may stay is decided at CONNECT.
+
+        Args:
+            address: The peer's.
+            counted: Whether the connection was counted towards its address's rate before.
+            neighbour: Whether the address is a neighbour's, which is counted apart from the rest of its network.
+        """
+        if self._closed or counted:
+            return not self._closed
+        source = address if neighbour else network_of(address)
+        if self._admissions.take(source, asyncio.get_running_loop().time()):
+            return True
+        self.count_refused(f"a connection from {source}: too many came in a short time")
+        return False
+
+    def count_refused(self, what: str) -> None:
+        """Count a client or connection that a limit refuses, and log it unless it repeats the last one."""
+        self.counters.connections_refused += 1
+        if what != self.counters.last_connection_refused:
+            logger.warning("refusing %s", what)
+        self.counters.last_connection_refused = what
+
+    def add(self, stream: "ByteStream") -> None:
+        """Add a connection that has not sent CONNECT. If there are too many of those, the oldest is closed."""
+        self.open.add(stream)
+        waiting = self._unauthenticated[stream.is_tls]
+        waiting[stream] = None
+        is_full = len(self.open) - len(self._leaving) > self._open_max
+        if is_full:
+            waiting = max(self._unauthenticated.values(), key=len)
+        if is_full or len(waiting) > self.limits.unauthenticated_max:
+            oldest = next(iter(waiting))
+            del waiting[oldest]
+            self.counters.timed_out += 1
+            oldest.drop("too many connections have not sent CONNECT")
+
+    def on_connect_received(self, stream: "ByteStream") -> None:
+        """Note that a connection has sent CONNECT."""
+        self._unauthenticated[stream.is_tls].pop(stream, None)
+
+    def add_leaving(self, stream: "ByteStream", transport: asyncio.Transport) -> None:
+        """Add a connection that stays open until its peer closes it."""
+        self._leaving[stream] = transport
+        if len(self._leaving) > self.limits.leaving_max:
+            self._leaving.pop(next(iter(self._leaving))).abort()
+
+    def remove(self, stream: "ByteStream") -> None:
+        """Remove a connection that has closed."""
+        self.open.discard(stream)
+        self._leaving.pop(stream, None)
+        if stream.place is not None:
+            self.places.release(stream.place)
+            stream.place = None
+        self.on_connect_received(stream)
+        self._one_removed.set()
+
+    async def close_all(self, reason: str) -> None:
+        """Close every connection, and wait until all are gone.
+
+        New ones are refused: asyncio may report a connection that it has just accepted in the next turn. WebSocket
+        handshakes are aborted, since the library would wait for their time-out.
+        """
+        self._closed = True
+        for transport in self.upgrades.values():
+            transport.abort()
+        while self.open:
+            for stream in list(self.open):
+                stream.close(reason)  # without a DISCONNECT, so that clients connect again
+            await self.one_removed()
+
+    async def one_removed(self) -> None:
+        """Return when the next connection was removed."""
+        self._one_removed.clear()
+        await self._one_removed.wait()
+
+
+class ByteStream(asyncio.BufferedProtocol, abc.ABC):
+    """A connection that sends and receives MQTT packets. Subclasses handle them."""
+
+    def __init__(self, connections: ConnectionTable) -> None:
+        self.name = "a client without a name"
+        self.counted = False  # whether it was counted towards its address's rate before
+        self.is_tls = False
+        self.place: Place | None = None  # once the client was admitted
+        self.on_admitted: Callable[[], object] = lambda: None  # set by the transport
+        self._connections = connections
+        self._limits = connections.limits
+        self._counters = connections.counters
+        self._loop = asyncio.get_running_loop()
+        self._slices = connections.slices
+        """The time slices that this connection shares with others."""
+        self._is_neighbour = False
+        """Whether the peer is a device. These have Nagle's algorithm switched off."""
+        self._parser = PacketParser(CONNECT_BYTES_MAX)
+        self._incomplete_bytes = 0
+        self._transport: asyncio.Transport | None = None
+        self._descriptor = -1
+        self._is_closed = False
+        self._acks_are_delayed = (
+            True  # by the kernel: see `flockmq_broker/base/runtime/quickack.py`
+        )
+        self._has_written = False  # since the last data came
+        self._is_paused = False  # whether nothing is read, since packets wait for this device
+        self._last_received_s = 0.0  # on the loop's clock
+        self._silent_s = 0.0  # for how long the peer had been silent before a time-out or a reset
+        self._silence_max_s = 0.0
+        self._timer: Deadline | asyncio.TimerHandle | None = None  # the current deadline
+
+    # For subclasses.
+
+    @abc.abstractmethod
+    def _handle(self, kind: int, flags: int, body: bytes) -> None:
+        """Handle one packet; may raise `MalformedPacket`."""
+
+    @abc.abstractmethod
+    def _after_read(self) -> None:
+        """Called when all packets of a read were handled."""
+
+    @abc.abstractmethod
+    def _release(self) -> None:
+        """Release everything but the socket. Called at least once, and may be called again."""
+
+    # Reading.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Wait for CONNECT, or close the connection if there are too many."""
+        # uvloop's transports have the same methods without inheriting from asyncio's.
+        transport = self._transport = cast("asyncio.Transport", transport)
+        address = peer_address(transport)
+        if not self._connections.has_room(address, counted=self.counted, neighbour=self.is_tls):
+            self._is_closed = True
+            transport.abort()
+            return
+        self._descriptor = descriptor_of(transport)
+        self._connections.add(self)
+        transport.set_write_buffer_limits(
+            high=self._limits.unsent_bytes_high, low=self._limits.unsent_bytes_low
+        )
+        if self.is_tls:
+            # Limit the encrypted bytes that are read ahead while this connection is paused. The default is 256 KiB,
+            # which OpenSSL then keeps until the connection closes.
+            limit_reads: Callable[[int], None] = transport.set_read_buffer_limits  # type: ignore[attr-defined]  # TLS only
+            limit_reads(READ_BYTES)
+        self._set_deadline(self._limits.connect_timeout_s, self._on_connect_timeout)
+
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 - asyncio's name
+        """Return the shared buffer."""
+        return self._connections.read_buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Handle what was read into the shared buffer."""
+        self.data_received(bytes(self._connections.read_buffer[:nbytes]))
+
+    def data_received(self, data: bytes) -> None:
+        """Handle what was read, from any transport."""
+        if self._is_closed:
+            return
+        self._last_received_s = self._loop.time()
+        self._counters.bytes_in += len(data)
+        if not self._is_paused and self._slices.is_over_for(len(data)):
+            self._wait_for_slice()
+        if self._is_paused:
+            self._parser.feed(data)
+        else:
+            self._process(data)
+        if self._parser.has_rest or self._incomplete_bytes:
+            self._track_incomplete(self._parser.buffered_bytes)
+        if self._acks_are_delayed and len(data) <= _NAGLE_BYTES and not self._is_neighbour:
+            self._has_written = False
+            self._loop.call_soon(self._acknowledge_unless_written)
+
+    def _acknowledge_unless_written(self) -> None:
+        """Send the TCP acknowledgement after this turn's flush, unless a reply carried it.
+
+        The reply to a publish may wait for the disk. And if the next packet is incomplete, its second half may be
+        waiting for the acknowledgement.
+        """
+        if self._transport is None:
+            return
+        if self._acks_are_delayed and (self._parser.has_rest or not self._has_written):
+            self._acks_are_delayed = False
+            acknowledge_now(self._descriptor)
+
+    def _process(self, data: bytes = b"") -> None:
+        number = 0
+        try:
+            for number, (kind, flags, body) in enumerate(self._parser.packets(data), 1):
+                self._handle(kind, flags, body)
+                if self._is_paused or self._is_closed:
+                    break
+                # Checking the time costs a tenth of handling a small packet.
+                if (not number % 32 or len(body) > 1024) and self._slices.is_over():
+                    self._wait_for_slice()
+                    break
+        except MalformedPacket as error:
+            self._close_malformed(error)
+        self._counters.packets_in += number
+        self._after_read()
+
+    def _close_malformed(self, error: MalformedPacket) -> None:
+        self._counters.malformed += 1
+        logger.warning("%s sent %s", self.name, error)
+        self.close("malformed packet", error.code)
+
+    def _track_incomplete(self, size_bytes: int) -> None:
+        """Account for bytes of incomplete packets. The connection that brings them over the limit is closed."""
+        self._connections.incomplete_bytes += size_bytes - self._incomplete_bytes
+        self._incomplete_bytes = size_bytes
+        if size_bytes and self._connections.incomplete_bytes > self._limits.incomplete_bytes_max:
+            self._counters.malformed += 1
+            logger.warning(
+                "%s is disconnected: too many incomplete packets, of all clients", self.name
+            )
+            self.drop("too many incomplete packets")
+
+    def _wait_for_slice(self) -> None:
+        self._pause_reading()
+        self._slices.defer(self._resume_reading)
+
+    def _pause_reading(self) -> None:
+        """Read nothing more; further packets stay unparsed or with the peer."""
+        self._is_paused = True
+        if self._transport is not None:
+            self._transport.pause_reading()
+
+    def _resume_reading(self) -> None:
+        self._is_paused = False
+        self._last_received_s = self._loop.time()  # the pause does not count as the peer's silence
+        if self._transport is not None and not self._is_closed:
+            self._transport.resume_reading()
+            self._process()
+            self._track_incomplete(self._parser.buffered_bytes)
+
+    # Writing.
+
+    def write_packets(self, packets: list[bytes]) -> None:
+        """Write packets to a client, with one write to the socket.
+
+        Over TLS, the last one is a record of its own. Home Assistant and others read one packet each time the socket is
+        readable, although their TLS library takes a whole record from it. The last record keeps the socket readable
+        until they have read all packets before it.
+        """
+        if self.is_tls and len(packets) > 1:
+            self.write(b"".join(packets[:-1]), packets[-1])
+        else:
+            self.write(b"".join(packets))
+
+    def write(self, data: bytes, last: bytes = b"") -> None:
+        """Write whole packets; over TLS, `last` is a record of its own."""
+        transport = self._transport
+        if transport is None or self._is_closed:
+            return
+        if last:
+            transport.writelines((data, last))
+        else:
+            transport.write(data)
+        self._acks_are_delayed = self._has_written = True
+        self._counters.bytes_out += len(data) + len(last)
+        if transport.get_write_buffer_size() > self._limits.unsent_bytes_max:
+            self._counters.slow_consumers += 1
+            self._counters.last_slow_consumer = f"{self.name}: it does not read what it is sent"
+            logger.warning("disconnecting %s, which does not read what it is sent", self.name)
+            self.drop("slow consumer", QUOTA_EXCEEDED)
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Bytes that the kernel has not accepted; 0 once closed."""
+        if self._transport is None or self._is_closed:
+            return 0
+        return self._transport.get_write_buffer_size()
+
+    def is_heard_since(self, since_s: float) -> bool:
+        """Return whether the peer has shown since a time of the loop's clock that it is there. If not, probe it."""
+        if self._transport is None or self._is_closed:
+            return False
+        acknowledged_s = self._loop.time() - acknowledged_ago_s(self._transport)
+        if max(self._last_received_s, acknowledged_s) >= since_s:
+            enable_keepalive(self._transport)  # with the usual pauses again
+            return True
+        probe(self._transport)
+        return False
+
+    # Closing.
+
+    async def finish(self) -> None:
+        """If the peer has closed the connection, return once everything is handled that it sent before."""
+        while self._transport is not None and not self._is_closed and has_closed(self._transport):
+            await self._connections.one_removed()
+
+    def _send_disconnect(self, reason: str, code: int) -> bool:  # noqa: ARG002 - for subclasses
+        """Send the reason, if the peer's MQTT version has a packet for that. Returns whether it has."""
+        return False
+
+    def drop(self, reason: str, code: int | None = UNSPECIFIED_ERROR) -> None:
+        """Close at once; unsent bytes are lost. `connection_lost` then releases the rest.
+
+        An MQTT 5 client gets the reason code first, if there is one and it reads.
+        """
+        if self._is_closed:
+            return
+        has_reason = code is not None and self._send_disconnect(reason, code)
+        logger.info("dropping %s: %s", self.name, reason)
+        self._is_closed = True
+        if self._transport is None:
+            return
+        if has_reason:
+            # Not now, since a session may be in the middle of a message for several clients.
+            self._loop.call_soon(self._release)
+            self._close_transport(self._transport, told=True)
+        else:
+            self._transport.abort()
+
+    def close(self, reason: str, code: int | None = None, *, told: bool = False) -> None:
+        """Release the session now, and close once everything written is sent, or after `_LINGER_S`.
+
+        An MQTT 5 client gets the reason code, if there is one. `told` says that the peer was just sent the reason.
+        """
+        if self._is_closed:
+            return
+        if code is not None:
+            told = self._send_disconnect(reason, code)
+        logger.debug("closing %s: %s", self.name, reason)
+        self._release()
+        self._is_closed = True
+        if self._transport is not None:
+            self._close_transport(self._transport, told=told)
+
+    def _close_transport(self, transport: asyncio.Transport, *, told: bool) -> None:
+        """Close once everything is sent. A peer that was told why closes first, as MQTT clients do.
+
+        Otherwise the kernel would answer what the peer is still sending with a reset, and it may never read the reason.
+        """
+        self._set_deadline(_LINGER_S, transport.abort)
+        if not told:
+            transport.close()
+            return
+        self._connections.add_leaving(self, transport)
+        if transport.can_write_eof():  # not with TLS
+            try:
+                transport.write_eof()
+            except OSError:  # the peer has just gone
+                transport.abort()
+                return
+        if self._is_paused:
+            transport.resume_reading()  # `data_received` drops it
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Handle what the peer sent before, in several time slices if need be. Then release everything."""
+        logger.debug("lost %s: %s", self.name, exc)
+        lost = self._transport
+        assert lost is not None, "it is lost only once"
+        self._transport, self._descriptor = LostTransport(lost, self._end), -1
+        try:
+            if exc is not None:
+                if not self.is_tls and (rest := read_rest(lost)):  # that of TLS was read before
+                    self.data_received(rest)
+                # A board that has restarted resets its old connection only when something is sent there.
+                self._silent_s = self._loop.time() - self._last_received_s
+        finally:
+            if self._is_closed or not self._is_paused:
+                self._end()
+
+    def _end(self) -> None:
+        self._is_closed = True
+        self._track_incomplete(0)
+        self._connections.remove(self)
+        self._release()
+        if self._timer is not None:
+            self._timer.cancel()
+        self._transport = None
+
+    # Deadlines.
+
+    def _set_deadline(self, delay_s: float, action: Callable[[], None]) -> None:
+        """Replace the current deadline."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = Deadline(self._loop, delay_s, action)
+
+    def _on_connect_timeout(self) -> None:
+        self._counters.timed_out += 1
+        self.drop("no CONNECT in time")
+
+    def _on_authentication_timeout(self) -> None:
+        self._counters.timed_out += 1
+        self.drop("it was not authenticated in time")
+
+    def _start_keep_alive(self, keep_alive_s: int) -> None:
+        """Enforce the keep-alive from now on. With 0 there is none (3.1.2-24), and TCP detects a lost peer."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._silence_max_s = keep_alive_s * self._limits.keep_alive_factor
+        if keep_alive_s:
+            self._check_alive()
+        elif self._transport is not None:
+            enable_keepalive(self._transport)
+
+    def _check_alive(self) -> None:
+        left_s = self._silence_left_s()
+        if left_s > 0:
+            self._timer = self._loop.call_later(left_s, self._check_alive)
+        else:  # this device may have been suspended, and not have read what the peer sent
+            self._timer = self._loop.call_later(READ_GRACE_S, self._check_silent)
+
+    def _check_silent(self) -> None:
+        if self._silence_left_s() > 0:
+            self._check_alive()
+            return
+        self._counters.timed_out += 1
+        self._silent_s = self._loop.time() - self._last_received_s
+        self.drop("silent for longer than its keep-alive allows", code=None)
+
+    def _silence_left_s(self) -> float:
+        now_s = self._loop.time()
+        if self._is_paused:
+            self._last_received_s = now_s
+        return self._last_received_s + self._silence_max_s - now_s

@@ -1,0 +1,69 @@
+"""Limits how long the connections may work within one turn of the event loop, together.
+
+Work that takes longer continues in a later turn, one connection after the other. It must check the time often, and
+whether its connection has closed meanwhile.
+
+A slice limits how long others wait within a turn, but such turns may follow each other without a break. Where
+neighbours share the loop, deferred work therefore continues only after a pause.
+
+Checking the time, and scheduling the end of the slice, cost as much as a small packet. So the first few small reads of
+a turn are handled without it.
+"""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from flockmq_broker.server.limits import SLICE_PAUSE_S
+
+_UNCHECKED_BYTES: Final = 2048
+"""Read since the time was last checked. From clients that is 0.1 ms of work, from a neighbour with small signed bundles
+1 ms (measured)."""
+_READ_BYTES: Final = 256
+"""What each read counts in addition to its length, so that at most eight are unchecked. Guess."""
+
+
+class TimeSlices:
+    """Gives out one time slice per turn, and pauses before deferred work continues.
+
+    It pauses only if `is_shared` says that others need the loop.
+    """
+
+    def __init__(self, slice_s: float, is_shared: Callable[[], bool] = lambda: False) -> None:
+        self._slice_s = slice_s
+        self._is_shared = is_shared
+        self._ends_s: float | None = None  # once the slice has started
+        self._unchecked_bytes = 0  # since the last check
+        self._deferred: deque[Callable[[], None]] = deque()
+
+    def is_over(self) -> bool:
+        """Return whether this turn's slice is used up."""
+        self._unchecked_bytes = 0
+        now_s = time.monotonic()  # uvloop's clock does not advance within a turn
+        if self._ends_s is None:
+            self._ends_s = now_s + self._slice_s
+            asyncio.get_running_loop().call_soon(self._turn_ended)
+        return now_s >= self._ends_s
+
+    def is_over_for(self, read_bytes: int) -> bool:
+        """Return the same before a read is handled. A few small reads are not checked, unless the slice has started."""
+        self._unchecked_bytes += _READ_BYTES + read_bytes
+        is_checked = self._ends_s is not None or self._unchecked_bytes > _UNCHECKED_BYTES
+        return is_checked and self.is_over()
+
+    def defer(self, work: Callable[[], None]) -> None:
+        """Call `work` in a later turn, since the slice is over."""
+        self._deferred.append(work)
+
+    def _turn_ended(self) -> None:
+        if self._deferred and self._is_shared():
+            asyncio.get_running_loop().call_later(SLICE_PAUSE_S, self._start_slice)
+        else:
+            self._start_slice()
+
+    def _start_slice(self) -> None:
+        self._ends_s = None
+        while self._deferred and not self.is_over():
+            self._deferred.popleft()()

@@ -1,0 +1,182 @@
+"""The TLS handshake of an accepted connection or a dialled link, after which the peer's last words can be read.
+
+If a client closes with unread messages, its system resets the connection. The next write fails, but what the client
+sent before, such as DISCONNECT, can still be read from the socket. asyncio's TLS protocol reports the end only once the
+socket is closed. So another protocol stands before it, and gives it the rest first.
+
+If a client closes before the application has read everything, uvloop's TLS protocol would drop the rest. So it learns
+of the end afterwards.
+
+Assumes: asyncio's loop or uvloop's. On failure: the connection is closed, and the caller gets the reason.
+"""
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from collections.abc import Callable
+from typing import Final, cast
+
+from flockmq_broker.server.limits import READ_BYTES
+from flockmq_broker.server.transport.byte_stream import ByteStream
+from flockmq_broker.server.transport.sockets import read_rest
+
+_UNREAD_S: Final = 0.005
+"""Between looks whether the application has read everything. Guess."""
+
+
+class _Early(asyncio.Protocol):
+    """Keeps what arrives before the protocol that handles it is there."""
+
+    __slots__ = ("_data",)
+
+    def __init__(self) -> None:
+        self._data = b""
+
+    def data_received(self, data: bytes) -> None:
+        self._data += data
+
+    def take(self) -> bytes:
+        """Return it, and keep no copy, since uvloop keeps this object as long as the connection."""
+        data, self._data = self._data, b""
+        return data
+
+
+class _BeforeTls(asyncio.BufferedProtocol):
+    """Gives a transport's TLS protocol the early bytes first, and at last what a failed write left.
+
+    Everything in between that protocol reads itself. The end is passed on once the application has read everything.
+    """
+
+    __slots__ = ("_tls", "_transport", "buffer_updated", "get_buffer", "secured")
+
+    def __init__(self, transport: asyncio.Transport) -> None:
+        self._transport = transport
+        self._tls: asyncio.BufferedProtocol = self
+        self.secured: asyncio.Transport | None = None  # after the handshake
+
+    def begin(self, early: bytes) -> None:
+        """Take the place of the TLS protocol that the transport has."""
+        self._tls = cast("asyncio.BufferedProtocol", self._transport.get_protocol())
+        for name in ("get_buffer", "buffer_updated"):  # without a call more for each read
+            setattr(self, name, getattr(self._tls, name))
+        self._transport.set_protocol(self)
+        self._feed(early)
+
+    def _feed(self, data: bytes) -> None:
+        while data:
+            buffer = memoryview(self._tls.get_buffer(len(data)))
+            size = min(len(buffer), len(data))
+            buffer[:size] = data[:size]
+            self._tls.buffer_updated(size)
+            data = data[size:]
+
+    def eof_received(self) -> bool:
+        asyncio.get_running_loop().call_soon(self._end)  # the handshake may just have ended
+        return True
+
+    def _end(self) -> None:
+        if self._transport.is_closing():
+            return
+        if self._has_unread():
+            asyncio.get_running_loop().call_later(_UNREAD_S, self._end)
+            return
+        self._tls.eof_received()
+        self._transport.close()
+
+    def _has_unread(self) -> bool:
+        secured = self.secured
+        if secured is None or secured.is_closing():
+            return False
+        encrypted_bytes: int = secured.get_read_buffer_size()  # type: ignore[attr-defined]  # TLS only
+        decrypted_bytes: int = secured.get_extra_info("ssl_object").pending()
+        return not secured.is_reading() or encrypted_bytes + decrypted_bytes > 0
+
+    def pause_writing(self) -> None:
+        self._tls.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._tls.resume_writing()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        try:
+            if exc is not None:
+                self._feed(read_rest(self._transport))
+                self._pass_on_unread()
+        finally:
+            self._tls.connection_lost(exc)
+
+    def _pass_on_unread(self) -> None:
+        """Give the application what it has not read, since the TLS protocol would drop that."""
+        secured = self.secured
+        if secured is None or secured.is_closing():
+            return
+        protocol = cast("asyncio.Protocol", secured.get_protocol())
+        with contextlib.suppress(ssl.SSLError):  # nothing is left
+            while data := secured.get_extra_info("ssl_object").read(READ_BYTES):
+                protocol.data_received(data)
+
+
+async def shake_hands(
+    connection: socket.socket,
+    context: ssl.SSLContext,
+    timeout_s: float,
+    make_protocol: Callable[[], asyncio.Protocol | ByteStream],
+) -> None:
+    """Serve a connection by TLS. It is closed if the handshake fails.
+
+    Args:
+        connection: The accepted socket, which belongs to the loop from now on.
+        context: Configures TLS.
+        timeout_s: How long the handshake may take.
+        make_protocol: Creates the protocol of the connection, after its handshake.
+
+    Raises:
+        OSError: The handshake has failed.
+    """
+    loop = asyncio.get_running_loop()
+    transport, early = await loop.connect_accepted_socket(_Early, connection)
+    await _secure(transport, early.take(), context, timeout_s, make_protocol, server_side=True)
+
+
+async def shake_hands_as_client(
+    transport: asyncio.Transport, context: ssl.SSLContext, protocol: asyncio.Protocol
+) -> None:
+    """Secure a connection that was just dialled, and give it to a protocol. No host name is checked.
+
+    Raises:
+        OSError: The handshake has failed, and the connection is closed.
+    """
+    await _secure(transport, b"", context, None, lambda: protocol, server_side=False)
+
+
+async def _secure(
+    transport: asyncio.Transport,
+    early: bytes,
+    context: ssl.SSLContext,
+    timeout_s: float | None,
+    make_protocol: Callable[[], asyncio.Protocol | ByteStream],
+    *,
+    server_side: bool,
+) -> None:
+    loop = asyncio.get_running_loop()
+    if transport.is_closing():
+        raise ConnectionResetError
+    try:
+        before = _BeforeTls(transport)
+        # Called once `start_tls` has set the TLS protocol, and before that one is read into.
+        loop.call_soon(before.begin, early)
+        first = _Early()
+        secured = await loop.start_tls(
+            transport, first, context, server_side=server_side, ssl_handshake_timeout=timeout_s
+        )
+        assert secured is not None, "the handshake has succeeded"
+        before.secured = secured
+        protocol = make_protocol()
+        secured.set_protocol(protocol)
+        protocol.connection_made(secured)
+        if data := first.take():  # asyncio's loop reads before this continues
+            protocol.data_received(data)
+    except BaseException:
+        transport.abort()
+        raise

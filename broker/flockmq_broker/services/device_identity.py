@@ -1,0 +1,53 @@
+"""Loads the identity with which a device accepts TLS connections."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from flockmq_broker.base.errors import IdentityUnusable
+from flockmq_broker.security.identity.member import Role
+from flockmq_broker.security.identity.tls import serve_tls_1_2
+from flockmq_broker.security.signing.strength import Strength
+from flockmq_broker.security.trust import TlsAt, Trust
+from flockmq_broker.services.credentials import system_moment
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+__all__ = ["identity_of"]
+
+
+def identity_of(
+    device: str,
+    folder: Path,
+    host: str,
+    port: int,
+    strength: Strength = Strength.MAC,
+    *,
+    tls_1_2: bool = False,
+    steady_kbit_s: int | None = None,
+) -> TlsAt:
+    """Load a device's certificate, and return where the device accepts TLS connections.
+
+    Args:
+        device: The device's id, which must be in the certificate.
+        folder: The device's identity folder.
+        host: Address to listen on.
+        port: TCP port to listen on.
+        strength: How bundles prove their origin.
+        tls_1_2: Whether clients may use TLS 1.2.
+        steady_kbit_s: What each link sends all the time; None: only what there is to send.
+
+    Raises:
+        IdentityUnusable: The certificate or the key cannot be used, or belongs to another device.
+    """
+    trust = Trust(folder, system_moment)
+    fleet, name, role = trust.identity
+    if name != device or role is not Role.DEVICE:
+        raise IdentityUnusable(
+            f"the certificate in {folder} belongs to {role} {name} of fleet {fleet}, but this is device {device}; "
+            "correct the identity folder in device.toml, or create a new identity with `flockmq fleet enroll`"
+        )
+    if tls_1_2:
+        serve_tls_1_2(trust.server)
+    return TlsAt(trust, host, port, trust.seals(strength), steady_kbit_s)

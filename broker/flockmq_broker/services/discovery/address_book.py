@@ -1,0 +1,150 @@
+"""Devices that could be dialled: their names and addresses, and whether they have answered.
+
+An address from the configuration counts before one from a seed, and that before an announced one. The others are kept,
+in case it is withdrawn, or nothing answers there.
+
+At most KNOWN_MAX devices are kept. When the book is full, the announced device that has been known longest without ever
+answering makes room, so a flood of fake announcements displaces no real device. If all have answered, the new one is
+refused. Both cases are counted.
+
+Names are checked before, and times are monotonic. No I/O.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from flockmq_broker.server.links.link import Neighbour
+
+__all__ = ["KNOWN_MAX", "AddressBook", "AddressSource", "KnownDevice"]
+
+KNOWN_MAX: Final = 256
+"""Several floors of devices on one network. About 500 bytes each; choosing among them takes 0.3 ms."""
+
+
+class AddressSource(IntEnum):
+    """Where an address came from; lower values count more."""
+
+    CONFIGURED = 0
+    SEED = 1
+    MDNS = 2
+
+
+@dataclass(slots=True)
+class KnownDevice:
+    """One device."""
+
+    neighbour: Neighbour
+    source: AddressSource
+    known_s: float
+    """When it was first learned of."""
+    answered: bool = False
+    """There was a link to it, or it has answered with its name."""
+    gone: bool = False
+    """It is no longer announced; removed as soon as there is no link to it."""
+    rtt_ms: float | None = None
+    measured_s: float | None = None
+    """When its round trip was last measured; None: never."""
+    away_until_s: float = 0.0
+    """It does not answer, and is not tried before this time."""
+    addresses: dict[AddressSource, Neighbour] = field(default_factory=dict)
+    """All its addresses; empty once it is gone."""
+
+
+class AddressBook:
+    """All known devices.
+
+    Args:
+        device: This device's id, which is never in the book.
+    """
+
+    def __init__(self, device: str) -> None:
+        self._device = device
+        self._entries: dict[str, KnownDevice] = {}
+        self.evicted = 0
+        """Devices that were removed to make room, without ever having answered."""
+        self.refused = 0
+        """Devices for which there was no room."""
+
+    def __len__(self) -> int:
+        return len(self._entries)
+
+    def __iter__(self) -> Iterator[KnownDevice]:
+        return iter(list(self._entries.values()))
+
+    def get(self, name: str) -> KnownDevice | None:
+        """Return what is known of a device."""
+        return self._entries.get(name)
+
+    def add(self, neighbour: Neighbour, source: AddressSource, now_s: float) -> KnownDevice | None:
+        """Add an address. Returns the entry if the device is new, is back, or has another address now."""
+        name = neighbour.name
+        if name == self._device:
+            return None
+        known = self._entries.get(name)
+        if known is not None:
+            if known.addresses.get(source) == neighbour:
+                return None
+            known.addresses[source] = neighbour
+            return known if _use_best(known) else None
+        if len(self._entries) >= KNOWN_MAX and not self._make_room():
+            self.refused += 1
+            return None
+        self._entries[name] = entry = KnownDevice(neighbour, source, now_s)
+        entry.addresses[source] = neighbour
+        return entry
+
+    def withdraw(self, name: str, source: AddressSource) -> None:
+        """Remove an address: the device is no longer announced, or another one answers there.
+
+        Without any other address the device is gone.
+        """
+        entry = self._entries.get(name)
+        if entry is None:
+            return
+        entry.addresses.pop(source, None)
+        if entry.addresses:
+            _use_best(entry)
+        else:
+            entry.gone = True
+
+    def distrust(self, name: str, source: AddressSource) -> None:
+        """Remove an address at which nothing answers, unless it is the only one."""
+        entry = self._entries.get(name)
+        if entry is not None and entry.addresses.keys() - {source}:
+            self.withdraw(name, source)
+
+    def try_another(self, entry: KnownDevice) -> None:
+        """Use the next address of a device, if it has several: it does not answer at this one."""
+        sources = sorted(entry.addresses)
+        if len(sources) > 1:
+            entry.source = sources[(sources.index(entry.source) + 1) % len(sources)]
+            entry.neighbour = entry.addresses[entry.source]
+
+    def remove(self, name: str) -> None:
+        """Remove a device."""
+        self._entries.pop(name, None)
+
+    def _make_room(self) -> bool:
+        for name, entry in self._entries.items():
+            if entry.source is AddressSource.MDNS and not entry.answered:
+                del self._entries[name]
+                self.evicted += 1
+                return True
+        return False
+
+
+def _use_best(entry: KnownDevice) -> bool:
+    """Use the address from the best source. Returns whether it is another one, or the device was gone."""
+    source = min(entry.addresses)
+    neighbour = entry.addresses[source]
+    is_news = entry.gone or entry.neighbour != neighbour
+    entry.neighbour, entry.source, entry.gone = neighbour, source, False
+    if is_news:
+        entry.away_until_s = 0.0
+    return is_news

@@ -1,0 +1,162 @@
+"""Lets MQTT clients find a living device by mDNS: as a service, and by one name that all devices of a site share.
+
+Boards that search for `_mqtt._tcp` find each device whose unencrypted listener they can reach, and those that search
+for `_secure-mqtt._tcp` each that has TLS. All devices answer for the shared name, `mqtt.local`, each with its own
+addresses. A dead one does not answer, and clients forget it within TTL_S.
+
+The name may belong to another site, or to a machine called mqtt, even one that runs a device. A device therefore asks
+before it takes the name, and gives it up as soon as it hears such an owner. Known limit: the name of a machine that is
+off is taken, and that machine may choose another one when it returns. Sources: RFC 6762 and 6763.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from zeroconf import (  # type: ignore[attr-defined]  # documented, but missing in its __all__
+    DNSAddress,
+    DNSOutgoing,
+    DNSQuestion,
+    current_time_millis,
+)
+from zeroconf.asyncio import AsyncServiceInfo
+
+from flockmq_broker.base.logs import get_logger
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from zeroconf.asyncio import AsyncZeroconf
+
+__all__ = ["ClientNames", "ForClients"]
+
+logger = get_logger(__name__)
+
+PLAIN_TYPE: Final = "_mqtt._tcp.local."
+TLS_TYPE: Final = "_secure-mqtt._tcp.local."
+NAME_TYPE: Final = "_flockmq-name._tcp.local."
+"""zeroconf answers only for names at which it has a service."""
+DEFAULT_NAME: Final = "mqtt"
+TTL_S: Final = 10
+"""How long clients may remember an address: about as long as they take to notice that its device is dead."""
+ANSWER_S: Final = 1.5
+"""Time for answers to a question. A machine repeats an answer after a second at the earliest (RFC 6762, 6)."""
+CHECK_S: Final = 10.0
+"""Time between checks of who has the name."""
+QUERY: Final = 0
+A: Final = 1
+IN: Final = 1
+"""Numbers of DNS: the flags of a question, the type of an IPv4 address, and its class."""
+
+
+class ForClients(NamedTuple):
+    """Where clients can connect to this device."""
+
+    host: str
+    """Address of the unencrypted listener."""
+    port: int
+    tls_port: int | None = None
+    name: str | None = None
+    """The shared name without `.local`; empty: none. None: DEFAULT_NAME if the unencrypted listener is announced."""
+
+
+class ClientNames:
+    """Announces one device to clients, while its sockets for mDNS are open.
+
+    Args:
+        device: This device's id.
+        clients: Where clients can connect.
+        site_addresses: Returns the addresses of all devices of the site, this one's included.
+    """
+
+    def __init__(
+        self, device: str, clients: ForClients, site_addresses: Callable[[], set[str]]
+    ) -> None:
+        self._device = device
+        self.clients = clients
+        self._site_addresses = site_addresses
+        self.state = ""
+        """The shared name if this device answers for it, or why it does not; empty if there is none."""
+
+    async def run(
+        self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo, plain_addresses: Sequence[str]
+    ) -> None:
+        """Announce until cancelled. Whoever closes `zeroconf` withdraws the announcements.
+
+        Args:
+            zeroconf: The sockets.
+            own: The announcement for other devices, whose label, host name and addresses clients get, too.
+            plain_addresses: Those of its addresses at which the unencrypted listener is.
+        """
+        _, port, tls_port, name = self.clients
+        label, addresses = own.name.removesuffix(f".{own.type}"), own.parsed_addresses()
+        if plain_addresses:
+            server = f"plain-{own.server}"
+            await _announce(zeroconf, _service(PLAIN_TYPE, label, port, server, plain_addresses))
+        if tls_port is not None:
+            await _announce(zeroconf, _service(TLS_TYPE, label, tls_port, own.server, addresses))
+        if name is None:
+            name = DEFAULT_NAME if plain_addresses else ""
+        if name:
+            shared = _service(
+                NAME_TYPE, label, port, f"{name}.local.", plain_addresses or addresses
+            )
+            await self._keep_name(zeroconf, shared)
+
+    async def _keep_name(self, zeroconf: AsyncZeroconf, shared: AsyncServiceInfo) -> None:
+        """Answer for the shared name whenever no stranger does."""
+        assert shared.server is not None
+        name, answers = shared.server.removesuffix("."), False
+        while True:
+            if not answers:
+                question = DNSOutgoing(QUERY)
+                question.add_question(DNSQuestion(shared.server, A, IN))
+                zeroconf.zeroconf.async_send(question)
+                await asyncio.sleep(ANSWER_S)
+            strangers = _strangers(zeroconf, shared.server, self._site_addresses())
+            if strangers and answers:
+                await zeroconf.async_unregister_service(shared)
+            elif not strangers and not answers:
+                await _announce(zeroconf, shared)
+            answers = not strangers
+            self._report(
+                f"{name} is taken by {min(strangers)}; choose another mqtt_name in [discovery]"
+                if strangers
+                else name
+            )
+            await asyncio.sleep(CHECK_S)
+
+    def _report(self, state: str) -> None:
+        if state != self.state:
+            logger.info("%s: name for clients: %s", self._device, state)
+        self.state = state
+
+
+def _service(
+    kind: str, label: str, port: int, server: str | None, addresses: Sequence[str]
+) -> AsyncServiceInfo:
+    return AsyncServiceInfo(
+        kind, f"{label}.{kind}", port, server=server, parsed_addresses=[*addresses], host_ttl=TTL_S
+    )
+
+
+async def _announce(zeroconf: AsyncZeroconf, service: AsyncServiceInfo) -> None:
+    """Announce a service without asking who else has its label: the announcement for other devices has done that."""
+    await zeroconf.async_register_service(service, cooperating_responders=True)
+
+
+def _strangers(zeroconf: AsyncZeroconf, server: str, site_addresses: set[str]) -> set[str]:
+    """Return the valid IPv4 addresses for a name that no device of this site has announced.
+
+    A machine announces its own name for longer than TTL_S: 120 s (RFC 6762, 10).
+    """
+    now_ms = current_time_millis()
+    return {
+        socket.inet_ntoa(record.address)
+        for record in zeroconf.zeroconf.cache.get_all_by_details(server, A, IN)
+        if isinstance(record, DNSAddress)
+        and not record.is_expired(now_ms)
+        and (record.ttl > TTL_S or socket.inet_ntoa(record.address) not in site_addresses)
+    }

@@ -1,0 +1,328 @@
+"""Finds devices of the same site by mDNS, and announces this one.
+
+Each device announces itself as a service of type SERVICE_TYPE, with its site, id, protocol and incarnation beside the
+address, and listens for other announcements. It uses only the interfaces that its broker listens on, and IPv4 only: a
+broker on loopback is announced on loopback. Other sites and this device itself are skipped, and malformed announcements
+are counted. The address book limits how many are kept. `client_names.py` tells MQTT clients, over the same sockets.
+
+Without multicast (in many containers, behind some access points) nothing is announced or found; `problem` has the
+reason, and another attempt follows every AGAIN_S. Announcements are not authenticated: the listener checks who may use
+a name. Sources: RFC 6762 and 6763.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import socket
+from hashlib import blake2b
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import ifaddr
+from zeroconf import Error as ZeroconfError
+from zeroconf import (
+    IPVersion,
+    NonUniqueNameException,
+    ServiceStateChange,
+    current_time_millis,
+)
+from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.mesh.wire.frame import PROTOCOL
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.server.transport.sockets import is_any_ipv6
+from flockmq_broker.services.discovery.client_names import ClientNames, ForClients
+from flockmq_broker.topics.topic_names import is_id
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from zeroconf import Zeroconf
+
+__all__ = ["SERVICE_TYPE", "Mdns", "OwnService", "pick_address", "read_announcement"]
+
+logger = get_logger(__name__)
+
+SERVICE_TYPE: Final = "_flockmq._tcp.local."
+AGAIN_S: Final = 10.0
+"""Time between attempts to open the sockets, and between checks of this machine's addresses."""
+RESOLVE_MS: Final = 2_000
+"""How long to query the address of an announcement without one."""
+RESOLVING_MAX: Final = 16
+"""Address queries at once. Announcements beyond that wait for their next repetition. Complete ones, which all devices
+send, need no query."""
+INSTANCES_MAX: Final = 1_024
+"""Announcements whose end is reported. Others are removed when the device does not answer. About 200 bytes each."""
+REPLACED_MS: Final = 1_000
+"""How long zeroconf keeps an address that a newer announcement has replaced (RFC 6762, 10.2)."""
+LABEL_BYTES_MAX: Final = 63
+"""Limit of a label in DNS."""
+
+
+class OwnService(NamedTuple):
+    """What this device announces."""
+
+    device: str
+    site: str
+    incarnation: int
+    host: str
+    """Address that its broker listens on."""
+    port: int
+
+
+class Mdns:
+    """Announces one device and finds others.
+
+    Args:
+        service: What to announce.
+        found: Called with each announcement of another device of the site.
+        lost: Called with the id of a device that withdrew its announcement, or has not repeated it for over an hour.
+        clients: What to tell MQTT clients; None: nothing.
+    """
+
+    def __init__(
+        self,
+        service: OwnService,
+        found: Callable[[Neighbour], None],
+        lost: Callable[[str], None],
+        clients: ForClients | None = None,
+    ) -> None:
+        self._service = service
+        self._found = found
+        self._lost = lost
+        self._names: dict[str, str] = {}
+        """By instance: the device of each announcement that was reported."""
+        self._former: dict[str, str] = {}
+        """The same from before the sockets were opened anew, until each device has had time to repeat its own."""
+        self._resolving: dict[str, asyncio.Task[None]] = {}
+        self._addresses: list[str] = []
+        self._heard: dict[str, list[str]] = {}
+        """By instance: all addresses of the last INSTANCES_MAX devices that were reported, even if they have left."""
+        self.client_names = clients and ClientNames(service.device, clients, self._site_addresses)
+        self.problem = ""
+        """Why no device can be found, or what is wrong with an announcement; empty if all is well."""
+        self.malformed = 0
+        self.last_malformed = ""
+        self.passed_over = 0
+        """Announcements that were skipped because too many queries were running."""
+
+    async def run(self) -> None:
+        """Announce and listen until cancelled."""
+        while True:
+            try:
+                self._addresses = await own_addresses(self._service.host)
+                await self._session()
+            except (OSError, RuntimeError, ValueError, ZeroconfError) as error:
+                self._report(
+                    f"mDNS cannot be used: {str(error) or type(error).__name__}; name seeds instead"
+                )
+                await asyncio.sleep(AGAIN_S)
+
+    async def _session(self) -> None:
+        """Announce and listen until this machine's addresses change."""
+        self._former |= self._names
+        self._names = {}
+        zeroconf = AsyncZeroconf(interfaces=self._addresses, ip_version=IPVersion.V4Only)
+        try:
+            own = await self._announce(zeroconf)
+            browser = AsyncServiceBrowser(
+                zeroconf.zeroconf, SERVICE_TYPE, handlers=[self._service_changed]
+            )
+            telling = start_task(self._tell_clients(zeroconf, own), "names for clients")
+            try:
+                await self._wait_for_address_change()
+            finally:
+                telling.cancel()
+                await browser.async_cancel()
+        finally:
+            resolving = list(self._resolving.values())
+            for task in resolving:
+                task.cancel()
+            await asyncio.gather(*resolving, return_exceptions=True)
+            await _close(zeroconf)
+
+    async def _tell_clients(self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo) -> None:
+        if self.client_names is None:
+            return
+        plain: list[str] = []
+        with contextlib.suppress(OSError):  # it listens for IPv6 only
+            plain = await own_addresses(self.client_names.clients.host)
+        await self.client_names.run(zeroconf, own, [a for a in plain if a in self._addresses])
+
+    def _site_addresses(self) -> set[str]:
+        return set(self._addresses).union(*self._heard.values())
+
+    async def _wait_for_address_change(self) -> None:
+        while True:
+            await asyncio.sleep(AGAIN_S)
+            self._report_departed()
+            if await own_addresses(self._service.host) != self._addresses:
+                return
+
+    def _report_departed(self) -> None:
+        """Report the devices that have left while no socket was open."""
+        former, self._former = self._former, {}
+        for device in sorted(set(former.values()) - set(self._names.values())):
+            self._lost(device)
+
+    async def _announce(self, zeroconf: AsyncZeroconf) -> AsyncServiceInfo:
+        device, site, incarnation, _, port = self._service
+        key = blake2b(f"{site}/{device}/{port}".encode(), digest_size=8).hexdigest()
+        info = AsyncServiceInfo(
+            SERVICE_TYPE,
+            f"{f'{device} at {site}'[:LABEL_BYTES_MAX]}.{SERVICE_TYPE}",
+            port=port,
+            parsed_addresses=self._addresses,
+            # The incarnation marks a reboot for devices that still cache the last announcement.
+            properties={
+                "device": device,
+                "site": site,
+                "protocol": str(PROTOCOL),
+                "incarnation": str(incarnation),
+            },
+            server=f"flockmq-{key}.local.",
+        )
+        try:
+            await zeroconf.async_register_service(info)
+        except NonUniqueNameException:
+            self._report(f"another device of site {site} is also called {device}; rename one")
+            await zeroconf.async_register_service(info, allow_name_change=True)
+        else:
+            self.problem = ""
+        return info
+
+    def _service_changed(
+        self,
+        zeroconf: Zeroconf,
+        service_type: str,
+        name: str,
+        state_change: ServiceStateChange,
+    ) -> None:
+        """Handle a change. zeroconf passes the arguments by name."""
+        if state_change is ServiceStateChange.Removed:
+            device = self._names.pop(name, None)
+            if device is not None and device not in self._names.values():
+                self._lost(device)
+            return
+        try:
+            info = AsyncServiceInfo(service_type, name)
+        except ZeroconfError:
+            self.malformed += 1
+            return
+        if info.load_from_cache(zeroconf, current_time_millis() + REPLACED_MS):
+            self._read(info)
+        elif name not in self._resolving:
+            if len(self._resolving) >= RESOLVING_MAX:
+                self.passed_over += 1
+                return
+            task = asyncio.get_running_loop().create_task(self._resolve(info, zeroconf))
+            self._resolving[name] = task
+            task.add_done_callback(lambda _: self._resolving.pop(name, None))
+
+    async def _resolve(self, info: AsyncServiceInfo, zeroconf: Zeroconf) -> None:
+        with contextlib.suppress(ZeroconfError, OSError):
+            if await info.async_request(zeroconf, RESOLVE_MS):
+                self._read(info)
+                return
+        self.malformed += 1
+
+    def _read(self, info: AsyncServiceInfo) -> None:
+        try:
+            found = read_announcement(
+                info.decoded_properties,
+                info.parsed_addresses(IPVersion.V4Only),
+                info.port,
+                self._service,
+                self._addresses,
+            )
+        except ValueError as error:
+            self.malformed += 1
+            self.last_malformed = f"{info.name}: {error}"
+            return
+        if found is None:
+            return
+        if len(self._names) < INSTANCES_MAX:
+            self._names[info.name] = found.name
+        self._heard.pop(info.name, None)
+        if len(self._heard) >= INSTANCES_MAX:
+            del self._heard[next(iter(self._heard))]
+        self._heard[info.name] = info.parsed_addresses(IPVersion.V4Only)
+        self._found(found)
+
+    def _report(self, problem: str) -> None:
+        if problem != self.problem:
+            logger.warning("%s: %s", self._service.device, problem)
+        self.problem = problem
+
+
+async def _close(zeroconf: AsyncZeroconf) -> None:
+    """Withdraw all announcements with one goodbye, and send nothing after it.
+
+    zeroconf would say it three times. An announcement or a delayed answer can go out between them, and receivers drop
+    the later goodbyes as duplicates: for them the device would be back.
+    """
+    goodbye = zeroconf.zeroconf.generate_unregister_all_services()
+    if goodbye is not None:
+        zeroconf.zeroconf.async_send(goodbye)
+    await zeroconf.async_close()
+
+
+def read_announcement(
+    properties: Mapping[str, str | None],
+    addresses: Sequence[str],
+    port: int | None,
+    service: OwnService,
+    local_addresses: Sequence[str],
+) -> Neighbour | None:
+    """Return the address of another device of the site; None for this device and other sites.
+
+    Raises:
+        ValueError: It is not the announcement of a device that this one could link to; the message has the reason.
+    """
+    site, device = properties.get("site") or "", properties.get("device") or ""
+    if not is_id(site) or not is_id(device):
+        raise ValueError("its site or device is not a valid id")
+    if site != service.site or device == service.device:
+        return None
+    if properties.get("protocol") != str(PROTOCOL):
+        raise ValueError(f"it does not use protocol {PROTOCOL}")
+    if not port or not addresses:
+        raise ValueError("it has no address or no port")
+    return Neighbour(device, pick_address(addresses, local_addresses), port)
+
+
+def pick_address(addresses: Sequence[str], local_addresses: Sequence[str]) -> str:
+    """Return the address that shares the most leading bits with one of this machine's addresses.
+
+    An address that this machine has as well is chosen last: container bridges have the same address everywhere.
+    """
+    local_bits = [int(ipaddress.IPv4Address(address)) for address in local_addresses]
+
+    def nearness(address: str) -> tuple[bool, int]:
+        bits = int(ipaddress.IPv4Address(address))
+        shared = max((32 - (bits ^ local).bit_length() for local in local_bits), default=0)
+        return shared < 32, shared
+
+    return max(addresses, key=nearness)
+
+
+async def own_addresses(host: str) -> list[str]:
+    """Return the IPv4 addresses at which a broker that listens on `host` can be reached.
+
+    Raises:
+        OSError: There is none.
+        ValueError: The host name is invalid.
+    """
+    if host == "0.0.0.0" or is_any_ipv6(host):  # noqa: S104 - compared with, not bound to
+        addresses = [ip for adapter in ifaddr.get_adapters() for ip in adapter.ips if ip.is_IPv4]
+        found = {str(ip.ip) for ip in addresses} - {"127.0.0.1"}
+    else:
+        loop = asyncio.get_running_loop()
+        answers = await loop.getaddrinfo(host, None, family=socket.AF_INET)
+        found = {str(answer[4][0]) for answer in answers}
+    if not found:
+        raise OSError("this machine has no IPv4 address except loopback")
+    return sorted(found)

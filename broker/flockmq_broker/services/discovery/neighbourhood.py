@@ -1,0 +1,328 @@
+"""Finds devices, chooses which of them to dial, and lets the node dial them.
+
+Connects three independent parts: the address book (`address_book.py`), filled from the configuration, seeds and mDNS;
+the topology (`links/topology.py`), which chooses names; and the node, which dials. Adds two facts for the topology: a
+device counts as away once it has been dialled in vain for AWAY_S, and as on the mesh if one of its messages was
+delivered within ON_MESH_S.
+
+A seed is asked for its name (`introduction.py`). In a `nearest` topology devices without a link are asked as well, one
+after another, since only links measure their round trip. Errors are shown in the report, and everything is tried again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from random import Random
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from flockmq_broker.base.runtime.host_lookup import Lookup
+from flockmq_broker.base.runtime.tasks import start_task
+from flockmq_broker.server.links.link import Neighbour
+from flockmq_broker.server.links.topology import Candidate, Topology
+from flockmq_broker.services.discovery.address_book import AddressBook, AddressSource
+from flockmq_broker.services.discovery.introduction import Unanswered, identify_device
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Sequence
+
+    from flockmq_broker.node.node import Node
+    from flockmq_broker.security.trust import Trust
+    from flockmq_broker.server.links.topology import Kind
+    from flockmq_broker.services.discovery.address_book import KnownDevice
+    from flockmq_broker.services.discovery.mdns import Mdns
+    from flockmq_broker.topics.delivered import Delivered
+
+__all__ = ["Neighbourhood", "NeighbourhoodSettings"]
+
+CHOOSE_S: Final = 1.0
+"""How often the choice is made again when nothing happens: some limits below are in seconds."""
+CHOOSE_S_MIN: Final = 0.1
+"""The shortest time between two choices."""
+AWAY_S: Final = 3.0
+"""After this long without an answer a device counts as away, and another one is dialled as well. Guess."""
+OTHER_ADDRESS_S: Final = 60.0
+"""After this long without an answer a device is dialled at its next known address. Dialling then starts anew, and is as
+frequent as at first. Guess."""
+AWAY_FORGET_S: Final = 60.0
+"""After this long a device that is away and not dialled is tried again. Guess."""
+ON_MESH_S: Final = 5.0
+"""A device on the mesh sends heartbeats, every three seconds at least, and its resources. If all of them are lost by
+chance, there is one link too many for a while."""
+SEED_AGAIN_S: Final = 2.0
+"""Time between requests to a seed that does not answer, less up to a quarter at random."""
+SEED_CHECK_S: Final = 60.0
+"""Time between requests to a seed that has answered: another device may listen there later."""
+MEASURE_S: Final = 1.0
+"""Pause when no device without a link needs measuring."""
+MEASURE_AGAIN_S: Final = 300.0
+"""How long a round trip is valid; measuring it costs a connection and about 1 KB."""
+
+
+class NeighbourhoodSettings(NamedTuple):
+    """The configuration."""
+
+    site: str
+    kind: Kind
+    near: int = 3
+    far: int = 2
+    configured: Sequence[Neighbour] = ()
+    seeds: Sequence[tuple[str, int]] = ()
+    mdns: bool = False
+    clients_host: str = ""
+    """Address of the unencrypted listener, which mDNS announces to MQTT clients; empty: they are told nothing."""
+    mqtt_name: str | None = None
+    """See `ForClients.name`."""
+
+
+class Neighbourhood:
+    """Chooses the links of one device.
+
+    Args:
+        node: The node, which must be started before `start`.
+        settings: The configuration.
+        host: Address that the node's broker listens on for neighbours.
+        trust: Checks certificates of neighbours; None: plain MQTT.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        settings: NeighbourhoodSettings,
+        host: str,
+        trust: Trust | None = None,
+    ) -> None:
+        self._trust = trust
+        self._node = node
+        self._settings = settings
+        self._host = host
+        self._random = Random()  # noqa: S311 - far links and jitter, nothing secret
+        self._topology = Topology(
+            node.device, settings.kind, self._random, near=settings.near, far=settings.far
+        )
+        self._book = AddressBook(node.device)
+        self._dialled: dict[str, Neighbour] = {}
+        self._last_message_s: dict[str, float] = {}
+        self._seeds: dict[tuple[str, int], str] = {}
+        """By seed: its device, or why it does not answer."""
+        self._mdns: Mdns | None = None
+        self._changed = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+        for neighbour in settings.configured:
+            self._book.add(neighbour, AddressSource.CONFIGURED, time.monotonic())
+
+    # Life.
+
+    async def start(self) -> None:
+        """Dial the configured neighbours, and start looking for others."""
+        self._choose()
+        if self._settings.kind == "static":
+            return
+        self._node.watch_links(self._on_link)
+        self._node.subscribe(self._on_messages)
+        self._spawn(self._keep_choosing(), "choice")
+        for seed in self._settings.seeds:
+            self._spawn(self._keep_asking(seed), f"seed {seed[0]}")
+        if self._settings.kind == "nearest":
+            self._spawn(self._keep_measuring(), "round trips")
+        if self._settings.mdns:
+            self._spawn(self._start_mdns(), "mdns")
+
+    async def stop(self) -> None:
+        """Stop looking for devices, and withdraw the announcement. The node closes the links."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def report(self) -> dict[str, Any]:
+        """Return the state for `flockmq status`."""
+        settings = self._settings
+        topology: dict[str, Any] = {"kind": settings.kind}
+        if settings.kind == "nearest":
+            topology |= {"near": settings.near, "far": settings.far}
+        mdns = self._mdns
+        return {
+            "topology": topology,
+            "known": {
+                entry.neighbour.name: {
+                    "from": entry.source.name.lower(),
+                    "where": f"{entry.neighbour.host}:{entry.neighbour.port}",
+                    "dialled": entry.neighbour.name in self._dialled,
+                    "rtt_ms": None if entry.rtt_ms is None else round(entry.rtt_ms, 2),
+                }
+                for entry in self._book
+            },
+            "discovery": {
+                "mdns": (mdns.problem or "on") if mdns else "off",
+                "mqtt_name": mdns.client_names.state if mdns and mdns.client_names else "",
+                "malformed": mdns.malformed if mdns else 0,
+                "last_malformed": mdns.last_malformed if mdns else "",
+                "passed_over": mdns.passed_over if mdns else 0,
+                "no_room": self._book.refused + self._book.evicted,
+                "seeds": {f"{host}:{port}": state for (host, port), state in self._seeds.items()},
+            },
+        }
+
+    # Events.
+
+    def _on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called by the node
+        entry = self._book.get(peer)
+        if entry is not None and up:
+            entry.answered = True
+            entry.away_until_s = 0.0
+        self._changed.set()
+
+    def _on_messages(self, batch: list[Delivered]) -> None:
+        """Note when the last message of a device arrived; those that a neighbour repeats from its log do not count."""
+        first = batch[0]  # all of a batch have the same origin
+        if not first.rebuild:
+            self._last_message_s[first.origin] = time.monotonic()
+
+    def _on_found(self, neighbour: Neighbour) -> None:
+        self._add(neighbour, AddressSource.MDNS)
+
+    def _on_lost(self, device: str) -> None:
+        self._book.withdraw(device, AddressSource.MDNS)
+        self._changed.set()
+
+    def _add(self, neighbour: Neighbour, source: AddressSource) -> KnownDevice | None:
+        news = self._book.add(neighbour, source, time.monotonic())
+        if news is not None:
+            self._changed.set()
+        self._node.links.dial_now(neighbour.name)
+        return news
+
+    # Background tasks.
+
+    async def _keep_choosing(self) -> None:
+        while True:
+            self._choose()
+            await asyncio.sleep(CHOOSE_S_MIN)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHOOSE_S):
+                    await self._changed.wait()
+            self._changed.clear()
+
+    async def _keep_asking(self, seed: tuple[str, int]) -> None:
+        host, port = seed
+        lookup, name = Lookup(host, port), ""
+        while True:
+            pause_s = SEED_AGAIN_S
+            try:
+                answer = await identify_device(lookup, self._settings.site, self._trust)
+            except Unanswered as error:
+                self._seeds[seed] = str(error)
+                self._book.distrust(name, AddressSource.SEED)
+            else:
+                pause_s = SEED_CHECK_S
+                device = answer.introduction.device
+                if name not in {"", device}:
+                    self._book.withdraw(name, AddressSource.SEED)
+                name = device
+                is_self = device == self._node.device
+                self._seeds[seed] = "this device itself" if is_self else device
+                self._add(Neighbour(device, host, port), AddressSource.SEED)
+                self._set_round_trip(device, answer.rtt_ms)
+            await asyncio.sleep(pause_s * (1 - self._random.random() / 4))
+
+    async def _keep_measuring(self) -> None:
+        while True:
+            entry = self._next_to_measure()
+            if entry is None:
+                await asyncio.sleep(MEASURE_S)
+                continue
+            entry.measured_s = time.monotonic()
+            rtt_ms = await self._round_trip_ms(entry.neighbour)
+            if rtt_ms is None:
+                entry.away_until_s = time.monotonic() + AWAY_FORGET_S
+            else:
+                self._set_round_trip(entry.neighbour.name, rtt_ms)
+            self._changed.set()
+
+    async def _round_trip_ms(self, neighbour: Neighbour) -> float | None:
+        """Measure the round trip to a device; None if it does not answer there."""
+        name, host, port = neighbour
+        try:
+            answer = await identify_device(Lookup(host, port), self._settings.site, self._trust)
+        except Unanswered:
+            return None
+        return answer.rtt_ms if answer.introduction.device == name else None
+
+    def _next_to_measure(self) -> KnownDevice | None:
+        """Return the device that was measured longest ago, among those that are due, not linked and not away."""
+        now_s = time.monotonic()
+        linked = self._linked()
+        due = [
+            entry
+            for entry in self._book
+            if entry.neighbour.name not in linked and entry.away_until_s <= now_s
+            if entry.measured_s is None or now_s - entry.measured_s >= MEASURE_AGAIN_S
+        ]
+        return min(due, key=lambda entry: entry.measured_s or 0.0, default=None)
+
+    def _set_round_trip(self, name: str, rtt_ms: float) -> None:
+        entry = self._book.get(name)
+        if entry is not None:
+            entry.answered = True
+            entry.rtt_ms = rtt_ms
+            entry.measured_s = time.monotonic()
+
+    async def _start_mdns(self) -> None:
+        from flockmq_broker.services.discovery.client_names import ForClients  # noqa: PLC0415 - as the next
+        from flockmq_broker.services.discovery.mdns import Mdns, OwnService  # noqa: PLC0415 - 5 MB that few devices need
+
+        node, settings, clients = self._node, self._settings, None
+        service = OwnService(
+            node.device, settings.site, node.incarnation, self._host, node.link_port
+        )
+        if settings.clients_host:
+            tls_port = None if self._trust is None else node.link_port
+            clients = ForClients(settings.clients_host, node.port, tls_port, settings.mqtt_name)
+        self._mdns = Mdns(service, self._on_found, self._on_lost, clients)
+        await self._mdns.run()
+
+    # The choice.
+
+    def _choose(self) -> None:
+        links = self._linked()
+        for entry in self._book:
+            if entry.gone and entry.neighbour.name not in links:
+                self._book.remove(entry.neighbour.name)
+        candidates = [self._candidate(entry, links) for entry in self._book]
+        chosen = self._topology.choose(candidates, links.keys(), time.monotonic_ns())
+        for name in self._dialled.keys() - chosen:
+            del self._dialled[name]
+            self._node.links.stop_dialling(name)
+        for entry in self._book:
+            name = entry.neighbour.name
+            if name in chosen and self._dialled.get(name) != entry.neighbour:
+                self._dialled[name] = entry.neighbour
+                self._node.dial(entry.neighbour)
+        self._last_message_s = {
+            n: s for n, s in self._last_message_s.items() if self._book.get(n) is not None
+        }
+
+    def _candidate(self, entry: KnownDevice, links: dict[str, float | None]) -> Candidate:
+        name = entry.neighbour.name
+        now_s = time.monotonic()
+        if name in links:
+            if not self._node.links.is_steady(name):
+                entry.rtt_ms = links[name] or entry.rtt_ms
+            return Candidate(name, entry.rtt_ms)
+        absent_s = self._node.links.absent_s(name)
+        if absent_s >= AWAY_S:
+            entry.away_until_s = now_s + AWAY_FORGET_S
+        if absent_s >= OTHER_ADDRESS_S:
+            self._book.try_another(entry)
+        last_message_s = self._last_message_s.get(name, entry.known_s)
+        return Candidate(
+            name, entry.rtt_ms, entry.away_until_s > now_s, now_s - last_message_s < ON_MESH_S
+        )
+
+    def _linked(self) -> dict[str, float | None]:
+        """Return the round trip in milliseconds of each linked device."""
+        return {peer.name: peer.rtt_ms for peer in self._node.statistics().mesh.peers}
+
+    def _spawn(self, coroutine: Coroutine[None, None, None], name: str) -> None:
+        self._tasks.append(start_task(coroutine, f"{self._node.device} {name}"))

@@ -1,0 +1,1 @@
+"""Calls between devices: requests and answers, as JSON or binary."""

@@ -1,0 +1,1 @@
+"""Everything that survives a restart: the state store and the delivery log."""

@@ -1,0 +1,281 @@
+"""The delivery log of one device: its readers, new entries, and what was lost to whom.
+
+Assumes: one event loop. `take` is called at the end of each turn, and what it returns is stored together with the
+sessions. `retention.py` frees room. On failure: no method raises. What cannot be kept is named as a loss.
+"""
+
+from __future__ import annotations
+
+from itertools import chain, count, product
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.storage.delivery_log.back_pressure import FEW_BYTES, Pace
+from flockmq_broker.storage.delivery_log.clock import LogClock, Shift
+from flockmq_broker.storage.delivery_log.entries import Entries
+from flockmq_broker.storage.delivery_log.entry import (
+    OVERHEAD_BYTES,
+    Entry,
+    decode_entries,
+    end_of,
+    size_of,
+    slots_of,
+)
+from flockmq_broker.storage.delivery_log.losses import Cause, Kind, Loss
+from flockmq_broker.storage.delivery_log.reader import NOTES, READER, Reader, StoredReader
+from flockmq_broker.storage.delivery_log.segment import BLOCK_BYTES
+from flockmq_broker.storage.delivery_log.segments import Segments
+from flockmq_broker.storage.delivery_log.store_interface import StoredLog
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from flockmq_broker.mesh.events import Event
+    from flockmq_broker.storage.delivery_log.continuity import Runs
+    from flockmq_broker.storage.delivery_log.store_interface import LogChanges
+
+__all__ = ["DeliveryLog"]
+
+logger = get_logger(__name__)
+
+LOSSES_MAX: Final = 20
+"""Losses that are remembered, the latest; those of expired sessions go first. More do not fit on a screen."""
+LOSS_JOINED_MS: Final = 86_400_000
+"""Losses of one reader for one cause count as one until a day has passed without any."""
+LOSSES_LOGGED_MS: Final = 60_000
+"""In this time, only LOSSES_MAX of them are written to the device's log."""
+SLOTS_MAX: Final = 1 << 16
+"""More than there can be sessions. A stored slot above it is damaged."""
+_END: Final = "end"
+_SHIFTS: Final = "shifts"
+_LOSSES: Final = "losses"
+_encode: Final = msgspec.msgpack.encode
+
+
+class DeliveryLog:
+    """The log. Without `stored` it has only memory."""
+
+    def __init__(self, stored: StoredLog | None = None) -> None:
+        segments, values, batches = stored or StoredLog(Segments(Path()), {}, [])
+        states = _stored_readers(values)
+        end = max(
+            segments.end,
+            _decode(values, _END, int) or 1,
+            end_of(batches[-1]) if batches else 1,
+            *(state.position for state in states.values()),
+        )
+        clock = LogClock(end, _decode(values, _SHIFTS, list[Shift]) or [])
+        self.entries = Entries(segments, batches, clock)
+        self.bytes_max = segments.bytes_max
+        """How large it may be on its disk."""
+        self.pace = Pace(lambda: self.bytes_max)
+        self.device = ""
+        """Whose publishers that slows."""
+        self.losses: list[Loss] = _decode(values, _LOSSES, list[Loss]) or []
+        """The latest last."""
+        self.on_lost: Callable[[Kind, str, int], None] = lambda *_: None
+        """Called with kind and name of a reader, and how many messages it has lost."""
+        self.readers = {
+            (kind, name): Reader(kind, name, state, self.entries, self.lose)
+            for (kind, name), state in states.items()
+        }
+        for (kind, name), reader in self.readers.items():
+            reader.notes = values.get(f"{NOTES}{kind} {name}", b"")
+        self.runs: Runs | None = None
+        """Set on gateways."""
+        self.group: list[Entry] = []
+        """What `append` has got and not logged yet."""
+        self._readers: list[Reader] = []
+        """Whom that is for."""
+        self._group_bytes = self._group_bytes_max = 0
+        self._has_lost = False
+        self._count_waiting(batches)
+
+    def open(self, kind: Kind, name: str, keep_s: float = 0.0, *, stored: bool = True) -> Reader:
+        """Return a reader. A new one begins at the end of the log."""
+        reader = self.readers.get((kind, name))
+        if reader is None:
+            used = {each.slot for each in self.readers.values()}
+            state = StoredReader(next(s for s in count() if s not in used), self.entries.end)
+            reader = self.readers[kind, name] = Reader(kind, name, state, self.entries, self.lose)
+        reader.keep_s, reader.is_stored, reader.is_used = keep_s, stored, True
+        reader.store()
+        return reader
+
+    def close(self, reader: Reader) -> None:
+        """Remove a reader, with all that waits for it."""
+        del self.readers[reader.kind, reader.name]
+        if reader.is_stored:  # so that positions go on, even if no file is left
+            self.entries.set_value(_END, _encode(self.entries.end))
+        reader.forget()
+        self.pace.forget(reader)
+        if not self.readers:
+            self.entries.release(self.entries.end)
+
+    def rename(self, reader: Reader, kind: Kind, name: str) -> None:
+        """Give a reader, with all that waits for it, a name that is free. It is stored from now on."""
+        del self.readers[reader.kind, reader.name]
+        self.readers[kind, name] = reader
+        reader.rename(kind, name)
+
+    def append(self, readers: list[Reader], entry: Entry) -> None:
+        """Log a message for these readers. Its position, time and slots are filled in.
+
+        If each has `takes_groups`, that happens together with the next ones for the same readers, which costs less: at
+        the latest before the next event of the mesh, or at the end of the turn.
+        """
+        if readers != self._readers:
+            self.log_group()
+            self._readers = readers
+            self._group_bytes_max = BLOCK_BYTES * all(each.takes_groups for each in readers)
+        self.group.append(entry)
+        self._group_bytes += len(entry.payload) + OVERHEAD_BYTES
+        self.entries.is_changed = True
+        if self._group_bytes > self._group_bytes_max:
+            self.log_group()
+
+    def on_event(self, event: Event) -> None:
+        """Note an event of the mesh on a gateway, before its messages are routed."""
+        self.log_group()
+        if self.runs is not None:
+            self.runs.on_event(event)
+
+    def log_group(self) -> None:
+        """Log the messages that `append` has held back."""
+        group, readers, entries = self.group, self._readers, self.entries
+        if not group:
+            return
+        self.group, self._group_bytes, now_ms = [], 0, entries.clock.now_ms()
+        for entry in group:
+            entry.at_ms = now_ms
+        if self.runs is not None:
+            self.runs.stamp(group)
+        if not entries.has_room:
+            for entry, reader in product(group, readers):
+                if not reader.takes_unlogged(entry):
+                    self.lose(reader.kind, reader.name, 1, (now_ms, now_ms), Cause.NOT_STORED)
+            return
+        slots, size_bytes = 0, size_of(group)
+        for reader in readers:
+            slots |= 1 << reader.slot
+        entries.add(group, slots, size_bytes)
+        is_behind = False
+        for reader in readers:
+            reader.on_logged(group, size_bytes)
+            is_behind = is_behind or reader.waiting_bytes > FEW_BYTES
+        for entry in group if is_behind else ():
+            if entry.qos and entry.origin == self.device:
+                self.pace.on_published(readers, entry.topic, entry.size_bytes)
+
+    def lose(
+        self, kind: Kind, name: str, messages: int, times_ms: tuple[int, int], cause: Cause
+    ) -> None:
+        """Note that a reader has lost messages from one time to another."""
+        self.on_lost(kind, name, messages)
+        if (reader := self.readers.get((kind, name))) is not None:
+            reader.lost += messages
+        (from_ms, to_ms), now_ms = times_ms, self.entries.clock.now_ms()
+        for place, earlier in enumerate(self.losses):
+            is_same = (earlier.kind, earlier.name, earlier.cause) == (kind, name, cause)
+            if is_same and now_ms - earlier.at_ms < LOSS_JOINED_MS:
+                del self.losses[place]
+                messages, from_ms = messages + earlier.messages, earlier.from_ms
+                break
+        else:
+            if cause is not Cause.EXPIRED and self._may_warn(now_ms):
+                logger.warning("%s %s loses messages: %s", kind, name, cause)
+        self.losses.append(Loss(kind.value, name, messages, from_ms, to_ms, cause.value, now_ms))
+        while len(self.losses) > LOSSES_MAX:
+            expired = (at for at, each in enumerate(self.losses) if each.cause == Cause.EXPIRED)
+            del self.losses[next(expired, 0)]
+        self._has_lost = self.entries.is_changed = True
+
+    def _may_warn(self, now_ms: int) -> bool:
+        """Return whether there were few losses lately, apart from sessions that have expired."""
+        losses = [each for each in self.losses if each.cause != Cause.EXPIRED]
+        return len(losses) < LOSSES_MAX or now_ms - losses[0].at_ms > LOSSES_LOGGED_MS
+
+    def follow_clock(self) -> None:
+        """Correct the times of this run if the wall clock was set."""
+        entries, clock = self.entries, self.entries.clock
+        if step_ms := clock.follow(entries.end):
+            for reader in self.readers.values():
+                if reader.waiting and reader.position >= clock.first:
+                    reader.since_ms += step_ms
+                    reader.store()
+            if entries.end > clock.first:
+                entries.set_value(_SHIFTS, _encode(clock.shifts))
+                entries.set_value(_END, _encode(entries.end))
+
+    def store_counts(self) -> None:
+        """Store how many entries wait for each reader, so that the next start notices if some are missing."""
+        for reader in self.readers.values():
+            if reader.waiting != reader.stored_waiting:
+                reader.store()
+
+    def take(self) -> LogChanges:
+        """Return what has to be stored with this turn, if `entries.is_changed`."""
+        self.log_group()
+        if self._has_lost:
+            self._has_lost = False
+            self.entries.set_value(_LOSSES, _encode(self.losses))
+        return self.entries.take()
+
+    def _count_waiting(self, batches: list[bytes]) -> None:
+        """Count what waits for each reader. Only segments in which one of them stands are read."""
+        by_slot = {reader.slot: reader for reader in self.readers.values()}
+        segments = self.entries.segments
+        for segment in segments.all if by_slot else ():
+            first, end = segment.contents.first, segment.contents.end
+            inside: dict[int, Reader] = {}
+            for slots, (messages, size_bytes) in segment.contents.amounts.items():
+                for reader in filter(None, map(by_slot.get, slots_of(slots))):
+                    if reader.position <= first:
+                        reader.waiting += messages
+                        reader.waiting_bytes += size_bytes
+                    elif reader.position < end:
+                        inside[reader.slot] = reader
+            if inside:
+                _count(segments.entries_of(segment), inside)
+        behind = chain.from_iterable(map(decode_entries, batches))
+        _count((entry for entry in behind if entry.position >= segments.end), by_slot)
+        for reader in by_slot.values():
+            if (missing := reader.stored_waiting - reader.waiting) > 0:
+                times_ms = reader.since_ms, self.entries.clock.now_ms()
+                self.lose(reader.kind, reader.name, missing, times_ms, Cause.DAMAGED)
+                reader.store()
+
+
+def _count(entries: Iterable[Entry], by_slot: dict[int, Reader]) -> None:
+    readers: dict[bytes, list[Reader]] = {}
+    for entry in entries:
+        if entry.slots not in readers:
+            readers[entry.slots] = list(filter(None, map(by_slot.get, slots_of(entry.slots))))
+        size_bytes = entry.size_bytes
+        for reader in readers[entry.slots]:
+            if entry.position >= reader.position:
+                reader.waiting += 1
+                reader.waiting_bytes += size_bytes
+
+
+def _stored_readers(values: dict[str, bytes]) -> dict[tuple[Kind, str], StoredReader]:
+    found: dict[tuple[Kind, str], StoredReader] = {}
+    for key in values:
+        kind, _, name = key.removeprefix(READER).partition(" ")
+        if key.startswith(READER) and kind in tuple(Kind):
+            state = _decode(values, key, StoredReader)
+            if state is not None and 0 <= state.slot < SLOTS_MAX:
+                found[Kind(kind), name] = state
+    return found
+
+
+def _decode(values: dict[str, bytes], name: str, kind: object) -> Any:
+    """Return a stored value; None if there is none, or it is damaged."""
+    try:
+        return msgspec.msgpack.decode(values[name], type=kind) if name in values else None
+    except ValueError:
+        logger.error("what the delivery log has stored as %r is damaged, and ignored", name)
+        return None

@@ -1,0 +1,258 @@
+"""One reader of the delivery log: its position, and what waits for it.
+
+Decides: what is lost. A reader knows how many entries wait. If it finds fewer, the others were damaged.
+
+Assumes: one event loop. Its position may be moved on while it is read, when the log is full. No method raises.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
+
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.storage.delivery_log.entry import Query, size_of
+from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from flockmq_broker.storage.delivery_log.entries import Entries
+    from flockmq_broker.storage.delivery_log.entry import Entry, Read
+
+__all__ = ["NOTES", "READER", "Reader", "StoredReader"]
+
+logger = get_logger(__name__)
+
+T = TypeVar("T")
+
+READER: Final = "reader "
+"""The names of stored readers begin with this, followed by their kind and name."""
+NOTES: Final = "notes "
+"""The same for what their owners store with them."""
+MESSAGES_AT_ONCE: Final = 1000
+BYTES_AT_ONCE: Final = 1024 * 1024
+
+
+class StoredReader(msgspec.Struct, array_like=True):
+    """A reader as it is stored."""
+
+    slot: int
+    position: int
+    waiting: int = 0
+    """So many entries waited at least. The others are counted at a start."""
+    since_ms: int = 0
+    keep_s: float = 0.0
+
+
+class Reader:
+    """Reads the entries of one slot.
+
+    Args:
+        kind: What it is.
+        name: Its name among those of its kind.
+        stored: Its state.
+        entries: The log's entries.
+        lose: Called with its kind and name, a number of lost messages, from when to when they are, and the cause.
+    """
+
+    def __init__(
+        self,
+        kind: Kind,
+        name: str,
+        stored: StoredReader,
+        entries: Entries,
+        lose: Callable[[Kind, str, int, tuple[int, int], Cause], None],
+    ) -> None:
+        self.kind, self.name = kind, name
+        self.slot = stored.slot
+        self.position = stored.position
+        """All entries before it are done."""
+        self.waiting = self.waiting_bytes = 0
+        self.since_ms = stored.since_ms
+        """When the oldest waiting entry was logged, or the one before it."""
+        self.keep_s = stored.keep_s
+        """How long entries wait for it; 0: as long as there is room."""
+        self.is_stored = True
+        """Whether it survives a restart."""
+        self.is_used = False
+        """Whether somebody has asked for it since the start."""
+        self.stored_waiting = stored.waiting
+        self.lost = 0
+        """Messages that it has lost since the start."""
+        self.wants: Callable[[str, int, int], bool] = lambda *_: True
+        """Returns whether to log a message that matches its filters, by topic, QoS and the mark of a bridge."""
+        self.takes_groups = False
+        """Whether it may learn of a new entry later in its turn; see `DeliveryLog.append`."""
+        self.takes_logged: Callable[[list[Entry]], bool] = lambda _: False
+        """Is offered new entries, and returns whether it needs no `read` for them. `wait` goes on then. It may
+        `advance`; `end` is still before them."""
+        self.takes_unlogged: Callable[[Entry], bool] = lambda _: False
+        """Is offered a message that cannot be logged, and returns whether it keeps that itself."""
+        self.notes = b""
+        """What its owner has stored with it, encoded."""
+        self._entries = entries
+        self._lose = lose
+        self.end = entries.end
+        """The position after its last entry, or a later one."""
+        self._logged: asyncio.Event | None = None
+
+    async def read(
+        self,
+        position: int,
+        messages_max: int = MESSAGES_AT_ONCE,
+        bytes_max: int = BYTES_AT_ONCE,
+        matches: Callable[[str], object] | None = None,
+    ) -> Read:
+        """Return its next entries from a position on, if their topics match; none only at the end of the log."""
+        position = max(position, self.position)
+        is_oldest = position == self.position and matches is None
+        found = await self._entries.read(
+            Query(self.slot, position, messages_max, bytes_max, matches)
+        )
+        if is_oldest and position == self.position:
+            if found.entries:
+                self.since_ms = found.entries[0].at_ms
+            elif self.waiting:
+                self.lose_rest(found.position)
+        return found
+
+    def lose_rest(self, position: int) -> None:
+        """Note that the entries that still wait were not found, although all were read up to a position."""
+        times = self.since_ms, self._entries.clock.now_ms()
+        self._lose(self.kind, self.name, self.waiting, times, Cause.DAMAGED)
+        self._move(position, self.waiting, self.waiting_bytes, 0)
+
+    async def wait(self, position: int) -> None:
+        """Return when there may be an entry at or after a position, or at `wake`."""
+        if self.end <= position:
+            self._logged = self._logged or asyncio.Event()
+            await self._logged.wait()
+
+    def wake(self) -> None:
+        """End `wait`."""
+        if self._logged is not None:
+            self._logged.set()
+            self._logged = None
+
+    def read_notes(self, kind: type[T]) -> T | None:
+        """Return what its owner has stored with it; None if there is nothing, or it is damaged."""
+        try:
+            return msgspec.msgpack.decode(self.notes, type=kind) if self.notes else None
+        except ValueError:
+            logger.error("the notes of %s %s are damaged, and ignored", self.kind, self.name)
+            return None
+
+    def store_notes(self, notes: object) -> None:
+        """Store a value for its owner with this turn; an empty one takes no room."""
+        encoded = msgspec.msgpack.encode(notes) if notes else b""
+        if encoded != self.notes:
+            self.notes = encoded
+            self._entries.set_value(f"{NOTES}{self.kind} {self.name}", encoded or None)
+
+    def advance(self, entries: Sequence[Entry]) -> int:
+        """Note that these entries, its oldest, are done. Returns how many of them still waited."""
+        done = entries
+        if done and done[0].position < self.position:
+            done = [entry for entry in entries if entry.position >= self.position]
+        if done:
+            self._move(entries[-1].position + 1, len(done), size_of(done), entries[-1].at_ms)
+        return len(done)
+
+    async def skip_to(self, position: int, cause: Cause | None = None) -> None:
+        """Note that all entries before a position are done, or lost for a cause."""
+        position, slot = min(position, self._entries.end), self.slot
+        while self.position < position:
+            from_ms = self.since_ms
+            segment = next(
+                (each for each in self._entries.segments.all if each.contents.end > self.position),
+                None,
+            )
+            if (
+                segment
+                and self.position <= segment.contents.first < segment.contents.end <= position
+            ):
+                contents = segment.contents
+                amounts = [
+                    amount
+                    for slots, amount in contents.amounts.items()
+                    if int.from_bytes(slots, "little") >> slot & 1
+                ]
+                count = sum(messages for messages, _ in amounts)
+                at_ms = self._entries.clock.corrected(contents.end - 1, contents.last_ms)
+                self._move(contents.end, count, sum(size for _, size in amounts), at_ms)
+            else:
+                found = await self.read(self.position)
+                skipped = [entry for entry in found.entries if entry.position < position]
+                from_ms, count = self.since_ms, self.advance(skipped)
+                if len(skipped) < len(found.entries) or not skipped:
+                    self._move(max(position, self.position), 0, 0, self.since_ms)
+            if count and cause is not None:
+                self._lose(self.kind, self.name, count, (from_ms, self.since_ms), cause)
+            await asyncio.sleep(0)
+
+    async def position_at(self, wall_ms: int) -> int:
+        """Return the position of its first entry that was logged at or after a time; the end if there is none."""
+        position, clock = self.position, self._entries.clock
+        for segment in self._entries.segments.all:
+            if clock.corrected(segment.contents.end - 1, segment.contents.last_ms) >= wall_ms:
+                break
+            position = segment.contents.end
+        while True:
+            found = await self.read(position)
+            later = (entry.position for entry in found.entries if entry.at_ms >= wall_ms)
+            if (first := next(later, None)) is not None:
+                return first
+            if not found.entries:
+                return found.position
+            position = found.position
+            await asyncio.sleep(0)
+
+    # For the log.
+
+    def on_logged(self, entries: list[Entry], size_bytes: int) -> None:
+        """Count new entries."""
+        if not self.waiting:
+            self.position, self.since_ms = entries[0].position, entries[0].at_ms
+        self.waiting += len(entries)
+        self.waiting_bytes += size_bytes
+        if not self.takes_logged(entries):
+            self.wake()
+        self.end = entries[-1].position + 1
+
+    def store(self) -> None:
+        """Store its state with this turn."""
+        if self.is_stored:
+            self.stored_waiting = self.waiting
+            keep_s = self.keep_s or 0  # one byte instead of nine
+            state = StoredReader(self.slot, self.position, self.waiting, self.since_ms, keep_s)
+            self._entries.set_value(self._key, msgspec.msgpack.encode(state))
+
+    def rename(self, kind: Kind, name: str) -> None:
+        """Store it under another name."""
+        if self.is_stored:
+            self._entries.set_value(self._key, None)
+        self.kind, self.name, self.is_stored = kind, name, True
+        self.store()
+
+    def forget(self) -> None:
+        """Delete its stored state; nothing waits for it any more."""
+        if self.is_stored:
+            self._entries.set_value(self._key, None)
+            self.store_notes(None)
+        self.is_stored, self.waiting, self.waiting_bytes = False, 0, 0
+        self.position = self._entries.end
+
+    @property
+    def _key(self) -> str:
+        return f"{READER}{self.kind} {self.name}"
+
+    def _move(self, position: int, messages: int, size_bytes: int, at_ms: int) -> None:
+        self.position = position
+        self.waiting -= messages
+        self.waiting_bytes -= size_bytes
+        self.since_ms = max(self.since_ms, at_ms)
+        self._entries.on_passed(self.slot, position)
+        self.store()

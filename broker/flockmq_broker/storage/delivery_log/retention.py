@@ -1,0 +1,163 @@
+"""Frees room in the delivery log: what everybody has read, what is too old, and what a full log cannot keep.
+
+Decides: who loses messages when the log is full. The reader with the most waiting bytes loses its oldest, until an
+eighth of the log is free. So a session for `#` that never returns takes nothing from one that needs little: their
+common segments are rewritten with the entries that are still needed.
+
+A file is changed only after the positions that allow it are synced, or a power cut could put a reader back before
+entries that are gone. On failure: a full disk stores no positions, but files that nobody needs are still deleted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from functools import partial
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.storage.delivery_log.losses import Cause, Kind
+from flockmq_broker.storage.threads import in_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from flockmq_broker.storage.delivery_log.log import DeliveryLog
+    from flockmq_broker.storage.delivery_log.segments import Segment
+
+__all__ = ["Upkeep"]
+
+logger = get_logger(__name__)
+
+LOOK_S: Final = 5.0
+"""Between two looks. A flood of messages may take the log over its limit for so long."""
+COUNT_LOOKS: Final = 12
+"""Looks after which the readers' counts are stored: about once for each checkpoint."""
+FREE_BYTES_MIN: Final = 128 * 1000 * 1000
+"""What the log leaves free on its disk: twice what the journals can take."""
+SMALL_BYTES: Final = 16 * 1000 * 1000
+"""What it may take of any disk."""
+FULL_PART: Final = 7 / 8
+"""What a full log keeps of its limit. With more, segments would be rewritten for little gain."""
+AGE_SLACK: Final = 1 / 16
+"""Entries stay longer than they must by this part of their time, so that many are dropped at once."""
+
+
+class _Use(NamedTuple):
+    """How much of a segment is needed."""
+
+    segment: Segment
+    slots: int
+    """As bits: the readers that have not passed it."""
+    needed_bytes: float
+
+
+class Upkeep:
+    """Keeps one log within its limits.
+
+    Args:
+        log: The log.
+        save: Returns when all changes so far survive a power cut, or raises `StoreFailed`.
+        flush: Requests the end of a turn, which stores the changes.
+    """
+
+    def __init__(
+        self, log: DeliveryLog, save: Callable[[], Awaitable[None]], flush: Callable[[], None]
+    ) -> None:
+        self._log = log
+        self._segments = log.entries.segments
+        self._save = save
+        self._flush = flush
+        self._held_bytes = 0
+        """The size of the log when its disk was found nearly full; 0: it is not."""
+
+    async def keep(self) -> None:
+        """Look regularly, until cancelled."""
+        while True:
+            for _ in range(COUNT_LOOKS):
+                await asyncio.sleep(LOOK_S)
+                await self.look()
+            self._log.store_counts()
+
+    async def look(self) -> None:
+        """Drop what is too old or too much, and free the room that nobody needs."""
+        log = self._log
+        log.follow_clock()
+        log.entries.release(self._segments.end)
+        await self._drop_old()
+        if self._segments.all:
+            log.bytes_max = self._find_bytes_max()
+            is_full = self._segments.size_bytes > log.bytes_max
+            if is_full:
+                await self._drop_from_largest()
+            await self._free_room(rewrites=is_full)
+        if log.entries.is_changed:
+            self._flush()
+
+    async def _drop_old(self) -> None:
+        log, clock = self._log, self._log.entries.clock
+        for reader in list(log.readers.values()):
+            keep_ms = reader.keep_s * 1000
+            is_old = clock.now_ms() - reader.since_ms > keep_ms * (1 + AGE_SLACK)
+            if keep_ms and reader.waiting and is_old and not clock.is_doubted:
+                position = await reader.position_at(int(clock.now_ms() - keep_ms))
+                await reader.skip_to(position, None if reader.kind is Kind.PAST else Cause.TOO_OLD)
+            if not reader.is_used and not reader.waiting:  # no longer configured
+                log.close(reader)
+
+    def _find_bytes_max(self) -> int:
+        """Return the limit. If others fill the disk, the log stops growing, but does not shrink for them."""
+        size_bytes, configured = self._segments.size_bytes, self._segments.bytes_max
+        try:
+            disk = os.statvfs(self._segments.folder)
+        except OSError:
+            return configured
+        spare_bytes = disk.f_bavail * disk.f_frsize - FREE_BYTES_MIN
+        self._held_bytes = 0 if spare_bytes > 0 else self._held_bytes or size_bytes
+        return min(configured, max(SMALL_BYTES, self._held_bytes or size_bytes + spare_bytes))
+
+    async def _drop_from_largest(self) -> None:
+        while sum(use.needed_bytes for use in self._uses()) > self._log.bytes_max * FULL_PART:
+            ends = [segment.contents.end for segment in self._segments.all]
+            behind = (each for each in self._log.readers.values() if each.position < ends[-1])
+            largest = max(behind, key=lambda each: each.waiting_bytes)
+            end = next(end for end in ends if end > largest.position)
+            await largest.skip_to(end, Cause.LOG_FULL)
+
+    def _uses(self) -> list[_Use]:
+        readers = sorted(self._log.readers.values(), key=lambda each: -each.position)
+        uses, slots = [], 0
+        for segment in self._segments.all:
+            while readers and readers[-1].position < segment.contents.end:
+                slots |= 1 << readers.pop().slot
+            all_bytes = needed_bytes = 0
+            for bits, (_, size_bytes) in segment.contents.amounts.items():
+                all_bytes += size_bytes
+                needed_bytes += size_bytes if int.from_bytes(bits, "little") & slots else 0
+            uses.append(_Use(segment, slots, segment.size_bytes * needed_bytes / all_bytes))
+        return uses
+
+    async def _free_room(self, *, rewrites: bool) -> None:
+        """Delete the segments that nobody needs. If `rewrites`, also reduce those with most to gain."""
+        uses = self._uses()
+        chosen = [use for use in uses if not use.needed_bytes]
+        over_bytes = sum(use.segment.size_bytes for use in uses if use.needed_bytes)
+        over_bytes -= int(self._log.bytes_max * FULL_PART)
+        for use in sorted(uses, key=lambda each: each.needed_bytes / each.segment.size_bytes):
+            gained_bytes = int(use.segment.size_bytes - use.needed_bytes)
+            if rewrites and over_bytes > 0 and use.needed_bytes and gained_bytes:
+                chosen.append(use)
+                over_bytes -= gained_bytes
+        if not chosen:
+            return
+        with contextlib.suppress(StoreFailed):
+            await self._save()
+        # Deleting comes first, since it needs no room. The others go in order, so that small rests are merged.
+        chosen.sort(key=lambda use: (use.needed_bytes > 0, use.segment.contents.first))
+        try:
+            for use in chosen:
+                await in_thread(partial(self._segments.reduce, use.segment, use.slots))
+        except (OSError, StoreFailed) as error:  # the store reports a disk that fails
+            logger.debug("no room can be freed in the delivery log: %s", error)

@@ -1,0 +1,187 @@
+"""The format of one file of the delivery log.
+
+A segment is a row of frames: 4 bytes mark, u32 length, u32 CRC-32 of the content, content. Big-endian. The mark says
+what the content is, and in which version:
+
+- `fqB1`, a block: u32 length before compression, then an LZ4 block of three encoded arrays: the slots of all
+  entries, their topics, and the entries (`entry.py`). The first two save decoding entries that a reader does not want.
+- `fqI1`, the index: a MessagePack array (`Index`), then u32 length of the whole frame. It is the last frame of a
+  complete segment, and saves reading the blocks at a start. Without it they are read.
+
+Frames with other marks are skipped. On failure: a damaged block is skipped, too, and the next one is found by its mark.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from zlib import crc32
+
+import lz4.block
+import msgspec
+
+from flockmq_broker.storage.delivery_log.entry import Entry, decode_entries, encode_entries
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from flockmq_broker.storage.delivery_log.entry import Query
+
+__all__ = ["Index", "encode_block", "encode_index", "in_blocks", "read_block", "read_index", "scan"]
+
+BLOCK: Final = b"fqB1"
+INDEX: Final = b"fqI1"
+BLOCK_BYTES: Final = 64 * 1024
+"""Entries that are compressed together: as far as LZ4 looks back."""
+_FRAME: Final = struct.Struct(">4sII")
+_LENGTH: Final = struct.Struct(">I")
+_encode: Final = msgspec.msgpack.encode
+_decode_parts: Final = msgspec.msgpack.Decoder(tuple[memoryview, memoryview, memoryview]).decode
+_decode_slots: Final = msgspec.msgpack.Decoder(list[bytes]).decode
+_decode_topics: Final = msgspec.msgpack.Decoder(list[str]).decode
+_split_entries: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+_decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
+
+
+class Index(msgspec.Struct, array_like=True):
+    """What a segment has."""
+
+    first: int = 0
+    """The position of its first entry."""
+    last_ms: int = 0
+    """When its last entry was logged."""
+    ends: list[int] = []
+    """For each block, the position after its last entry."""
+    offsets: list[int] = []
+    """For each block, where its frame begins."""
+    amounts: dict[bytes, tuple[int, int]] = {}
+    """By `Entry.slots`: how many entries there are, and their bytes before compression."""
+
+    @property
+    def end(self) -> int:
+        """The position after its last entry."""
+        return self.ends[-1]
+
+    def add(self, block: list[Entry], offset: int) -> None:
+        """Note a block."""
+        self.first, self.last_ms = self.first or block[0].position, block[-1].at_ms
+        self.ends.append(block[-1].position + 1)
+        self.offsets.append(offset)
+        amounts = self.amounts
+        for entry in block:
+            messages, size_bytes = amounts.get(entry.slots, (0, 0))
+            amounts[entry.slots] = messages + 1, size_bytes + entry.size_bytes
+
+    def copy(self) -> Index:
+        """Return an index to which blocks can be added while this one is read."""
+        return Index(self.first, self.last_ms, self.ends[:], self.offsets[:], dict(self.amounts))
+
+
+def in_blocks(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
+    """Divide entries into blocks."""
+    block: list[Entry] = []
+    size_bytes = 0
+    for entry in entries:
+        block.append(entry)
+        size_bytes += entry.size_bytes
+        if size_bytes >= BLOCK_BYTES:
+            yield block
+            block, size_bytes = [], 0
+    if block:
+        yield block
+
+
+def encode_block(block: list[Entry]) -> bytes:
+    """Return the frame of a block."""
+    columns = _encode([entry.slots for entry in block]), _encode([entry.topic for entry in block])
+    plain = _encode((*columns, encode_entries(block)))
+    return _frame(BLOCK, _LENGTH.pack(len(plain)) + lz4.block.compress(plain, store_size=False))
+
+
+def encode_index(index: Index) -> bytes:
+    """Return the frame that completes a segment."""
+    encoded = _encode(index)
+    return _frame(INDEX, encoded + _LENGTH.pack(_FRAME.size + len(encoded) + _LENGTH.size))
+
+
+def read_block(
+    file: BinaryIO, offset: int, size_bytes: int, query: Query | None = None
+) -> list[Entry] | None:
+    """Return the block at an offset of a file of this size; None if it is damaged, or cannot be read.
+
+    Entries that a query does not want may be left out.
+    """
+    try:
+        content = _content(file, BLOCK, offset, size_bytes)
+        if content is None:
+            return None
+        (length,) = _LENGTH.unpack_from(content)
+        plain = lz4.block.decompress(content[_LENGTH.size :], uncompressed_size=length)
+        return _wanted(plain, query)
+    except (OSError, ValueError, IndexError, OverflowError, struct.error, lz4.block.LZ4BlockError):
+        return None
+
+
+def _wanted(plain: bytes, query: Query | None) -> list[Entry]:
+    slots, topics, entries = _decode_parts(plain)
+    if query is None:
+        return decode_entries(entries)
+    column: list[Any] = _decode_slots(slots) if query.matches is None else _decode_topics(topics)
+    distinct = set(column)
+    wanted = set(filter(query.matches or query.has_slot, distinct))
+    if len(wanted) == len(distinct):
+        return decode_entries(entries)
+    if not wanted:
+        return []
+    encoded = _split_entries(entries)
+    return [_decode_entry(encoded[at]) for at, value in enumerate(column) if value in wanted]
+
+
+def read_index(file: BinaryIO, size_bytes: int) -> Index | None:
+    """Return the index of a complete segment; None if there is no sound one."""
+    try:
+        file.seek(size_bytes - _LENGTH.size)
+        (length,) = _LENGTH.unpack(file.read(_LENGTH.size))
+        content = _content(file, INDEX, size_bytes - length, size_bytes)
+        if content is None:
+            return None
+        return msgspec.msgpack.decode(content[: -_LENGTH.size], type=Index)
+    except (OSError, ValueError, struct.error):
+        return None
+
+
+def scan(file: BinaryIO, before: int | None) -> tuple[Index, int]:
+    """Read the blocks of a segment that has no index. Returns that, and where the last sound block ends.
+
+    Args:
+        file: The segment.
+        before: Blocks that begin at or after this position do not count; None: all do.
+
+    Raises:
+        OSError: It cannot be read.
+    """
+    file.seek(0)
+    data, index, end = file.read(), Index(), 0
+    offset = data.find(BLOCK)
+    while offset >= 0:
+        block = read_block(file, offset, len(data))
+        if block and (not index.ends or block[0].position >= index.end):
+            if before is not None and block[0].position >= before:
+                break
+            index.add(block, offset)
+            end = file.tell()
+        offset = data.find(BLOCK, max(end, offset + 1))
+    return index, end
+
+
+def _frame(mark: bytes, content: bytes) -> bytes:
+    return _FRAME.pack(mark, len(content), crc32(content)) + content
+
+
+def _content(file: BinaryIO, mark: bytes, offset: int, size_bytes: int) -> bytes | None:
+    file.seek(offset)
+    found, length, checksum = _FRAME.unpack(file.read(_FRAME.size))
+    if found != mark or offset + _FRAME.size + length > size_bytes:
+        return None
+    content = file.read(length)
+    return content if crc32(content) == checksum else None

@@ -1,0 +1,345 @@
+"""The files of the delivery log in a state folder: `mesh.log.POSITION`.
+
+Checkpoints append what their journal has, and delete the journal only when that is synced. So whatever a power cut has
+torn is still in a journal, and is written again at the next start. Entries that their readers have passed in the same
+journal are left out. A file is rewritten under another name, and renamed.
+
+Assumes: the methods that block are called in threads. On failure: writing raises OSError and changes nothing that was
+there. Reading logs what is damaged or missing, and skips it. It raises OSError for what may pass, such as too many open
+files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import threading
+from bisect import bisect_right
+from functools import cache
+from itertools import chain
+from typing import TYPE_CHECKING, BinaryIO, Final, NamedTuple
+
+from flockmq_broker.base.files.journal import sync_directory
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.storage.delivery_log.entry import (
+    Read,
+    decode_entries,
+    encode_entries,
+    end_of,
+    pick,
+    slots_of,
+)
+from flockmq_broker.storage.delivery_log.segment import (
+    Index,
+    encode_block,
+    encode_index,
+    in_blocks,
+    read_block,
+    read_index,
+    scan,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+    from pathlib import Path
+
+    from flockmq_broker.storage.delivery_log.entry import Entry, Query
+
+__all__ = ["LOG_BYTES_MAX", "Segment", "Segments"]
+
+logger = get_logger(__name__)
+
+PREFIX: Final = "mesh.log."
+_NEW: Final = "mesh.log-new"
+LOG_BYTES_MAX: Final = 1000 * 1000 * 1000
+"""The default for all segments together: 20 million readings, 30 a second for a week. A small SD card has 16 GB."""
+SEGMENT_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Room is freed segment by segment. An SD card writes one in half a second, while a checkpoint may have to wait."""
+SEGMENTS_MIN: Final = 16
+"""Into how many segments a small log is divided."""
+SYNC_BYTES: Final = 256 * 1024
+"""Written between two syncs. With more, ext4 may delay the syncs of the journal, and so acknowledgements."""
+
+_GONE: Final = frozenset((errno.ENOENT, errno.EIO, errno.EISDIR))
+_sync: Final = getattr(os, "fdatasync", os.fsync)
+
+
+class Segment(NamedTuple):
+    """One file."""
+
+    path: Path
+    contents: Index
+    size_bytes: int
+    is_complete: bool
+    """Whether it ends with its index, so that nothing is appended."""
+
+
+class Segments:
+    """All segments of one state folder. Nothing is read before `load`, and nothing written before the first entry.
+
+    Args:
+        folder: The state folder.
+        bytes_max: How large they may be together.
+    """
+
+    def __init__(self, folder: Path, bytes_max: int = LOG_BYTES_MAX) -> None:
+        self.folder = folder
+        self.bytes_max = bytes_max
+        self.all: list[Segment] = []
+        """In order. It is replaced and never changed, so any thread may read it."""
+        self.end = 0
+        """The position after the last entry that was written, or left out."""
+        self._segment_bytes = min(SEGMENT_BYTES_MAX, bytes_max // SEGMENTS_MIN)
+        self._writing = threading.Lock()
+        self._renaming = threading.Lock()
+        """Held while a file is opened for reading, or replaced."""
+        self._is_closed = False
+        self._reported: set[Path] = set()
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of all files."""
+        return sum(segment.size_bytes for segment in self.all)
+
+    def load(self, unfinished: list[bytes]) -> None:
+        """Find the segments. `unfinished` are the batches in the journals, which may have been written in part."""
+        before = decode_entries(unfinished[0])[0].position if unfinished else None
+        found: list[Segment] = []
+        for path in sorted(self.folder.glob(f"{PREFIX}{'[0-9]' * 16}")):
+            try:
+                segment = _load(path, before)
+            except OSError as error:
+                self._report_gone(path, error)
+                continue
+            if segment.contents.ends and (
+                not found or segment.contents.first >= found[-1].contents.end
+            ):
+                found.append(segment)
+            else:  # nothing of it is sound, or it was merged with the one before it
+                with contextlib.suppress(OSError):
+                    path.unlink()
+        with contextlib.suppress(OSError):
+            (self.folder / _NEW).unlink()
+        self.all = found
+        self.end = found[-1].contents.end if found else 0
+
+    def restore(self, batches: list[bytes]) -> None:
+        """Find the segments, and append the batches of the last process's journals.
+
+        Raises:
+            OSError: Some are not written.
+        """
+        with self._writing:
+            self.load(batches)
+        self.append(batches, {})
+
+    def close(self) -> None:
+        """Change no file any more, since the folder is about to be unlocked. Waits for a change that has begun."""
+        with self._writing:
+            self._is_closed = True
+
+    def as_batches(self) -> list[bytes]:
+        """Return all entries, for a device whose disk does not take them."""
+        entries = chain.from_iterable(map(self.entries_of, self.all))
+        return list(map(encode_entries, in_blocks(entries)))
+
+    # Reading.
+
+    def read(self, query: Query) -> Read:
+        """Read from the next segment that has entries for a slot. Blocks."""
+        end = self.end
+        with self._renaming:
+            segments = self.all
+            start = bisect_right(segments, query.position, key=lambda each: each.contents.end)
+            for segment in segments[start:]:
+                if any(map(query.has_slot, segment.contents.amounts)):
+                    file = self._open(segment)
+                    break
+            else:
+                return Read([], end)
+        return pick(self._blocks(segment, file, query), query, segment.contents.end)
+
+    def entries_of(self, segment: Segment) -> Iterator[Entry]:
+        """Yield the entries of a segment that is not being replaced. Blocks."""
+        return chain.from_iterable(self._blocks(segment, self._open(segment), None))
+
+    def _open(self, segment: Segment) -> BinaryIO | None:
+        try:
+            return segment.path.open("rb")
+        except OSError as error:
+            self._report_gone(segment.path, error)
+            return None
+
+    def _blocks(
+        self, segment: Segment, file: BinaryIO | None, query: Query | None
+    ) -> Iterator[list[Entry]]:
+        """Yield the blocks that a query needs, or all, and close the file."""
+        if file is None:
+            return
+        with file:
+            contents, position = segment.contents, query.position if query else 0
+            for offset in contents.offsets[bisect_right(contents.ends, position) :]:
+                block = read_block(file, offset, segment.size_bytes, query)
+                if block is None:
+                    self._report(segment.path, f"is damaged at byte {offset}")
+                else:
+                    yield block
+
+    def _report_gone(self, path: Path, error: OSError) -> None:
+        if error.errno not in _GONE:
+            raise error
+        self._report(path, f"cannot be read: {error.strerror}")
+
+    def _report(self, path: Path, what: str) -> None:
+        if path not in self._reported:
+            self._reported.add(path)
+            logger.error("%s %s; messages that wait in it are skipped", path, what)
+
+    # Writing.
+
+    def append(self, batches: list[bytes], passed: Mapping[int, int]) -> None:
+        """Write the entries of these batches that are not written yet, so that they survive a power cut. Blocks.
+
+        Args:
+            batches: Encoded arrays of entries.
+            passed: By slot: a position before which its reader needs nothing, even after a power cut.
+
+        Raises:
+            OSError: Some are not written.
+        """
+        with self._writing:
+            blocks = in_blocks(_needed(self.end, batches, passed))
+            for block in blocks:
+                self._append(block, blocks)
+            if batches:
+                self.end = max(self.end, end_of(batches[-1]))
+
+    def _append(self, first: list[Entry], others: Iterator[list[Entry]]) -> None:
+        """Write blocks to the last segment or a new one, until it is full."""
+        earlier = self.all
+        if earlier and not earlier[-1].is_complete and _has_size(earlier[-1]):
+            earlier, (path, contents, size_bytes, _) = earlier[:-1], earlier[-1]
+        else:
+            path, contents, size_bytes = self._path_of(first[0]), Index(), 0
+        is_new, contents = not size_bytes, contents.copy()
+        with _for_writing(path, size_bytes) as file:
+            size_bytes = _write(file, chain([first], others), contents, self._segment_bytes)
+            is_complete = size_bytes >= self._segment_bytes
+            if is_complete:  # only now, so that an index proves that all blocks were synced
+                size_bytes += file.write(encode_index(contents))
+        if is_new:
+            sync_directory(self.folder)
+        self.all = [*earlier, Segment(path, contents, size_bytes, is_complete)]
+        self.end = contents.end
+
+    def _path_of(self, entry: Entry) -> Path:
+        return self.folder / f"{PREFIX}{entry.position:016}"
+
+    def reduce(self, segment: Segment, slots: int) -> None:
+        """Keep only the entries of a segment that are for one of these slots, given as bits. Blocks.
+
+        Does nothing if the segment has changed since.
+
+        Raises:
+            OSError: It stays as it is.
+        """
+        with self._writing:
+            place = next((at for at, each in enumerate(self.all) if each is segment), None)
+            if place is None or self._is_closed:
+                return
+            start, rest = place, []
+            if any(int.from_bytes(each, "little") & slots for each in segment.contents.amounts):
+                entries: Iterable[Entry] = (
+                    entry
+                    for entry in self.entries_of(segment)
+                    if int.from_bytes(entry.slots, "little") & slots
+                )
+                # What is left of many segments for a rare topic shares a file.
+                if place and self.all[place - 1].size_bytes < self._segment_bytes // 8:
+                    start -= 1
+                    entries = chain(self.entries_of(self.all[start]), entries)
+                rest = self._rewrite(self.all[start].path, entries)
+            replaced = self.all[start : place + 1]
+            with self._renaming:
+                if rest:
+                    (self.folder / _NEW).replace(replaced.pop(0).path)
+                self.all = [*self.all[:start], *rest, *self.all[place + 1 :]]
+            if rest:
+                sync_directory(self.folder)
+            for each in replaced:
+                self._reported.discard(each.path)
+                each.path.unlink(missing_ok=True)
+
+    def _rewrite(self, path: Path, entries: Iterable[Entry]) -> list[Segment]:
+        """Write the segment that is to replace the one at a path; none if no entry could be read."""
+        contents = Index()
+        try:
+            with _for_writing(self.folder / _NEW, 0) as file:
+                size_bytes = _write(file, in_blocks(entries), contents, None)
+                size_bytes += file.write(encode_index(contents))
+        except OSError:
+            (self.folder / _NEW).unlink(missing_ok=True)
+            raise
+        return [Segment(path, contents, size_bytes, is_complete=True)] if contents.ends else []
+
+
+def _needed(position: int, batches: list[bytes], passed: Mapping[int, int]) -> Iterator[Entry]:
+    """Yield the entries from a position on that a reader has not passed.
+
+    Each comes once, although journals have some batches twice after a failed sync.
+    """
+
+    @cache
+    def slowest(slots: bytes) -> int:
+        return min((passed.get(slot, 0) for slot in slots_of(slots)), default=0)
+
+    for entry in chain.from_iterable(map(decode_entries, batches)):
+        if entry.position >= position:
+            position = entry.position + 1
+            if entry.position >= slowest(entry.slots):
+                yield entry
+
+
+def _load(path: Path, before: int | None) -> Segment:
+    with path.open("rb") as file:
+        size_bytes = os.fstat(file.fileno()).st_size
+        if (contents := read_index(file, size_bytes)) is not None:
+            return Segment(path, contents, size_bytes, is_complete=True)
+        return Segment(path, *scan(file, before), is_complete=False)
+
+
+def _has_size(segment: Segment) -> bool:
+    """Return whether a file is still there, and has all that was written."""
+    try:
+        return segment.path.stat().st_size >= segment.size_bytes
+    except FileNotFoundError:
+        return False
+
+
+@contextlib.contextmanager
+def _for_writing(path: Path, size_bytes: int) -> Iterator[BinaryIO]:
+    """Open a file that only this user may read, and cut off what a failed write has left behind its end."""
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb") as file:
+        file.truncate(size_bytes)
+        file.seek(size_bytes)
+        yield file
+
+
+def _write(
+    file: BinaryIO, blocks: Iterator[list[Entry]], contents: Index, bytes_max: int | None
+) -> int:
+    """Write and sync blocks until the file has `bytes_max`, and add them to its index. Returns its size."""
+    size_bytes = synced_bytes = file.tell()
+    for block in blocks:
+        contents.add(block, size_bytes)
+        size_bytes += file.write(encode_block(block))
+        if bytes_max is not None and size_bytes >= bytes_max:
+            break
+        if size_bytes - synced_bytes >= SYNC_BYTES:
+            file.flush()
+            _sync(file.fileno())
+            synced_bytes = size_bytes
+    file.flush()
+    _sync(file.fileno())
+    return size_bytes

@@ -1,0 +1,1 @@
+"""Stores what survives a restart, in journals and an SQLite database."""

@@ -1,0 +1,338 @@
+"""Decides when the changes of a turn are stored and synced, and when published messages are acknowledged.
+
+Theory of operation. The changes of each turn are one commit: a write that survives if the process is killed. It is made
+in the event loop, since deliveries wait for it (about 10 us).
+
+With `Durability.POWER`, acknowledgements also wait until the disk has synced. Syncs run in the background, one at a
+time, and each covers all turns that were committed before it started (group commit). So the event loop does not wait,
+and a slow disk only makes the groups larger. A sync starts when the messages of the turn that needs it have left, or
+when the one that was running has ended. If another turn is due then, the sync covers that one, too: publishers that
+wait for acknowledgements often send one message, and then many. If they go on during several syncs, the next ones start
+every SYNC_INTERVAL_S, and cover more messages. Turns without kept messages of this device need none.
+
+With `Durability.PROCESS`, a turn is acknowledged when it is committed, and synced within SYNC_S.
+
+If a commit fails, its changes are kept and committed with the next turn. If a sync fails, the next one is a checkpoint,
+which writes everything again. In both cases clients get their acknowledgements once that has succeeded, and callers of
+`committed` get the error.
+
+Source of group commit: DeWitt et al., Implementation Techniques for Main Memory Database Systems (1984).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections import deque
+from enum import StrEnum
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.events import Changes
+from flockmq_broker.storage.store.background_sync import BackgroundSync
+from flockmq_broker.storage.threads import in_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from flockmq_broker.storage.store.session_journal import SessionChanges
+    from flockmq_broker.storage.store.state_store import Store
+
+__all__ = ["Commits", "Durability"]
+
+logger = get_logger(__name__)
+
+SYNC_S: Final = 5.0
+"""Interval at which everything is synced. A power cut loses at most this much with `Durability.PROCESS`. One sync in
+this time causes little wear of an SD card. Guess."""
+
+SYNC_INTERVAL_S: Final = 0.002
+"""Shortest time between the starts of two syncs while publishers do not wait for acknowledgements, so that more
+messages share one. Each writes at least 5 kB. Shorter intervals are no faster (measured with 250 unacknowledged)."""
+STREAM_SYNCS: Final = 4
+"""Syncs during which publishers must go on before the next one waits. If they wait for acknowledgements themselves, a
+message may still come a moment after the others. Guess."""
+
+UNSTORED_TURNS: Final = 16
+"""Failed commits after which the bundles that wait for the next one are limited. Counting 50,000 takes 8 ms (measured).
+"""
+
+
+class Durability(StrEnum):
+    """What a message survives once it is acknowledged."""
+
+    POWER = "power"
+    """A power cut: messages are acknowledged when the disk has synced."""
+    PROCESS = "process"
+    """A kill of the process: messages are acknowledged when the kernel has them. A power cut loses up to SYNC_S."""
+
+
+class Commits:
+    """Commits and syncs the changes of one node.
+
+    Args:
+        store: Stores them.
+        durability: What a message survives once it is acknowledged.
+        flush: Requests the end of a turn: called when a sync has failed, or `committed` waits.
+        tell: Called with the text of each problem.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        durability: Durability,
+        flush: Callable[[], None],
+        tell: Callable[[str], None],
+    ) -> None:
+        self._store = store
+        self._durability = durability
+        self._flush = flush
+        self._report = tell
+        self._unstored: Changes | None = None
+        """Changes of turns whose commit has failed."""
+        self._background = BackgroundSync(store, self._on_sync_end)
+        self._is_syncing = False
+        """Whether a sync runs or is scheduled."""
+        self._scheduled: asyncio.Handle | None = None
+        """The sync that is scheduled."""
+        self._waits_for_turn = False
+        """Whether the next sync was postponed until the turn that was due."""
+        self._sync_began_s = -math.inf
+        self._busy_syncs = 0
+        """How many syncs before this one ended when more turns needed one."""
+        self._syncing_turn = 0
+        """The last turn that the running sync covers."""
+        self._sync_ended: asyncio.Future[None] | None = None
+        """Completes with the last sync, for `close`."""
+        self._next_waiters: list[asyncio.Future[None]] = []
+        """Complete when the current turn is acknowledged."""
+        self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
+        """Earlier turns, with what completes when they are acknowledged."""
+        self._sync_upto = 0
+        """The last turn that needs a sync before it is acknowledged."""
+        self._sync_failed = False
+        """Whether a sync has failed since the last commit."""
+        self.is_unsafe = False
+        """Whether a sync has failed, and no later one has succeeded."""
+        self._closing = False
+        self._checkpoint_due = asyncio.Event()
+        self._checkpoint_failed = False
+        """Whether the last checkpoint has failed. Commits may still fit into the journal for a while."""
+        self.turn = 0
+        """The number of the last committed turn."""
+        self.durable = 0
+        """The last turn that is as safe as `durability` says, with all before it."""
+        self.unfinished_turn = 0
+        """The first turn with a large message of which pieces are not stored yet; 0: there is none."""
+        self.commits = self.failed = self.syncs = self.syncs_failed = 0
+        self.problem = ""
+        """Why nothing can be stored now; empty: it can."""
+        self.is_turn_due: Callable[[], bool] = lambda: False
+        """Returns whether another commit follows at once."""
+        self.on_durable: Callable[[int], None] = lambda _: None
+        """Called with `acknowledged` when a sync has ended."""
+        self.on_synced: Callable[[float], None] | None = None
+        """Called with the duration of each sync, in seconds."""
+
+    def commit(self, changes: Changes | None, sessions: SessionChanges | None = None) -> bool:
+        """Store what a turn changed. Returns False if this failed, or if a sync has failed since the last call.
+
+        Changes of the mesh are kept for the next call then. Of the sessions, the caller must describe everything again.
+        """
+        was_unstored = self._unstored is not None
+        if self._unstored is not None:
+            if changes is not None:
+                self._unstored.merge(changes)
+            changes, self._unstored = self._unstored, None
+        self.turn += 1
+        if changes is not None or sessions is not None:
+            try:
+                self._store.commit(changes, sessions)
+            except StoreFailed as error:
+                self.failed += 1
+                self._unstored = changes or Changes()  # those of sessions come again
+                if self.failed % UNSTORED_TURNS == 0:
+                    self._unstored.drop_oldest_bundles()
+                self._fail_waiters(error)
+                return False
+            self.commits += 1
+            if self._store.crowded:
+                self._checkpoint_due.set()
+        waits_for_all = self.is_unsafe and bool(self._next_waiters)
+        has_own = changes is not None and bool(changes.own)
+        binding = has_own or (sessions is not None and sessions.binding) or waits_for_all
+        # Clients still wait for acknowledgements of the turns before one that could not be stored.
+        if (binding or was_unstored) and self._durability is Durability.POWER:
+            self._sync_upto = self.turn
+        if self._next_waiters:
+            for waiter in self._next_waiters:
+                self._waiters.append((self.turn, waiter))
+            self._next_waiters = []
+        self._acknowledge_or_sync()
+        sync_failed, self._sync_failed = self._sync_failed, False
+        return not sync_failed
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether all that was published can be acknowledged once it is `durable`; False while the disk fails."""
+        return self._unstored is None and not self.is_unsafe
+
+    def _on_disk_mended(self) -> None:
+        """End a turn, since earlier ones may now be stored and acknowledged."""
+        if not self.is_stored:
+            self.is_unsafe = False
+            self._flush()
+
+    @property
+    def acknowledged(self) -> int:
+        """The last turn that may be acknowledged, with all before it."""
+        return min(self.durable, self.unfinished_turn - 1) if self.unfinished_turn else self.durable
+
+    @property
+    def damaged_files(self) -> tuple[str, ...]:
+        """The paths of the damaged state files that are kept."""
+        return tuple(map(str, self._store.damaged))
+
+    async def committed(self) -> None:
+        """Return when everything published so far is acknowledged.
+
+        Raises:
+            StoreFailed: The disk could not be written or synced, or the node was stopped.
+        """
+        if self._closing:
+            raise StoreFailed("the node was stopped, so what is published now is not stored")
+        waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._next_waiters.append(waiter)
+        self._flush()
+        await waiter
+
+    async def saved(self) -> None:
+        """Return when all changes so far survive a power cut, whatever the durability.
+
+        Raises:
+            StoreFailed: They may not survive one.
+        """
+        await self.committed()
+        await in_thread(self._store.sync)
+
+    async def keep(self) -> None:
+        """Sync everything every SYNC_S, with a checkpoint if one is due, which may be earlier; cancel to stop."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(SYNC_S):
+                    await self._checkpoint_due.wait()
+            syncs_failed = self.syncs_failed
+            try:
+                # After a failure, only a checkpoint finds out whether the disk can be written again.
+                failed = self._checkpoint_failed or not self.is_stored
+                await in_thread(self._store.checkpoint if failed else self._store.save)
+            except StoreFailed as error:
+                self._checkpoint_failed = True
+                self.problem = str(error)
+                self._report(self.problem)
+                await asyncio.sleep(SYNC_S)
+            else:
+                self._checkpoint_failed = False
+                if self._unstored is None:
+                    self.problem = ""
+                if self.syncs_failed == syncs_failed:
+                    self._on_disk_mended()
+            self._checkpoint_due.clear()
+
+    async def close(self, last_turn: Callable[[], None] = lambda: None) -> None:
+        """Commit the `last_turn`, make a last checkpoint, and close the store."""
+        if self._unstored is not None:
+            # A checkpoint finds out whether the disk can be written again.
+            with contextlib.suppress(StoreFailed):
+                await in_thread(self._store.checkpoint)
+        last_turn()
+        self._closing = True
+        if self._scheduled is not None:
+            self._scheduled.cancel()
+        elif self._is_syncing:
+            self._sync_ended = asyncio.get_running_loop().create_future()
+            await self._sync_ended
+        self._background.close()
+        try:
+            await in_thread(self._store.checkpoint)
+        except StoreFailed as error:
+            self._fail_waiters(error)
+        else:
+            self.durable = self._sync_upto = self.turn
+            self._complete_waiters()
+        self._store.close()
+
+    def _acknowledge_or_sync(self) -> None:
+        """Acknowledge all turns if none needs a sync, otherwise schedule one unless one runs."""
+        if self._sync_upto <= self.durable:
+            self.durable = self.turn
+            if self._waiters:
+                self._complete_waiters()
+        elif not self._is_syncing and not self._closing:  # `close` makes a checkpoint
+            self._is_syncing = True
+            # When this turn has ended, so that its messages leave first.
+            self._scheduled = asyncio.get_running_loop().call_soon(self._start_sync)
+
+    def _start_sync(self) -> None:
+        self._scheduled = None
+        self._waits_for_turn = not self._waits_for_turn and self.is_turn_due()
+        if self._waits_for_turn:
+            self._is_syncing = False  # its commit starts the sync
+            return
+        wait_s = self._sync_began_s + SYNC_INTERVAL_S - time.monotonic()
+        if self._busy_syncs >= STREAM_SYNCS and wait_s > 0:
+            self._scheduled = asyncio.get_running_loop().call_later(wait_s, self._begin_sync)
+        else:
+            self._begin_sync()
+
+    def _begin_sync(self) -> None:
+        self._scheduled = None
+        self._sync_began_s, self._syncing_turn = time.monotonic(), self.turn
+        self._background.start()
+
+    def _on_sync_end(self, error: StoreFailed | None) -> None:
+        self._is_syncing = False
+        if error is None:
+            self.syncs += 1
+            if not self._checkpoint_failed:
+                self.problem = ""
+            if self.on_synced is not None:
+                self.on_synced(time.monotonic() - self._sync_began_s)
+            self.durable = max(self.durable, self._syncing_turn)
+            self._on_disk_mended()
+            self._complete_waiters()
+            self._busy_syncs = self._busy_syncs + 1 if self._sync_upto > self.durable else 0
+            self._acknowledge_or_sync()
+            self.on_durable(self.acknowledged)
+        else:
+            self.syncs_failed += 1
+            self._sync_failed = self.is_unsafe = True
+            self._fail_waiters(error)
+            self._flush()
+        if self._sync_ended is not None:
+            _complete(self._sync_ended)
+
+    def _complete_waiters(self) -> None:
+        while self._waiters and self._waiters[0][0] <= self.acknowledged:
+            _complete(self._waiters.popleft()[1])
+
+    def _fail_waiters(self, error: StoreFailed) -> None:
+        """Report an error to all callers of `committed`, also for turns that were committed during a failed sync."""
+        self.durable = self._sync_upto = self.turn
+        futures = [future for _, future in self._waiters] + self._next_waiters
+        self._waiters.clear()
+        self._next_waiters = []
+        for future in futures:
+            if not future.done():
+                future.set_exception(error)
+                future.exception()  # marks it as retrieved, since the caller may have been cancelled
+        self.problem = str(error)
+        self._report(self.problem)
+
+
+def _complete(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

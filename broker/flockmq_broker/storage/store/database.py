@@ -1,0 +1,136 @@
+"""The SQLite database with a device's state, into which checkpoints write.
+
+Each write is one durable transaction. If it fails, the caller still has the changes.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.storage.store.tables.delivery_log import LOG_SCHEMA, load_values, write_values
+from flockmq_broker.storage.store.tables.mesh import MeshTable
+from flockmq_broker.storage.store.tables.relay import RelayTable
+from flockmq_broker.storage.store.tables.sessions import SessionTable
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from flockmq_broker.mesh.events import Changes, Restored
+    from flockmq_broker.storage.store.session_changes import PendingSessions
+    from flockmq_broker.storage.store.session_journal import StoredSession
+
+__all__ = ["Database"]
+
+VERSION: Final = 2
+
+
+class Database:
+    """A state database; created if it is missing.
+
+    Args:
+        path: The file.
+        relay_log_on_disk: Whether to store relayed bundles, too.
+
+    Raises:
+        sqlite3.Error: It is damaged or of another version, or the disk cannot be written.
+        OSError: The file cannot be opened.
+    """
+
+    def __init__(self, path: Path, *, relay_log_on_disk: bool) -> None:
+        self._mesh_table = MeshTable()
+        self._relay_table = RelayTable()
+        self._session_table = SessionTable()
+        self._relay_log_on_disk = relay_log_on_disk
+        # Only this user may read it and the journals. SQLite creates its other files with the same mode.
+        os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
+        self.connection = sqlite3.connect(path, timeout=1.0, check_same_thread=False)
+        try:
+            self._prepare()
+        except sqlite3.Error:
+            self.connection.close()
+            raise
+
+    def _prepare(self) -> None:
+        connection = self.connection
+        connection.execute("PRAGMA journal_mode = WAL")
+        connection.execute("PRAGMA synchronous = FULL")
+        version = connection.execute("PRAGMA user_version").fetchone()[0]
+        if version not in (0, VERSION):
+            raise sqlite3.DatabaseError(f"its version is {version}, not {VERSION}")
+        # In one transaction, since each waits for the disk.
+        connection.executescript(
+            "BEGIN;"
+            + MeshTable.SCHEMA
+            + RelayTable.SCHEMA
+            + SessionTable.SCHEMA
+            + LOG_SCHEMA
+            + f"PRAGMA user_version = {VERSION}; COMMIT;"
+        )
+        if self._mesh_table.older_release_ran(connection):
+            with connection:
+                self._session_table.forget_outdated(connection)
+
+    @property
+    def last_journal(self) -> int:
+        """The number of the last journal whose changes are in the database."""
+        row = self.connection.execute("SELECT value FROM number WHERE name = 'folded'").fetchone()
+        return row[0] if row else 0
+
+    @property
+    def incarnation(self) -> int:
+        """The stored incarnation; 0 if there is none."""
+        row = self.connection.execute(
+            "SELECT value FROM number WHERE name = 'incarnation'"
+        ).fetchone()
+        return row[0] if row else 0
+
+    @property
+    def log_values(self) -> dict[str, bytes]:
+        """What the delivery log has stored besides its entries."""
+        return load_values(self.connection)
+
+    def mark_salvaged(self) -> None:
+        """Note that positions are missing, so the next boot must join the mesh like the first one."""
+        with self.connection:
+            self._mesh_table.set_number(self.connection, "salvaged", 1)
+
+    def write(self, changes: Changes, sessions: PendingSessions, upto: int) -> None:
+        """Write changes, with the number of the last journal that they come from.
+
+        Raises:
+            sqlite3.Error: Nothing was written.
+            OverflowError: The same, because a number is too large.
+        """
+        try:
+            with self.connection as connection:
+                self._mesh_table.write(connection, changes, upto)
+                if changes.relayed:
+                    self._relay_table.add(connection, changes.relayed)
+                self._session_table.write(connection, sessions.changes())
+                write_values(connection, sessions.log.values)
+                self._mesh_table.set_number(connection, "folded", upto)
+        except Exception:
+            self._relay_table.on_rollback()
+            raise
+
+    def boot(self) -> tuple[Restored, list[StoredSession]]:
+        """Load everything, and store the number of a new incarnation."""
+        connection = self.connection
+        restored = self._mesh_table.load(connection)
+        if self._relay_log_on_disk:
+            restored.relayed = self._relay_table.load(connection)
+            restored.keeps_relayed = True
+        sessions = self._session_table.load(connection)
+        with connection:
+            self._mesh_table.set_incarnation(connection, restored.incarnation)
+            if not self._relay_log_on_disk:
+                self._relay_table.clear(connection)
+        # Or `insert_rows` would write a temporary file. Not before, since loading sorts all messages.
+        connection.execute("PRAGMA temp_store = MEMORY")
+        return restored, sessions
+
+    def close(self) -> None:
+        """Close the file."""
+        self.connection.close()

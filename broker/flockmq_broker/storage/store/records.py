@@ -1,0 +1,128 @@
+"""Encodes what a turn has changed as a record of a journal, which earlier releases can read, too.
+
+Release 0.1.0 knows no MQTT 5. It would take the journal for damaged, and start without any state, if a retained value
+had properties, or a session an expiry. So both are in fields of their own, which earlier releases ignore. The database
+has tables for them, and the store moves such records there sooner, so they are missing there only for the last seconds
+before a device was killed. The delivery log has such fields, too.
+
+Its entries repeat the own bundles of their turn. So they are compressed with these as the dictionary, and a message is
+in the record once.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+import lz4.block
+import msgspec
+from msgspec.structs import astuple
+
+from flockmq_broker.mesh.events import Changes
+from flockmq_broker.storage.delivery_log.store_interface import LogChanges
+from flockmq_broker.storage.store.session_journal import SessionChanges
+
+if TYPE_CHECKING:
+    from flockmq_broker.storage.store.session_journal import Change
+
+__all__ = ["decode_record", "encode_record"]
+
+_OLD_FIELDS: Final = 5
+"""Those of a retained value that release 0.1.0 knows: all but the properties."""
+
+_Log: TypeAlias = tuple[list[bytes], dict[str, bytes | None]]
+"""Batches and values."""
+
+
+class _Changes(Changes, omit_defaults=True):
+    """The changes in the mesh, and what earlier releases ignore."""
+
+    properties: dict[str, bytes] = msgspec.field(default_factory=dict)
+    """By topic: those of retained values."""
+    expiries: dict[str, tuple[int, int]] = msgspec.field(default_factory=dict)
+    """By session: the values of its last `expires` change."""
+    log: _Log | None = None
+    lz4: bytes = b""
+    """In place of `log`, if there are own bundles."""
+
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(tuple[_Changes, SessionChanges | None]).decode
+_decode_log: Final = msgspec.msgpack.Decoder(_Log).decode
+
+
+def encode_record(changes: Changes, sessions: SessionChanges | None) -> tuple[bytes, bool]:
+    """Return the record for the changes of a turn, and whether earlier releases ignore some of it."""
+    known = expiries = log = None
+    if sessions is not None:
+        whole, binding, steps, log = sessions
+        if steps and (expiries := _expiries(steps)) is not None:
+            steps = [change for change in steps if change[0] != "expires"]
+        if whole or steps or expiries or log is None:
+            known = whole, binding, steps
+    if log is not None or expiries:
+        changes = _Changes(*astuple(changes))
+        if expiries:
+            changes.expiries = expiries
+        if log is not None and log.batches and changes.own:
+            plain = _encode((log.batches, log.values))
+            changes.lz4 = lz4.block.compress(plain, dict=_dictionary(changes))
+        elif log is not None:
+            changes.log = log.batches, log.values
+    retained = changes.retained
+    if not retained:
+        return _encode((changes, known)), bool(expiries)
+    values: dict[str, Any] = {}
+    properties: dict[str, bytes] = {}
+    for topic, entry in retained.items():
+        values[topic] = entry and entry[:_OLD_FIELDS]
+        if entry and entry[-1]:
+            properties[topic] = entry[-1]
+    if properties:
+        changes = _Changes(*astuple(changes))
+        changes.properties = properties
+    changes.retained = values  # for a moment, which is faster than a copy
+    try:
+        return _encode((changes, known)), bool(properties or expiries)
+    finally:
+        changes.retained = retained
+
+
+def _dictionary(changes: Changes) -> bytes:
+    return b"".join([own.head + own.body for own in changes.own])
+
+
+def _expiries(changes: list[Change]) -> dict[Any, Any] | None:
+    """Return what the `expires` changes of a turn leave; None if there are none."""
+    expiries: dict[Any, Any] | None = None
+    for verb, values in changes:
+        if verb == "expires":
+            expiries = expiries or {}
+            expiries[values[0]] = values[1:]
+        elif verb == "forget" and expiries:
+            expiries.pop(values[0], None)
+    return expiries
+
+
+def decode_record(record: bytes) -> tuple[Changes, SessionChanges | None]:
+    """Return the changes of a turn, also from a record of an earlier release.
+
+    Raises:
+        ValueError: The record is invalid.
+    """
+    changes, sessions = _decode(record)
+    for topic, properties in changes.properties.items():
+        if (entry := changes.retained.get(topic)) is not None:
+            changes.retained[topic] = entry._replace(properties=properties)
+    if sessions is not None:
+        sessions.changes.extend(
+            ("expires", (session, *values)) for session, values in changes.expiries.items()
+        )
+    if changes.lz4:
+        try:
+            changes.log = _decode_log(lz4.block.decompress(changes.lz4, dict=_dictionary(changes)))
+        except lz4.block.LZ4BlockError as error:
+            raise ValueError(error) from None
+    if changes.log is not None:
+        sessions = sessions or SessionChanges(whole=False, binding=False, changes=[])
+        sessions = sessions._replace(log=LogChanges(*changes.log))
+    return changes, sessions

@@ -1,0 +1,556 @@
+"""Stores what survives a restart: turns append to a journal, and checkpoints move the changes to an SQLite database.
+
+Stored are the incarnation, the bound of the hybrid clock, stream positions, the retained map, this device's own bundles
+that no neighbour is known to have, persistent MQTT sessions, the delivery log, and, if configured, the bundles that
+this device relays.
+
+Three operations, each more durable than the one before:
+
+- `commit` writes one record with everything that a turn changed to the journal. The record is in the page cache then
+  (10 us, without waiting for the disk), so it survives if the process is killed.
+- `sync` makes all earlier commits survive a power cut. `commits.py` decides when.
+- `checkpoint` starts a new journal, writes the changes in the old one to the database, in one durable transaction
+  together with the old one's number, and deletes the old one. Most changes are obsolete by then and never reach the
+  database, which reduces wear of an SD card. Entries of the delivery log go to its segments first.
+
+`sync` and `checkpoint` block, so they are called in threads. A failed checkpoint is completed before the next one
+starts, so there are at most two journals, with a descriptor each.
+
+After a failed sync it is unknown what reached the disk, and a second sync would not tell, because the kernel has
+dropped the data. Commits count as durable again after a checkpoint, which writes all of them from memory.
+
+At boot, the journals on disk are applied to the database. If the disk cannot be written, the state is loaded from a
+copy in memory, and commits fail until a checkpoint finds that the disk can be written again.
+
+Assumes that one process at a time uses a state directory, which a lock ensures. On failure: damaged files are renamed
+and reported. What can be read of a damaged journal or database still counts (`replay.py`, `salvage.py`).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import sqlite3
+import threading
+import time
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from flockmq_broker.base.errors import StoreFailed
+from flockmq_broker.base.files.damaged_files import damaged_files, set_aside
+from flockmq_broker.base.files.disk_faults import is_damage, is_disk_fault, reason_of
+from flockmq_broker.base.files.journal import Journal, sync_directory
+from flockmq_broker.base.logs import get_logger
+from flockmq_broker.mesh.events import Changes
+from flockmq_broker.storage.delivery_log.segments import LOG_BYTES_MAX, Segments
+from flockmq_broker.storage.delivery_log.store_interface import StoredLog
+from flockmq_broker.storage.store.database import Database
+from flockmq_broker.storage.store.folder_lock import lock_folder
+from flockmq_broker.storage.store.records import encode_record
+from flockmq_broker.storage.store.replay import replay
+from flockmq_broker.storage.store.salvage import salvage
+from flockmq_broker.storage.store.session_changes import PendingSessions
+from flockmq_broker.storage.store.tables.mesh import unstored_incarnation
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from flockmq_broker.mesh.events import Restored
+    from flockmq_broker.storage.delivery_log.store_interface import LogChanges
+    from flockmq_broker.storage.store.session_journal import SessionChanges, StoredSession
+
+__all__ = ["Store"]
+
+logger = get_logger(__name__)
+
+FILE: Final = "mesh.sqlite"
+JOURNAL: Final = "mesh.journal."
+CHECKPOINT_S: Final = 60.0
+"""Age of the journal at which a checkpoint is due. One writes 100 kB (measured), a sync 5. Reading the journal of a
+minute at boot takes no longer than that of a moment with many messages. Guess."""
+JOURNAL_BYTES_MIN: Final = 4 * 1024 * 1024
+"""Size of the journal at which a checkpoint is due before its time. Its changes take about as much memory."""
+JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Size that the journals can reach while checkpoints fail or lag; beyond it commits fail. Descriptions of all MQTT
+sessions do not count: each follows a failed commit, and would make the next one fail as well. Guess."""
+LONG_RECORD_BYTES: Final = 1024 * 1024
+RETRY_S: Final = 0.2
+"""Between attempts to write a longer record. Encoding it in each turn would take a millisecond and more. Guess."""
+MEMORY: Final = "/dev/shm"  # noqa: S108 - the folder in it has a random name, and only this user can read it
+"""A file system in memory, which all Linux systems have."""
+_UNREADABLE: Final = (sqlite3.Error, OSError, OverflowError, TypeError, ValueError)
+"""What a damaged database may raise."""
+
+
+class Store:
+    """The stored state of one device.
+
+    Args:
+        directory: The state directory; created if it is missing.
+        relay_log_on_disk: Whether to store relayed bundles, too.
+        log_bytes_max: How large the delivery log may become.
+        copy_of: The state directory whose files these are, if they are a copy.
+
+    Raises:
+        StateInUse: Another process uses the directory.
+        StoreFailed: This user may not write to the directory.
+    """
+
+    crowded = False
+    """Whether the journal is large enough for a checkpoint before its time."""
+
+    def __init__(
+        self,
+        directory: Path,
+        *,
+        relay_log_on_disk: bool = False,
+        log_bytes_max: int = LOG_BYTES_MAX,
+        copy_of: Path | None = None,
+    ) -> None:
+        self.sessions: Iterator[StoredSession] = iter(())
+        """The MQTT sessions that `boot` loaded. An iterator, so that the store does not keep their messages."""
+        self.log = StoredLog(Segments(directory, log_bytes_max), {}, [])
+        """The delivery log that `boot` found."""
+        self.unusable = ""
+        """Why nothing can be stored since the start; empty: it can."""
+        self._relay_log_on_disk = relay_log_on_disk
+        self._shown = copy_of or directory
+        self._path = directory / FILE
+        self._lock = lock_folder(directory)
+        self._database: Database | None = None
+        self._commit_lock = threading.Lock()
+        """Held during a commit, and while the list of journals changes."""
+        self._sync_lock = threading.Lock()
+        """Held during a sync, and while a journal is closed."""
+        self._checkpoint_lock = threading.Lock()
+        self._journals: list[Journal] = []
+        """Commits go to the last one. The one before it, if any, is being moved to the database. There is none while
+        `unusable`.
+        """
+        self._pending, self._pending_sessions = Changes(), PendingSessions()
+        """The changes in the last journal."""
+        self._unfinished: tuple[Changes, PendingSessions] | None = None
+        """The changes in the journal before it, if its checkpoint has not succeeded."""
+        self._refused, self._retry_at_s = "", 0.0
+        """Why a long record was not written, and when to try again, unless a checkpoint ends before."""
+        self._journal_began_s = 0.0
+        self._is_partly_ignored = False
+        """Whether earlier releases ignore a part of the last journal."""
+        self._failed_upto = 0
+        """Number of the last journal when a sync has failed; 0: none has."""
+        self._syncing: list[tuple[Journal, int]] = []
+        """The journals that the kernel syncs, with their lengths when it began."""
+
+    # Start.
+
+    def boot(self) -> Restored:
+        """Load the stored state, and store the number of a new incarnation unless the disk cannot be written.
+
+        Raises:
+            StoreFailed: The state cannot be read, or this user may not write it.
+        """
+        try:
+            restored, sessions = self._open()
+        except StoreFailed as error:
+            if not self.unusable:
+                raise
+            logger.error("%s; until that is mended, nothing is acknowledged at QoS 1 and 2", error)
+            restored, sessions = self._load_copy()
+        self.sessions = iter(sessions)
+        return restored
+
+    @property
+    def damaged(self) -> list[Path]:
+        """The damaged files that are kept in the directory."""
+        return damaged_files(self._path.parent)
+
+    def _open(self) -> tuple[Restored, list[StoredSession]]:
+        """Open the database, move the last process's journals into it, and start a new one. Returns the state.
+
+        Raises:
+            StoreFailed: This is not possible. If that is because the disk cannot be written, `unusable` is set.
+        """
+        try:
+            try:
+                loaded = self._open_once()
+            except _UNREADABLE as error:
+                loaded = self._replace_damaged(error)
+        except (sqlite3.Error, OSError) as error:
+            reason = f"{self._path} cannot be written: {reason_of(error, self._path.parent)}"
+            if is_disk_fault(error):
+                self.unusable = reason
+            else:
+                reason += f"; check that this user can write to {self._path.parent}"
+            raise StoreFailed(reason) from None
+        self.unusable = ""
+        return loaded
+
+    def _open_once(self) -> tuple[Restored, list[StoredSession]]:
+        if self._lock is None:
+            self._path.parent.mkdir(parents=True, exist_ok=True)
+            self._lock = lock_folder(self._path.parent)
+        if self._journal_paths() and not (self._path.is_file() and self._path.stat().st_size):
+            raise sqlite3.DatabaseError("it is empty or missing")
+        self._database = Database(self._path, relay_log_on_disk=self._relay_log_on_disk)
+        try:
+            paths = self._journal_paths()
+            last, damaged = self._apply_journals(self._database, paths)
+            loaded = self._database.boot()
+            self.log = StoredLog(self.log.segments, self._database.log_values, [])
+            # Not before all of the database was read.
+            self._remove_journals(paths.values(), damaged)
+            self._start_journal(last + 1)
+        except BaseException:
+            self._database.close()
+            self._database = None
+            raise
+        return loaded
+
+    def _apply_journals(
+        self, database: Database, paths: dict[int, Path]
+    ) -> tuple[int, dict[Path, str]]:
+        """Write the changes in the last process's journals to the database.
+
+        Returns:
+            The number of the last journal, and what is missing of the damaged ones.
+        """
+        applied = database.last_journal
+        last = max([applied, *paths])
+        found = replay(path for number, path in sorted(paths.items()) if number > applied)
+        self.log.segments.restore(found.sessions.log.batches)
+        database.write(found.changes, found.sessions, last)
+        return last, found.damaged
+
+    def _remove_journals(self, paths: Iterable[Path], damaged: dict[Path, str]) -> None:
+        """Delete journals whose changes are in the database, but keep the damaged ones."""
+        for path in paths:
+            if path in damaged:
+                consequence = "what can be read of it is restored"
+                set_aside(path, damaged[path], consequence, self._shown / path.name)
+            else:
+                path.unlink()
+
+    def _journal_paths(self) -> dict[int, Path]:
+        """Return the journals in the directory, by number."""
+        return {
+            int(path.suffix[1:]): path
+            for path in self._path.parent.glob(f"{JOURNAL}*")
+            if path.suffix[1:].isdecimal()
+        }
+
+    def _load_copy(self) -> tuple[Restored, list[StoredSession]]:
+        """Load the state from a copy in memory, since the disk cannot be written.
+
+        Raises:
+            StoreFailed: There is no memory for it.
+        """
+        import tempfile  # noqa: PLC0415 - few devices need it
+
+        try:
+            with tempfile.TemporaryDirectory(prefix="flockmq-", dir=MEMORY) as name:
+                folder = Path(name)
+                files = (self._path, Path(f"{self._path}-wal"), *self._journal_paths().values())
+                for path in files:
+                    if path.is_file():
+                        _copy_readable_part(path, folder / path.name)
+                relays, original = self._relay_log_on_disk, self._path.parent
+                with closing(Store(folder, relay_log_on_disk=relays, copy_of=original)) as copy:
+                    restored, sessions = copy.boot(), list(copy.sessions)
+                    batches = copy.log.segments.as_batches()
+                self.log = StoredLog(self.log.segments, copy.log.values, batches)
+                self.log.segments.load(batches)
+        except OSError as error:
+            raise StoreFailed(
+                f"{self.unusable}, nor read: {reason_of(error, self._path.parent)}"
+            ) from None
+        restored.incarnation = unstored_incarnation(restored)
+        restored.is_stored = False
+        return restored, sessions
+
+    def _replace_damaged(self, error: Exception) -> tuple[Restored, list[StoredSession]]:
+        """Start with what can be read of a damaged database, or else with a new one. The damaged files are kept."""
+        if not is_damage(error):
+            raise error
+        new = self._path.with_name(f"{FILE}.new")
+        if self._salvage(new):
+            self._set_aside_all(error, "what can be read of it is restored")
+            new.replace(self._path)
+            try:
+                return self._open_once()
+            except _UNREADABLE as another:
+                if not is_damage(another):
+                    raise
+                error = another
+        self._set_aside_all(error, "the device starts without stored state, like a new one")
+        return self._open_once()
+
+    def _salvage(self, new: Path) -> bool:
+        """Write what can be read to a new database. Returns whether there is anything."""
+        for leftover in (new, Path(f"{new}-wal"), Path(f"{new}-shm")):
+            leftover.unlink(missing_ok=True)
+        try:
+            rows = salvage(self._path, self._journal_paths(), new, self.log.segments)
+        except _UNREADABLE as error:
+            if is_disk_fault(error):  # a copy in memory is read instead
+                raise
+            logger.warning("nothing of %s can be restored: %s", self._shown / FILE, error)
+            rows = 0
+        if not rows:
+            new.unlink(missing_ok=True)
+        return rows > 0
+
+    def _set_aside_all(self, error: Exception, consequence: str) -> None:
+        """Rename a damaged database and its journals."""
+        self._path.touch()  # it may be missing
+        reason, folder = reason_of(error, self._path.parent), self._shown
+        set_aside(self._path, reason, consequence, folder / FILE)
+        Path(f"{self._path}-shm").unlink(missing_ok=True)
+        for path in (Path(f"{self._path}-wal"), *self._journal_paths().values()):
+            if path.exists():
+                reason = "it belongs to a damaged database"
+                set_aside(path, reason, consequence, folder / path.name)
+
+    # While the device runs.
+
+    def commit(self, changes: Changes | None, sessions: SessionChanges | None = None) -> None:
+        """Store what a turn changed in the mesh and in MQTT sessions, all or nothing.
+
+        Raises:
+            StoreFailed: Nothing was stored, because the disk is full or has failed.
+        """
+        if self.unusable:
+            raise StoreFailed(self.unusable)
+        if self._refused and time.monotonic() < self._retry_at_s:
+            raise StoreFailed(self._refused)
+        changes = changes or Changes()
+        record, partly_ignored = encode_record(changes, sessions)
+        with self._commit_lock:
+            journal = self._journals[-1]
+            counted = 0
+            for each in self._journals:  # one or two
+                counted += each.size_bytes + each.saved_bytes - each.uncounted_bytes
+            if counted > JOURNAL_BYTES_MAX:
+                cause = f"the disk is too slow, or {self._path} cannot be written"
+                raise self._refuse(record, f"{journal.path} is full: {cause}")
+            try:
+                journal.append(record)
+            except OSError as error:
+                raise self._refuse(
+                    record, f"{journal.path} cannot be written: {error.strerror}"
+                ) from None
+            self._is_partly_ignored = self._is_partly_ignored or partly_ignored
+            self._pending.merge(changes)
+            if sessions is not None:
+                self._pending_sessions.merge(sessions)
+                if sessions.whole:
+                    journal.uncounted_bytes = max(journal.uncounted_bytes, len(record))
+                if sessions.log is not None and changes.own:
+                    journal.saved_bytes += max(0, sum(map(len, sessions.log.batches)) - len(record))
+            self.crowded = journal.size_bytes + journal.saved_bytes > JOURNAL_BYTES_MIN
+
+    def _refuse(self, record: bytes, reason: str) -> StoreFailed:
+        """Return the error for a record that was not written. After a long one, the next commits fail at once."""
+        if len(record) > LONG_RECORD_BYTES:
+            self._refused, self._retry_at_s = reason, time.monotonic() + RETRY_S
+        return StoreFailed(reason)
+
+    def save(self) -> None:
+        """Make all commits so far survive a power cut, with a checkpoint if one is due. Blocks while the disk writes.
+
+        Raises:
+            StoreFailed: They may not survive one.
+        """
+        if (
+            self.unusable
+            or self._unfinished is not None
+            or self._is_partly_ignored
+            or self.crowded
+            or time.monotonic() - self._journal_began_s > CHECKPOINT_S
+            or not self._has_room()
+        ):
+            self.checkpoint()
+        else:
+            self.sync()
+
+    def _has_room(self) -> bool:
+        """Return whether the disk has room for a checkpoint. If not, one is tried, to report that soon."""
+        try:
+            disk = os.statvfs(self._path.parent)
+        except OSError:
+            return False
+        return disk.f_bavail * disk.f_frsize > JOURNAL_BYTES_MIN
+
+    def sync(self) -> None:
+        """Make all commits so far survive a power cut. Blocks while the disk writes.
+
+        Raises:
+            StoreFailed: They may not survive one.
+        """
+        with self._sync_lock:
+            if not self._sync_failed:
+                try:
+                    for journal in self._journals[:]:
+                        journal.sync()
+                except OSError as error:
+                    raise self._not_synced(error) from None
+                return
+        self.checkpoint()
+
+    def start_sync(self, sync_files: Callable[[list[int]], None]) -> bool:
+        """Start a sync of all commits so far; `end_sync` must follow. Returns False if only `sync` can do it now.
+
+        Raises:
+            OSError: The kernel refuses that.
+        """
+        # Never beside another sync: the kernel reports a failure to one of them only.
+        if self.unusable or not self._sync_lock.acquire(blocking=False):
+            return False
+        if self._sync_failed:
+            self._sync_lock.release()
+            return False
+        self._syncing = [(journal, journal.size_bytes) for journal in self._journals]
+        try:
+            sync_files([journal.begin_sync() for journal, _ in self._syncing])
+        except OSError:
+            self._sync_lock.release()
+            raise
+        return True
+
+    def end_sync(self, error: OSError | None) -> None:
+        """Note how a sync by the kernel has ended.
+
+        Raises:
+            StoreFailed: The commits may not survive a power cut.
+        """
+        try:
+            if error is not None:
+                raise self._not_synced(error)
+            for journal, size_bytes in self._syncing:
+                journal.end_sync(size_bytes)
+        finally:
+            self._sync_lock.release()
+
+    @property
+    def _sync_failed(self) -> bool:
+        """Whether a sync has failed, and a checkpoint has not yet replaced all journals of that time."""
+        return self._journals[0].number <= self._failed_upto
+
+    def _not_synced(self, error: OSError) -> StoreFailed:
+        self._failed_upto = self._journals[-1].number
+        return StoreFailed(f"{self._path} cannot be synced: {error.strerror}")
+
+    def checkpoint(self) -> None:
+        """Write all commits so far to the database, where they survive a power cut. Blocks while the disk writes.
+
+        Raises:
+            StoreFailed: They may not survive one.
+        """
+        with self._checkpoint_lock:
+            if self.unusable:
+                self._open()  # the mesh has the state already, and commits it with what has changed since
+            if self._unfinished is not None:
+                self._finish_journal(*self._unfinished)
+            if not self._journals[-1].empty:
+                try:
+                    self._unfinished = self._start_journal(self._journals[-1].number + 1)
+                except OSError as error:
+                    raise StoreFailed(
+                        f"{self._path.parent} takes no new journal: {reason_of(error, self._path.parent)}"
+                    ) from None
+                self._finish_journal(*self._unfinished)
+            self._refused = ""
+
+    def _finish_journal(self, changes: Changes, sessions: PendingSessions) -> None:
+        """Write the changes in the oldest journal to the database, and delete the journal.
+
+        Raises:
+            StoreFailed: The journal is kept for the next checkpoint.
+        """
+        oldest = self._journals[0]
+        assert self._database is not None, "there are journals only beside a database"
+        if sessions.log.batches:
+            self._write_segments(oldest, sessions.log)
+        try:
+            self._database.write(changes, sessions, oldest.number)
+        except (sqlite3.Error, OverflowError) as error:
+            reason = reason_of(error, self._path.parent)
+            raise StoreFailed(f"{self._path} cannot be written: {reason}") from None
+        self._unfinished = None
+        with self._commit_lock:
+            self._journals = self._journals[1:]
+        with contextlib.suppress(OSError):  # the next boot skips and deletes it
+            with self._sync_lock:
+                oldest.close()
+            oldest.path.unlink()
+
+    def _write_segments(self, journal: Journal, log: LogChanges) -> None:
+        """Append a journal's entries to the delivery log.
+
+        The journal is synced first. Otherwise a power cut could leave entries whose turns are lost, and these messages
+        would be logged again. Or it could put a reader back before entries that were left out.
+
+        Raises:
+            StoreFailed: Some are not written.
+        """
+        with self._sync_lock:
+            try:
+                journal.sync()
+            except OSError as error:
+                self._not_synced(error)  # this checkpoint replaces the journal
+        try:
+            if self._sync_failed:
+                self.log.segments.append(log.batches, {})
+            else:
+                self.log.segments.append(log.unpassed_batches(), log.passed)
+        except OSError as error:
+            reason = reason_of(error, self._path.parent)
+            raise StoreFailed(
+                f"the delivery log in {self._path.parent} cannot be written: {reason}"
+            ) from None
+
+    def _start_journal(self, number: int) -> tuple[Changes, PendingSessions]:
+        """Write commits to a new journal from now on. Returns the changes in the one before it.
+
+        Raises:
+            OSError: It cannot be created.
+        """
+        journal = Journal(self._path.with_name(f"{JOURNAL}{number:08}"), number)
+        try:
+            sync_directory(journal.path.parent)
+            with self._commit_lock:
+                journal.start(self._journals[-1].checksum if self._journals else 0)
+                self._journals.append(journal)
+                earlier = self._pending, self._pending_sessions
+                self._pending, self._pending_sessions = Changes(), PendingSessions()
+                self._journal_began_s, self._is_partly_ignored = time.monotonic(), False
+                self.crowded = False
+        except OSError:
+            journal.close()
+            journal.path.unlink()
+            raise
+        return earlier
+
+    def close(self) -> None:
+        """Close the files, and unlock the directory."""
+        self.log.segments.close()
+        if self._database is not None:
+            self._database.close()
+        with self._sync_lock:
+            for journal in self._journals:
+                journal.close()
+        if self._lock is not None:
+            os.close(self._lock)
+
+
+def _copy_readable_part(path: Path, to: Path) -> None:
+    """Copy a file up to the first block that a broken disk does not return."""
+    import shutil  # noqa: PLC0415 - few devices need it
+
+    try:
+        shutil.copyfile(path, to)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        logger.error("%s cannot be read completely: %s", path, error.strerror)

@@ -1,0 +1,278 @@
+"""Stores the state of the mesh in SQLite: incarnation, clock bound, positions, retained map, and own bundles.
+
+The store calls this within a transaction. If that fails, it is rolled back, and the store still has the changes.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections import deque
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from flockmq_broker.mesh.clock import ClockOffset
+from flockmq_broker.mesh.events import OwnBundle, Restored
+from flockmq_broker.mesh.limits import (
+    INCARNATION_STEP,
+    LOG_BUNDLES_MAX,
+    LOG_BYTES_MAX,
+    STREAMS_MAX,
+    WILLS_KNOWN_MAX,
+)
+from flockmq_broker.mesh.retained.retained_map import Entry, Proof
+
+if TYPE_CHECKING:
+    import sqlite3
+    from collections.abc import Iterator
+
+    from flockmq_broker.mesh.events import Changes
+
+__all__ = ["MeshTable", "unstored_incarnation"]
+
+FIRST_INCARNATION_MAX: Final = 1 << 24
+"""A device without stored state starts with a random incarnation up to this one, which leaves 4 billion more."""
+
+OWN_BYTES_MAX: Final = LOG_BYTES_MAX
+"""Size of the own bundles that are kept until a neighbour has them; the log could not load more at the next boot."""
+
+_decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def unstored_incarnation(restored: Restored) -> int:
+    """Return an incarnation for a boot that cannot store it, instead of the one that it would have stored.
+
+    Random, since earlier boots may not have stored theirs either. Only half of the numbers are used, so that there is
+    room above them: the device goes on to a higher one if a neighbour knows this one.
+    """
+    if restored.first_boot:
+        return restored.incarnation
+    return restored.incarnation - INCARNATION_STEP + 1 + secrets.randbelow(INCARNATION_STEP // 2)
+
+
+def _rows(database: sqlite3.Connection, table: str, *types: type) -> Iterator[tuple[Any, ...]]:
+    """Yield the rows of a table.
+
+    Raises:
+        ValueError: One is damaged: it has values of other types.
+    """
+    for row in database.execute(f"SELECT * FROM {table}"):  # noqa: S608 - constant names
+        if tuple(map(type, row)) != types:
+            raise ValueError(f"a row of {table} has values of the wrong types")
+        yield row
+
+
+class MeshTable:
+    """The tables for the mesh's state."""
+
+    SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS number (name TEXT PRIMARY KEY, value INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS own (
+    lane INTEGER, folded INTEGER, incarnation INTEGER NOT NULL, sequence INTEGER NOT NULL,
+    bundles BLOB NOT NULL, PRIMARY KEY (lane, folded));
+CREATE TABLE IF NOT EXISTS own_held (
+    lane INTEGER PRIMARY KEY, incarnation INTEGER NOT NULL, sequence INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS passed (
+    origin TEXT, lane INTEGER, incarnation INTEGER NOT NULL, sequence INTEGER NOT NULL,
+    PRIMARY KEY (origin, lane)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS retained (
+    topic TEXT PRIMARY KEY, rank INTEGER NOT NULL, clock INTEGER NOT NULL, origin TEXT NOT NULL,
+    payload BLOB NOT NULL, qos INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS retained_mqtt5 (
+    topic TEXT PRIMARY KEY, clock INTEGER NOT NULL, properties BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS retained_large (
+    topic TEXT PRIMARY KEY, clock INTEGER NOT NULL, payload BLOB NOT NULL, qos INTEGER NOT NULL,
+    properties BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS proof (
+    topic TEXT PRIMARY KEY, head BLOB NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS will (place INTEGER PRIMARY KEY, number INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS heard (
+    device TEXT PRIMARY KEY, incarnation INTEGER NOT NULL, clock INTEGER NOT NULL) WITHOUT ROWID;
+"""
+
+    def load(self, database: sqlite3.Connection) -> Restored:
+        """Load the stored state, with the number of the new incarnation."""
+        numbers = dict(database.execute("SELECT name, value FROM number"))
+        first_boot = "incarnation" not in numbers
+        # Random, since a device that lost its disk must not use an incarnation again.
+        incarnation = (
+            secrets.randbelow(FIRST_INCARNATION_MAX) + 1
+            if first_boot
+            else numbers["incarnation"] + INCARNATION_STEP
+        )
+        return Restored(
+            incarnation=incarnation,
+            clock_bound=numbers.get("clock_bound", 0),
+            known_since=numbers.get("known_since"),
+            clock_run=(
+                ClockOffset(numbers["clock_offset_ms"], numbers["clock_since"])
+                if {"clock_since", "clock_offset_ms"} <= numbers.keys()
+                else None
+            ),
+            heard={
+                device: (incarnation_of, clock)
+                for device, incarnation_of, clock in _rows(database, "heard", str, int, int)
+            },
+            own=self._load_own(database),
+            passed={
+                (origin, lane): (incarnation_of, sequence)
+                for origin, lane, incarnation_of, sequence in _rows(
+                    database, "passed", str, int, int, int
+                )
+            },
+            retained=self._load_retained(database),
+            first_boot=first_boot or "salvaged" in numbers,
+            proofs={
+                topic: Proof(head, body)
+                for topic, head, body in _rows(database, "proof", str, bytes, bytes)
+            },
+            wills=[number for _, number in _rows(database, "will", int, int)],
+        )
+
+    @staticmethod
+    def _load_retained(database: sqlite3.Connection) -> dict[str, Entry]:
+        retained = {
+            topic: Entry(rank, clock, origin, payload, qos)
+            for topic, rank, clock, origin, payload, qos in _rows(
+                database, "retained", str, int, int, str, bytes, int
+            )
+        }
+        for topic, clock, properties in _rows(database, "retained_mqtt5", str, int, bytes):
+            held = retained.get(topic)
+            if held is not None and held.clock == clock:
+                retained[topic] = held._replace(properties=properties)
+        large = _rows(database, "retained_large", str, int, bytes, int, bytes)
+        for topic, clock, payload, qos, properties in large:
+            held = retained.get(topic)
+            if held is not None and held.clock == clock:  # an earlier release may have replaced it
+                retained[topic] = held._replace(payload=payload, qos=qos, properties=properties)
+        return retained
+
+    @staticmethod
+    def _load_own(database: sqlite3.Connection) -> list[OwnBundle]:
+        """Load the own bundles that no neighbour is known to have: the newest that fit into the log, in order."""
+        held = {lane: upto for lane, *upto in database.execute("SELECT * FROM own_held")}
+        rows = database.execute("SELECT bundles FROM own ORDER BY folded, lane")
+        newest: deque[OwnBundle] = deque(maxlen=LOG_BUNDLES_MAX)
+        for (bundles,) in rows:
+            newest += [
+                own for own in _decode_own(bundles) if list(own.position) > held.get(own.lane, [])
+            ]
+        return list(newest)
+
+    def write(self, database: sqlite3.Connection, changes: Changes, upto: int) -> None:
+        """Store changes from the journals up to the number `upto`."""
+        if changes.incarnation is not None:
+            self.set_incarnation(database, changes.incarnation)
+        if changes.clock_bound is not None:
+            self.set_number(database, "clock_bound", changes.clock_bound)
+        if changes.known_since is not None:
+            self.set_number(database, "known_since", changes.known_since)
+        if changes.clock_run is not None:
+            self.set_number(database, "clock_offset_ms", changes.clock_run.offset_ms)
+            self.set_number(database, "clock_since", changes.clock_run.since)
+        database.executemany(
+            "INSERT OR REPLACE INTO heard VALUES (?, ?, ?)",
+            [(device, *newest) for device, newest in changes.heard.items()],
+        )
+        if changes.heard:
+            database.execute(
+                "DELETE FROM heard WHERE device NOT IN (SELECT device FROM heard ORDER BY clock DESC LIMIT ?)",
+                (STREAMS_MAX,),
+            )
+        if changes.own_replaced:
+            database.execute("DELETE FROM own")
+        by_lane: dict[int, list[OwnBundle]] = {}
+        for own in changes.own:
+            by_lane.setdefault(own.lane, []).append(own)
+        # One row for each lane, not for each bundle: this thread takes the interpreter's lock again for every row,
+        # which delayed the event loop by 200 ms at 20,000 bundles a second (measured).
+        for lane, bundles in by_lane.items():
+            database.execute(
+                "INSERT INTO own VALUES (?, ?, ?, ?, ?)",
+                (lane, upto, *max(own.position for own in bundles), _encode(bundles)),
+            )
+        for lane, held in changes.own_held.items():
+            database.execute(
+                "DELETE FROM own WHERE lane = ? AND (incarnation, sequence) <= (?, ?)",
+                (lane, *held),
+            )
+            database.execute("INSERT OR REPLACE INTO own_held VALUES (?, ?, ?)", (lane, *held))
+        if changes.own:
+            self._drop_oldest_own(database)
+        if changes.passed:
+            database.executemany(
+                "INSERT OR REPLACE INTO passed VALUES (?, ?, ?, ?)",
+                [(*stream, *position) for stream, position in changes.passed.items()],
+            )
+        self._write_retained(database, changes)
+        if changes.wills:
+            numbers = [(number,) for number in changes.wills[-WILLS_KNOWN_MAX:]]
+            database.executemany("INSERT INTO will (number) VALUES (?)", numbers)
+            database.execute(
+                "DELETE FROM will WHERE place <= (SELECT max(place) FROM will) - ?",
+                (WILLS_KNOWN_MAX,),
+            )
+
+    @staticmethod
+    def _write_retained(database: sqlite3.Connection, changes: Changes) -> None:
+        for topic, entry in changes.retained.items():
+            if entry is None:
+                database.execute("DELETE FROM retained WHERE topic = ?", (topic,))
+            else:
+                *fields, _ = entry
+                database.execute(
+                    "INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", (topic, *fields)
+                )
+            # In a table of its own, so that release 0.1.0 can open the database, too. The clock shows if it has
+            # replaced the value.
+            database.execute("DELETE FROM retained_mqtt5 WHERE topic = ?", (topic,))
+            if entry is not None and entry.properties:
+                database.execute(
+                    "INSERT INTO retained_mqtt5 VALUES (?, ?, ?)",
+                    (topic, entry.clock, entry.properties),
+                )
+            database.execute("DELETE FROM retained_large WHERE topic = ?", (topic,))
+            database.execute("DELETE FROM proof WHERE topic = ?", (topic,))
+        database.executemany(
+            "INSERT INTO retained_large VALUES (?, ?, ?, ?, ?)",
+            [
+                (topic, entry.clock, entry.payload, entry.qos, entry.properties)
+                for topic, entry in changes.large.items()
+            ],
+        )
+        database.executemany(
+            "INSERT OR REPLACE INTO proof VALUES (?, ?, ?)",
+            [(topic, *proof) for topic, proof in changes.proofs.items()],
+        )
+
+    @staticmethod
+    def _drop_oldest_own(database: sqlite3.Connection) -> None:
+        """Delete the oldest own bundles beyond OWN_BYTES_MAX, in whole rows."""
+        rows = database.execute("SELECT folded, length(bundles) FROM own ORDER BY folded DESC")
+        size_bytes = 0
+        for folded, row_bytes in rows.fetchall():
+            size_bytes += row_bytes
+            if size_bytes > OWN_BYTES_MAX:
+                database.execute("DELETE FROM own WHERE folded < ?", (folded,))
+                return
+
+    def set_incarnation(self, database: sqlite3.Connection, incarnation: int) -> None:
+        """Store the present incarnation, and that this release has started it."""
+        self.set_number(database, "incarnation", incarnation)
+        self.set_number(database, "incarnation_mqtt5", incarnation)
+        database.execute("DELETE FROM number WHERE name = 'salvaged'")
+
+    @staticmethod
+    def older_release_ran(database: sqlite3.Connection) -> bool:
+        """Return whether release 0.1.0 used the state last."""
+        numbers = dict(
+            database.execute("SELECT name, value FROM number WHERE name LIKE 'incarnation%'")
+        )
+        return numbers.get("incarnation") != numbers.get("incarnation_mqtt5")
+
+    @staticmethod
+    def set_number(database: sqlite3.Connection, name: str, value: int) -> None:
+        """Store a number under a name."""
+        database.execute("INSERT OR REPLACE INTO number VALUES (?, ?)", (name, value))

@@ -1,0 +1,423 @@
+"""The topic contract as data: what each topic guarantees, and how a message on it is sent.
+
+Decides: the class of each topic, and with it QoS, retained, route, priority, lifetime and rank of a message. A test
+compares the table below with the one in `topics.md`.
+Assumes: topic names were checked where they entered; `place` checks those of programs in this process.
+On failure: payloads are not validated here. One that cannot be read gets safe defaults, and its readers reject it. A
+topic outside the contract is sent as plain MQTT.
+Source: MQTT 3.1.1 section 4.7 for names and filters; Sparkplug B for class before device.
+"""
+
+import re
+from enum import IntEnum, StrEnum
+from typing import Annotated, Final, NamedTuple, TypeAlias
+
+import msgspec
+
+from flockmq_broker.topics.topic_names import Id, check_topic_name, is_id, is_publishable
+
+__all__ = [
+    "CALL_DEADLINE_MS",
+    "COUNTER_MAX",
+    "INCARNATION_MAX",
+    "READING_MS",
+    "REFUTATION_BITS",
+    "TABLE",
+    "TTL_MS_MAX",
+    "UNREADABLE_TTL_MS",
+    "Lifetime",
+    "Placement",
+    "Priority",
+    "Rank",
+    "Route",
+    "TopicClass",
+    "classify",
+    "is_kept_reading",
+    "parse",
+    "place",
+    "status_rank",
+]
+
+
+class Route(StrEnum):
+    """How a message leaves its device."""
+
+    TREE = "tree"
+    """Along the origin's spreading tree, to every device."""
+    FLOOD = "flood"
+    """On every link at once, to every device; the fastest path delivers."""
+    UNICAST = "unicast"
+    """To the one device that the topic names."""
+    LOCAL = "local"
+    """Stays on its device."""
+    LINK = "link"
+    """Between two neighbours, as part of the link; the mesh does not see it."""
+
+
+class Priority(IntEnum):
+    """The lane of a message; lower numbers go first."""
+
+    CONTROL = 0
+    URGENT = 1
+    NORMAL = 2
+    TELEMETRY = 3
+    BULK = 4
+
+
+class Lifetime(StrEnum):
+    """Where a lifetime comes from that the table does not fix."""
+
+    PAYLOAD = "the event's own ttl"
+    """The payload's `ttl_ms`."""
+    CALLER = "call's deadline"
+    """The caller's deadline, else CALL_DEADLINE_MS; `place` returns 0."""
+
+
+class Rank(StrEnum):
+    """What orders the retained values of a topic before their clocks do."""
+
+    NONE = "none"
+    COUNTER = "counter"
+    """A model manifest's `counter`."""
+    INCARNATION = "incarnation"
+    """Incarnation and refutation of a status: see `status_rank`."""
+
+
+class TopicClass(NamedTuple):
+    """One row of the contract."""
+
+    name: str
+    """The name of the class in code."""
+    pattern: str
+    """The topic with placeholders, as shown to users."""
+    qos: int | None
+    """0, 1 or 2; None: as published."""
+    retained: bool | None
+    """None: as published."""
+    route: Route
+    priority: Priority
+    lifetime_ms: int | Lifetime
+    """From publish to expiry; 0: it does not expire."""
+    rank: Rank
+    written_by: str
+    merged_as: str
+    """How readers merge the values of several publishers."""
+
+
+class Placement(NamedTuple):
+    """How one message is sent."""
+
+    qos: int
+    retained: bool
+    route: Route
+    priority: Priority
+    lifetime_ms: int
+    """From publish to expiry; 0: none."""
+    rank: int
+    """0 .. 2**63 - 1. Retained values are ordered by (rank, clock, origin)."""
+
+
+TTL_MS_MAX: Final = 3_600_000
+"""An hour. Longer-lived information belongs in a retained topic, which has no lifetime."""
+
+UNREADABLE_TTL_MS: Final = 10_000
+"""For an obstacle event without a readable ttl: long enough to reach the readers, which count it as invalid, and short
+enough not to be stored for long."""
+
+READING_MS: Final = 3_000
+"""How long a reading is news."""
+
+CALL_DEADLINE_MS: Final = 10_000
+"""For a call, reply or chunk without a deadline: MQTT clients cannot set one."""
+
+COUNTER_MAX: Final = 2**53 - 1
+"""The largest integer that every JSON parser reads exactly."""
+
+INCARNATION_MAX: Final = 2**32 - 1
+"""One boot per second for 136 years."""
+
+REFUTATION_BITS: Final = 24
+"""One refutation per second for half a year within one boot. 32 + 24 bits stay below 2**63, so the rank of a status
+fits SQLite's signed integers."""
+
+_Row: TypeAlias = tuple[
+    str, int | None, bool | None, Route, Priority, int | Lifetime, Rank, str, str
+]
+_TREE, _FLOOD, _UNICAST = Route.TREE, Route.FLOOD, Route.UNICAST
+_CONTROL, _URGENT, _NORMAL = Priority.CONTROL, Priority.URGENT, Priority.NORMAL
+_TELEMETRY, _BULK = Priority.TELEMETRY, Priority.BULK
+_PAYLOAD, _CALLER = Lifetime.PAYLOAD, Lifetime.CALLER
+_UNRANKED, _DEVICE = Rank.NONE, "that device"
+
+# Topic, QoS, retained, route, priority, lifetime in ms, rank, written by, merged as.
+# fmt: off
+_FLOCK_ROWS: Final[tuple[_Row, ...]] = (
+    ("heartbeat/{device}", 0, False, _TREE, _TELEMETRY, 3_000, _UNRANKED, _DEVICE, "newest"),
+    ("status/{device}", 1, True, _TREE, _CONTROL, 0, Rank.INCARNATION,
+     "that device; `lost` by another", "register, ranked by (incarnation, refutation)"),
+    ("obstacle/{device}/{id}", 1, False, _FLOOD, _URGENT, _PAYLOAD, _UNRANKED,
+     _DEVICE, "set with removal, per observer"),
+    ("count/{device}/{name}", 1, True, _TREE, _NORMAL, 0, _UNRANKED,
+     _DEVICE, "PN-counter, one replica per device and incarnation"),
+    ("hourly/{device}/{name}", 1, True, _TREE, _NORMAL, 0, _UNRANKED, _DEVICE, "newest"),
+    ("task/{device}/{id}", 1, True, _TREE, _NORMAL, 0, _UNRANKED,
+     "that device: its replica's dots and context", "observed-remove set, joined over devices"),
+    ("model/{name}", 1, True, _TREE, _CONTROL, 0, Rank.COUNTER,
+     "role operator", "register, ranked by the manifest's counter"),
+    ("model-status/{device}/{name}", 1, True, _TREE, _NORMAL, 0, _UNRANKED, _DEVICE, "newest"),
+    ("setting/{name}", 1, True, _TREE, _NORMAL, 0, Rank.COUNTER,
+     "role operator", "register, ranked by its counter"),
+    ("device-setting/{device}/{name}", 1, True, _TREE, _NORMAL, 0, Rank.COUNTER,
+     "role operator", "register, ranked by its counter"),
+    ("outdone/{kind}/{name}", 1, False, _TREE, _NORMAL, 0, _UNRANKED,
+     "any device", "history, if an operator signed it"),
+    ("resources/{device}", 0, False, _TREE, _TELEMETRY, 10_000, _UNRANKED, _DEVICE, "newest"),
+    ("sensor/{device}/{name}", 0, False, _TREE, _TELEMETRY, READING_MS, _UNRANKED, _DEVICE, "newest"),
+    ("inference/{device}/{name}", 0, False, _TREE, _TELEMETRY, 1_000, _UNRANKED,
+     _DEVICE, "newest"),
+    ("link/{device}/{neighbour}", 0, True, _TREE, _TELEMETRY, 0, _UNRANKED,
+     "that device; any deletes it", "newest"),
+    ("alert/{rule}/{device}/{name}", 1, True, _TREE, _NORMAL, 0, _UNRANKED, "any device", "newest"),
+    ("lesson/{device}/{name}", 1, True, _TREE, _CONTROL, 0, _UNRANKED,
+     _DEVICE, "median of what all devices teach"),
+    ("bridge/{device}/{name}", 0, False, _TREE, _TELEMETRY, 3_000, _UNRANKED, _DEVICE, "newest"),
+    ("picture/{device}/{sensor}", 0, False, _TREE, _TELEMETRY, 10_000, _UNRANKED,
+     "that device, a JPEG", "newest"),
+    ("wanted/{device}", 1, True, _TREE, _NORMAL, 0, _UNRANKED,
+     "that device, not its programs", "newest"),
+    ("certificate/{device}", 1, True, _TREE, _CONTROL, 0, _UNRANKED,
+     "role operator", "the latest to expire, if the authority signed it"),
+    ("revocation/{fleet}", 1, True, _TREE, _CONTROL, 0, _UNRANKED,
+     "role operator; whoever knows more revocations",
+     "all lists that the authority signed, together"),
+    ("fleet-key/{fleet}", 1, True, _TREE, _CONTROL, 0, _UNRANKED,
+     "role operator; whoever knows a newer notice",
+     "the notice with the highest number, if the authority signed it"),
+    ("call/{to}/{service}/{from}/{id}", 1, False, _UNICAST, _NORMAL, _CALLER, _UNRANKED,
+     "`from`", ""),
+    ("reply/{to}/{from}/{id}", 1, False, _UNICAST, _NORMAL, _CALLER, _UNRANKED, "`from`", ""),
+    ("chunk/{to}/{from}/{id}", 1, False, _UNICAST, _BULK, _CALLER, _UNRANKED,
+     "`from`, binary", ""),
+)
+_LOCAL, _FRAME, _ANNOUNCEMENT, _OTHER = (
+    TopicClass("local", "local/#", None, None, Route.LOCAL, _NORMAL, 0, _UNRANKED,
+               "anyone on the device", ""),
+    TopicClass("frame", "mesh/v1/{to}/{from}", 0, False, Route.LINK, _CONTROL, 0, _UNRANKED,  # noqa: FBT003 - a row of a table
+               "link's own", "never shown to the mesh"),
+    TopicClass("announcement", "mesh/v1/{device}", 0, False, Route.LINK, _CONTROL, 0, _UNRANKED,  # noqa: FBT003 - a row of a table
+               "that device, at a hub", "never shown to the mesh"),
+    TopicClass("other", "anything else", None, None, _TREE, _NORMAL, 0, _UNRANKED,
+               "by ACL", "MQTT"),
+)
+# fmt: on
+
+_FLOCK: Final = {
+    name: TopicClass(name, "flock/v1/{site}/" + row[0], *row[1:])
+    for row in _FLOCK_ROWS
+    for name in (row[0].partition("/")[0],)
+}
+TABLE: Final = (*_FLOCK.values(), _LOCAL, _FRAME, _ANNOUNCEMENT, _OTHER)
+"""The contract, in the order of `topics.md`."""
+
+_PLACEHOLDER: Final = re.compile(r"\{([a-z]+)\}")
+_PLACEHOLDERS: Final = {row.name: tuple(_PLACEHOLDER.findall(row.pattern)) for row in TABLE}
+_TOPIC_CHARACTERS_MAX: Final = 200
+"""No contract topic is longer (five ids of at most 32 characters), so longer ones are not cached."""
+
+_CACHE_TOPICS_MAX: Final = 8_192
+"""About 2 MB when full of contract topics. Emptied when full: classifying a topic again costs 1 us."""
+_classes: Final[dict[str, TopicClass]] = {}
+
+
+def classify(topic: str) -> TopicClass:
+    """Return the row of the contract for a topic; `other` if there is none.
+
+    Topics that start with `$` belong to the broker and count as `local`: they stay on the device.
+    """
+    known = _classes.get(topic)
+    if known is not None:
+        return known
+    row = _classify(topic)
+    if len(topic) <= _TOPIC_CHARACTERS_MAX and (row.name in _FLOCK or is_publishable(topic)):
+        if len(_classes) >= _CACHE_TOPICS_MAX:
+            _classes.clear()
+        _classes[topic] = row
+    return row
+
+
+def _classify(topic: str) -> TopicClass:
+    levels = topic.split("/")
+    first = levels[0]
+    if first == "flock":
+        if len(levels) < 5 or levels[1] != "v1" or levels[3] not in _FLOCK:
+            return _OTHER
+        row = _FLOCK[levels[3]]
+        ids = [levels[2], *levels[4:]]
+        count = len(_PLACEHOLDERS[row.name])
+    elif first == "mesh":
+        if len(levels) not in {3, 4} or levels[1] != "v1":
+            return _OTHER
+        row, ids = _FRAME if len(levels) == 4 else _ANNOUNCEMENT, levels[2:]
+        count = len(_PLACEHOLDERS[row.name])
+    else:
+        return _LOCAL if first == "local" or first.startswith("$") else _OTHER
+    return row if len(ids) == count and all(map(is_id, ids)) else _OTHER
+
+
+def parse(topic: str) -> dict[str, str]:
+    """Return the values of the placeholders in a topic, in the order of its pattern.
+
+    Empty for `local`, `other` and every topic outside the contract.
+    """
+    row = classify(topic)
+    names = _PLACEHOLDERS[row.name]
+    if not names:
+        return {}
+    levels = topic.split("/")
+    ids = levels[2:] if row.route is Route.LINK else [levels[2], *levels[4:]]
+    return dict(zip(names, ids, strict=True))
+
+
+class _Ttl(msgspec.Struct):
+    ttl_ms: Annotated[int, msgspec.Meta(ge=1, le=TTL_MS_MAX)]
+
+
+class _Manifest(msgspec.Struct):
+    """The fields that a valid manifest has; an invalid one must not outrank a valid one."""
+
+    site: Id
+    name: Id
+    version: Annotated[str, msgspec.Meta(min_length=1, max_length=32)]
+    counter: Annotated[int, msgspec.Meta(ge=1, le=COUNTER_MAX)]
+
+
+class _Model(msgspec.Struct):
+    manifest: _Manifest
+
+
+class _Setting(msgspec.Struct):
+    """The fields that a valid setting has."""
+
+    site: Id
+    name: Id
+    counter: Annotated[int, msgspec.Meta(ge=1, le=COUNTER_MAX)]
+    value: msgspec.Raw
+    device: str = ""
+
+
+class _SignedSetting(msgspec.Struct):
+    manifest: _Setting
+
+
+class _Incarnation(msgspec.Struct):
+    incarnation: Annotated[int, msgspec.Meta(ge=0, le=INCARNATION_MAX)]
+    refutation: Annotated[int, msgspec.Meta(ge=0, lt=2**REFUTATION_BITS)]
+
+
+_read_ttl: Final = msgspec.json.Decoder(_Ttl).decode
+_read_model: Final = msgspec.json.Decoder(_Model).decode
+_read_setting: Final = msgspec.json.Decoder(_SignedSetting).decode
+_read_incarnation: Final = msgspec.json.Decoder(_Incarnation).decode
+
+
+def status_rank(incarnation: int, refutation: int) -> int:
+    """Combine incarnation and refutation into one integer with the same order, below 2**56."""
+    return incarnation << REFUTATION_BITS | refutation
+
+
+def place(topic: str, payload: bytes, qos: int, retained: bool) -> Placement:  # noqa: FBT001 - by position, for speed
+    """Decide how a message is sent; for contract topics the table fixes QoS and retained.
+
+    An unreadable payload never raises: an unreadable lifetime is the table's default, an unreadable rank 0. An empty
+    payload deletes a retained value and has no rank of its own: the mesh gives it the rank of the deleted value, which
+    it could not replace otherwise.
+
+    Raises:
+        TopicError: The topic name is invalid.
+    """
+    row = _classes.get(topic) or _checked(topic, deletes=retained and not payload)
+    if row.lifetime_ms is _PAYLOAD:  # first, since most messages are about obstacles
+        return _place_by_ttl(row, payload)
+    placed = _PLACED.get((row.name, qos, retained))
+    if placed is not None:
+        return placed
+    assert row.qos is not None
+    assert row.retained is not None
+    rank = 0
+    try:
+        if row.rank is Rank.COUNTER:
+            rank = _counter(row, topic, payload)
+        else:
+            status = _read_incarnation(payload)
+            rank = status_rank(status.incarnation, status.refutation)
+    except (ValueError, RecursionError):
+        pass  # msgspec's errors are ValueErrors, bad UTF-8 too; very deep nesting is a recursion
+    return Placement(row.qos, row.retained, row.route, row.priority, 0, rank)
+
+
+def is_kept_reading(topic: str, expiry_ms: int) -> bool:
+    """Return whether a message at QoS 1 or 2 with this expiry is a reading that must not get lost."""
+    return expiry_ms > READING_MS and classify(topic).name == "sensor"
+
+
+def _checked(topic: str, *, deletes: bool) -> TopicClass:
+    """Check and classify a topic that is not in the cache."""
+    row = classify(topic)
+    if row.name not in _FLOCK:  # these consist of valid ids
+        check_topic_name(topic, deletes=deletes)
+    return row
+
+
+def _counter(row: TopicClass, topic: str, payload: bytes) -> int:
+    """Return the counter of a manifest or setting; 0 if it is for another topic."""
+    ids = parse(topic)
+    manifest: _Manifest | _Setting
+    if row.name == "model":
+        manifest, device = _read_model(payload).manifest, ""
+    else:
+        manifest = _read_setting(payload).manifest
+        device = manifest.device
+    named = ids["site"], ids["name"], ids.get("device", "")
+    return manifest.counter if (manifest.site, manifest.name, device) == named else 0
+
+
+def _place_by_ttl(row: TopicClass, payload: bytes) -> Placement:
+    """Place a message whose payload has a lifetime. A fleet uses few lifetimes, so placements are shared."""
+    try:
+        ttl_ms = _read_ttl(payload).ttl_ms
+    except (ValueError, RecursionError):
+        ttl_ms = UNREADABLE_TTL_MS
+    by_ttl = _by_ttl[row.name]
+    placed = by_ttl.get(ttl_ms)
+    if placed is None:
+        assert row.qos is not None
+        assert row.retained is not None
+        placed = Placement(row.qos, row.retained, row.route, row.priority, ttl_ms, 0)
+        if len(by_ttl) >= _TTLS_MAX:
+            by_ttl.clear()
+        by_ttl[ttl_ms] = placed
+    return placed
+
+
+_TTLS_MAX: Final = 256
+"""About 40 KB. Emptied when full: making a placement again costs 0.3 us."""
+_by_ttl: Final[dict[str, dict[int, Placement]]] = {
+    row.name: {} for row in TABLE if row.lifetime_ms is _PAYLOAD
+}
+
+_PLACED: Final = {
+    (row.name, qos, retained): Placement(
+        qos if row.qos is None else row.qos,
+        retained if row.retained is None else row.retained,
+        row.route,
+        row.priority,
+        lifetime_ms,
+        0,
+    )
+    for row in TABLE
+    for lifetime_ms in (0 if row.lifetime_ms is Lifetime.CALLER else row.lifetime_ms,)
+    if row.rank is Rank.NONE and not isinstance(lifetime_ms, Lifetime)
+    for qos in (0, 1, 2)
+    for retained in (False, True)
+}
+"""Placements that do not depend on the payload, by class, and QoS and retained as published."""

@@ -1,0 +1,71 @@
+"""The message that the mesh delivers to programs of this process."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from flockmq_broker.mesh.wire.bundle import FLAG_RETAINED, QOS_SHIFT, VIA_SHIFT
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC, MOVING_LIST, MOVING_PART
+
+if TYPE_CHECKING:
+    from flockmq_broker.mesh.events import Deliver
+
+__all__ = ["Delivered", "batch_of"]
+
+
+class Delivered(msgspec.Struct, frozen=True, gc=False):
+    """A message as programs get it."""
+
+    origin: str
+    incarnation: int
+    clock: int
+    rank: int
+    topic: str
+    payload: bytes
+    retained: bool
+    rebuild: bool
+    flags: int = 0
+    """The flags of the wire format; see flockmq_broker/mesh/wire/bundle.py."""
+    made_ns: int = 0
+    """When it was published, on this device's monotonic clock; 0 if it does not expire."""
+    properties: bytes = b""
+    """Its MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py)."""
+
+    @property
+    def qos(self) -> int:
+        """The QoS of the publish, 0 to 2."""
+        return self.flags >> QOS_SHIFT & 3
+
+    @property
+    def is_new_value(self) -> bool:
+        """Whether it is a retained value that this device has not had, and not one from its own disk."""
+        return self.retained and (not self.rebuild or self.incarnation > 0)
+
+    @property
+    def via(self) -> int:
+        """The mark of the bridge that it came in through; 0 if none."""
+        return self.flags >> VIA_SHIFT
+
+
+def batch_of(event: Deliver) -> list[Delivered]:
+    """Return the messages that one event of the mesh delivers, in order."""
+    origin, incarnation, messages, rebuild, made_ns, _, _ = event
+    return [
+        Delivered(
+            origin,
+            incarnation,
+            m.clock,
+            m.rank,
+            m.topic,
+            m.payload,
+            bool(m.flags & FLAG_RETAINED),
+            rebuild,
+            m.flags,
+            made_ns,
+            m.properties,
+        )
+        for m in messages
+        if m.topic != CLIENTS_TOPIC or not m.payload.startswith((MOVING_PART, MOVING_LIST))
+    ]

@@ -1,0 +1,78 @@
+"""The MQTT client of commands that ask a device."""
+
+import asyncio
+
+import pytest
+
+from flockmq_agent.cli.connection import connect as client
+from flockmq_agent.cli.connection import device_client
+from flockmq_agent.cli.connection.connect import Target, connect, first_payload
+from flockmq_agent.contract.errors import NoDevice
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.limits import MESSAGE_BYTES_MAX
+from tests.support.program import DEADLINE_S
+
+
+def ask(answer, question):
+    """Return the result of `question`, which gets the address of a broker that answers SUBSCRIBE with `answer`."""
+
+    async def serve(reader, writer):
+        parser = packets.PacketParser()
+        while data := await reader.read(65_536):
+            parser.feed(data)
+            for kind, _, body in parser.packets():
+                if kind == packets.CONNECT:
+                    writer.write(packets.encode_connack(0, ()))
+                elif kind == packets.SUBSCRIBE:
+                    codes = bytes(2)
+                    packet_id = int.from_bytes(body[:2], "big")
+                    writer.write(packets.encode_suback(packet_id, codes, mqtt5=True) + answer)
+        writer.close()
+
+    async def story():
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            return await question(Target("127.0.0.1", server.sockets[0].getsockname()[1]))
+
+    return asyncio.run(story())
+
+
+def published(payload):
+    return packets.publish_frame(0, packets.string_field("a"), payload, block=b"\0")
+
+
+def test_answer_may_be_longer_than_messages_of_clients():
+    payload = bytes(2 * MESSAGE_BYTES_MAX)
+    found = ask(published(payload), lambda target: first_payload(target, ["a"], DEADLINE_S))
+    assert found == payload
+
+
+def test_broker_that_does_not_say_what_it_is_has_little_time(monkeypatch):
+    """Such as nats-server. A device has its report at once, or says that it is flockmq's."""
+    monkeypatch.setattr(client, "UNNAMED_S", 0.01)
+    with pytest.raises(NoDevice, match="so it is not flockmq's"):
+        ask(b"", lambda target: first_payload(target, ["a"], DEADLINE_S))
+
+
+def test_messages_that_nobody_takes_use_limited_memory(monkeypatch):
+    monkeypatch.setattr(device_client, "MESSAGES_MAX", 3)
+
+    async def question(target):
+        async with connect(target) as asked:
+            await asked.subscribe("a")
+            await asked.subscribe("a")  # what follows the first answer has arrived by then
+            return [(await anext(asked.messages)).payload for _ in range(3)], len(asked._messages)
+
+    assert ask(b"".join(published(b"%d" % n) for n in range(9)), question) == (
+        [b"0", b"1", b"2"],
+        0,
+    )
+
+
+def test_broker_that_sends_something_else_is_reported():
+    async def question(target):
+        async with connect(target) as asked:
+            await asked.subscribe("a")
+            await anext(asked.messages)
+
+    with pytest.raises(NoDevice, match="closed the connection"):
+        ask(b"\0\0", question)

@@ -1,0 +1,202 @@
+"""`flockmq messages record` and `flockmq messages replay`, against a real broker."""
+
+import asyncio
+import gzip
+import json
+import signal
+
+import pytest
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+
+from flockmq_agent.cli.commands.messages.message_line import MessageProperties, encoded
+from flockmq_agent.cli.commands.messages.record import record
+from flockmq_agent.cli.commands.messages.recording import HEADER, open_recording
+from flockmq_agent.cli.commands.messages.replay import due_times
+from flockmq_agent.cli.connection.connect import Target, connect, listen
+from flockmq_agent.contract.errors import RecordingUnusable
+from tests.support.paths import DATA
+from tests.support.ports import closed_port
+from tests.support.program import (
+    DEADLINE_S,
+    assert_one_line,
+    broker,
+    output_of,
+    poll_until,
+    run_cli,
+    running,
+)
+
+STORED = DATA / "recordings" / "version-1.jsonl"
+"""Written by the first release that records. Later releases must open it, so it never changes."""
+FORBIDDEN = "flock/v1/town/heartbeat/other"
+LINE = b'{"at_ms":1,"topic":"a","payload":"x","qos":1,"retained":false}\n'
+
+
+@pytest.fixture(scope="module")
+def target():
+    with broker() as (_, port):
+        yield Target("127.0.0.1", port)
+
+
+def written(path, *lines):
+    path.write_bytes(HEADER + b"\n" + b"".join(lines))
+    return path
+
+
+def payloads(path):
+    """Return the payloads in a recording, and whether its end is missing."""
+    with open_recording(path) as recording:
+        return [message.content() for message in recording], recording.cut_off
+
+
+async def received(target, topic_filter, count):
+    """Return what a later subscriber gets: topic, payload, QoS, and the user properties."""
+    async with listen(target) as client:
+        await client.subscribe_all([topic_filter], 2)
+        messages = [await anext(client.messages) for _ in range(count)]
+    return [
+        (str(m.topic), bytes(m.payload), m.qos, getattr(m.properties, "UserProperty", None))
+        for m in messages
+    ]
+
+
+def test_recorded_messages_are_published_again(target, tmp_path, capsys):
+    path = tmp_path / "day.jsonl"
+    by_me = encoded(MessageProperties(user=[("by", "me")]))
+
+    async def story():
+        recording = asyncio.create_task(record(target, path, ["r/#"], 4, None))
+        async with connect(target) as client:
+            while not path.exists():  # then it has subscribed
+                await asyncio.sleep(0.01)
+            await client.send("r/binary", b"\xff\x00", 2, retained=True, properties=by_me)
+            await client.send("r/text", "größe".encode(), 1, retained=True)
+            await client.send("r/plain", b"", 0, retained=False)
+            await client.send("r/last", b"x", 1, retained=False)
+        await recording
+
+    asyncio.run(story())
+    assert capsys.readouterr().out == f"saved 4 messages in {path}\n"
+    assert [json.loads(line).get("retained") for line in path.read_text().splitlines()] == [
+        None, True, True, False, False,
+    ]  # fmt: skip
+    shown = output_of("replay", path, "-p", target.port, "--speed", "1000", "--prefix", "again")
+    assert shown == "published 4 messages\n"
+    assert sorted(asyncio.run(received(target, "again/#", 2))) == [
+        ("again/r/binary", b"\xff\x00", 2, [("by", "me")]),
+        ("again/r/text", "größe".encode(), 1, None),
+    ]
+
+
+def test_ctrl_c_ends_a_recording(target, tmp_path):
+    path = tmp_path / "day.jsonl"
+    output_of("pub", "-p", target.port, "c/kept", "x", "-r")
+    with running("record", path, "c/#", "-p", target.port) as process:
+        poll_until(
+            lambda: path.exists() and path.read_bytes(),
+            lambda data: data and data.count(b"\n") == 2,
+        )
+        process.send_signal(signal.SIGINT)
+        assert process.communicate(timeout=DEADLINE_S) == (f"saved 1 message in {path}\n", "")
+        assert process.returncode == 0
+    assert payloads(path) == ([b"x"], False)
+
+
+def test_refused_messages_are_reported_and_left_out(target, tmp_path):
+    refused = LINE.replace(b'"a"', f'"{FORBIDDEN}"'.encode()).replace(b'"qos":1', b'"qos":0')
+    about_a_device = LINE.replace(b'"a"', b'"local/flockmq/device"')
+    wildcard = LINE.replace(b'"a"', b'"a/+"')
+    path = written(tmp_path / "day", refused, LINE, about_a_device, wildcard, LINE)
+    told = run_cli("replay", path, "-p", target.port)
+    assert told.code == 1
+    assert told.out == (
+        f"published 2 messages\n3 messages refused, first {FORBIDDEN}: not authorized (0x87)\n"
+    )
+
+
+def test_messages_keep_their_distance_in_time(tmp_path):
+    late = LINE.replace(b'"at_ms":1', b'"at_ms":200001')
+    with open_recording(written(tmp_path / "day", LINE, late, LINE)) as recording:
+        assert [due_s for due_s, _ in due_times(recording, speed=2)] == [0, 100, 0]
+
+
+def test_stored_recording_opens():
+    with open_recording(STORED) as recording:
+        first, second = recording
+    assert (first.at_ms, first.topic, first.content()) == (1_797_781_200_000, "home/lamp", b"on")
+    assert (first.qos, first.retained, first.properties) == (1, True, None)
+    assert (second.content(), second.qos, second.retained) == (b"\xff\x00", 2, False)
+    sent = Properties(PacketTypes.PUBLISH)
+    sent.unpack(encoded(second.properties))
+    assert sent.json() == {
+        "PayloadFormatIndicator": 0, "MessageExpiryInterval": 60, "ContentType": "image/x",
+        "ResponseTopic": "home/answer", "CorrelationData": "0001", "UserProperty": [("by", "me")],
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("change", "cut_off"),
+    [
+        (lambda data: data, False),
+        (lambda data: data.rstrip(b"\n"), False),
+        (lambda data: b"\xef\xbb\xbf" + data.replace(b"\n", b"\r\n") + b"\r\n", False),
+        (gzip.compress, False),
+        (lambda data: data + LINE[:30], True),
+        (lambda data: data + '{"at_ms":1,"topic":"ö'.encode()[:-1], True),
+        (lambda data: gzip.compress(data + LINE[:30]), True),
+        (lambda data: gzip.compress(data)[:-4], True),
+    ],
+)
+def test_recording_opens_however_it_was_saved(tmp_path, change, cut_off):
+    path = written(tmp_path / "day", LINE, LINE)
+    path.write_bytes(change(path.read_bytes()))
+    assert payloads(path) == ([b"x", b"x"], cut_off)
+
+
+@pytest.mark.parametrize(
+    ("data", "reason"),
+    [
+        (b"", "it is empty"),
+        (LINE, "its first line is not that of a file made by `flockmq messages record`"),
+        (b"\x00\xff", "its first line is not"),
+        (HEADER.decode().encode("utf-16"), "UTF-16 text; save it as UTF-8"),
+        (HEADER.replace(b":1", b":2"), "has version 2 of the format; update flockmq"),
+        (HEADER + b"\n{}\n" + LINE, "line 2 is not a message: .*at_ms"),
+        (HEADER + b"\n" + LINE.replace(b'"x"', b'"x","encoding":"base64"'), "line 2 is not"),
+        (HEADER + b"\n" + b"x" * 7_000_000, "line 2 is too long"),
+        (
+            gzip.compress(HEADER + b"\n" + LINE)[:-8] + bytes(8),
+            "compressed data is damaged at line 3",
+        ),
+    ],
+)
+def test_unusable_recording_is_refused_with_the_cause(tmp_path, data, reason):
+    (tmp_path / "day").write_bytes(data)
+    with pytest.raises(RecordingUnusable, match=reason):
+        payloads(tmp_path / "day")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "reason"),
+    [
+        (("replay", "missing"), "missing cannot be read: No such file"),
+        (("replay", "."), "cannot be read: Is a directory"),
+        (("replay", "day", "--prefix", "a/#"), "has a wildcard"),
+        (("replay", "day"), "no MQTT broker answers"),
+        (("record", "new"), "no MQTT broker answers"),
+    ],
+)
+def test_unusable_arguments_are_a_one_line_error(tmp_path, arguments, reason):
+    written(tmp_path / "day", LINE)
+    with closed_port() as port:
+        told = run_cli(*arguments, "-p", port, cwd=tmp_path)
+    assert_one_line(told, reason)
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.parametrize(("name", "reason"), [("day", "exists already"), ("a/b", "cannot be wr")])
+def test_recording_needs_a_new_file(target, tmp_path, name, reason):
+    path = written(tmp_path / "day", LINE)
+    assert_one_line(run_cli("record", name, "-p", target.port, cwd=tmp_path), reason)
+    assert payloads(path) == ([b"x"], False)

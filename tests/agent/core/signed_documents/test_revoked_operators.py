@@ -1,0 +1,141 @@
+"""What a revoked operator has signed counts for nothing, and can be replaced, whatever counter it has."""
+
+import asyncio
+import contextlib
+import json
+
+import msgspec
+import pytest
+
+from flockmq_agent.contract.local_topics import SETTINGS_TOPIC
+from flockmq_agent.core.config.device_config import BrokerConfig, Config, NeighbourConfig, TlsConfig
+from flockmq_agent.core.signed_documents.deferred_writes import LateWrites
+from flockmq_agent.core.signed_documents.history import PAST_MAX, ManifestHistory
+from flockmq_agent.core.signed_documents.kinds import key_of, kind_of
+from flockmq_agent.core.signed_documents.selection import SignedDocuments, read_document
+from flockmq_agent.core.signed_documents.signer import Signer, trust_of
+from flockmq_agent.device import Device
+from flockmq_agent.fleet.settings.setting import Setting
+from flockmq_agent.inference.models.manifest import encode_manifest
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.member import Role
+from flockmq_broker.services.credentials import pem_payload
+from flockmq_broker.topics.contract import COUNTER_MAX
+from tests.agent.inference.models.manifests import manifest
+from tests.broker.security.identity.fleet import Fleet
+from tests.support.waiting import until
+
+MODEL, SPEED = "flock/v1/town/model/forecast", "flock/v1/town/setting/speed"
+REVOKED = "flock/v1/town/revocation/town"
+
+
+@pytest.fixture
+def fleet(tmp_path):
+    made = Fleet(tmp_path, now_ms=wall_ms())
+    for name in ("anna", "bert"):
+        made.join(name, Role.OPERATOR)
+    return made
+
+
+def signed(fleet, who, topic, counter, value=1):
+    now_ms = wall_ms()
+    if topic == MODEL:
+        data = encode_manifest(manifest(counter=counter, made_ms=now_ms, expires_ms=now_ms + 1))
+    else:
+        raw = msgspec.Raw(b"%d" % value)
+        data = msgspec.json.encode(Setting("town", key_of(topic), counter, now_ms, raw))
+    return Signer(fleet.directory / who, {}).sign(topic, data, now_ms)
+
+
+@contextlib.asynccontextmanager
+async def running(fleet, name, *others):
+    if not (fleet.directory / name).exists():
+        fleet.join(name)
+    config = Config(
+        device=name,
+        site="town",
+        state=str(fleet.directory / f"state-{name}"),
+        broker=BrokerConfig(port=0),
+        tls=TlsConfig(identity=str(fleet.directory / name), host="127.0.0.1", port=0),
+        neighbour=tuple(
+            NeighbourConfig(name=each.node.device, host="127.0.0.1", port=each.node.link_port)
+            for each in others
+        ),
+    )
+    async with Device(config) as device:
+        yield device
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("topic", [MODEL, SPEED])
+def test_next_counter_follows_the_others_although_a_thief_used_the_highest_ones(fleet, topic):
+    """There are so many that they fill the history of a device."""
+    trust = trust_of(fleet.directory / "anna", {})
+    history = ManifestHistory(fleet.directory / "history.json", trust.is_revoked)
+    rules = SignedDocuments(history, trust)
+    rules.store(key_of(topic), read_document(trust, topic, signed(fleet, "anna", topic, 7)))
+    for counter in range(COUNTER_MAX - PAST_MAX, COUNTER_MAX + 1):
+        last = signed(fleet, "bert", topic, counter)
+        rules.store(key_of(topic), read_document(trust, topic, last))
+    at_device = {kind_of(topic).report_topic: msgspec.json.encode(history.past())}
+    assert Signer(fleet.directory / "anna", at_device).highest_counter(topic) == 7
+
+    at_broker = {topic: last}  # which keeps it, since it checks nothing
+    assert Signer(fleet.directory / "anna", at_broker).highest_counter(topic) == COUNTER_MAX
+    at_broker["flock/v1/other/revocation/town"] = pem_payload(fleet.revoke("bert"))
+    assert Signer(fleet.directory / "anna", at_broker).highest_counter(topic) == 0
+
+
+def test_setting_before_returns_also_for_devices_that_never_had_it(fleet):
+    async def story():
+        async with running(fleet, "a") as a:
+            await a.node.publish(SPEED, signed(fleet, "anna", SPEED, 1, 10))
+            await until(lambda: a.setting("speed") == 10, "the value of anna")
+            await a.node.publish(SPEED, signed(fleet, "bert", SPEED, COUNTER_MAX, 99))
+            door = SPEED.replace("speed", "door")
+            await a.node.publish(door, signed(fleet, "bert", door, 1, 1))
+            async with running(fleet, "b", a) as b:
+                await until(lambda: (b.setting("speed"), b.setting("door")) == (99, 1), "bert's")
+                await b.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+                await until(lambda: (a.setting("speed"), b.setting("speed")) == (10, 10), "anna's")
+                assert (a.setting("door"), b.setting("door")) == (None, None)
+                shown = [each for _, each, _ in b.node.retained_matching("local/flockmq/setting/+")]
+                assert shown == [b"10"]
+                said = [each["what"] for each in a.report()["problems"] if each["kind"] == "signed"]
+                assert "door is no longer 1, since bert is revoked" in said
+        async with running(fleet, "a") as a:
+            assert (a.setting("speed"), a.setting("door")) == (10, None), "also after a restart"
+            report = await anext(a.messages(SETTINGS_TOPIC))
+            assert json.loads(report.payload)["speed"]["counter"] == 1
+
+    asyncio.run(story())
+
+
+def test_world_shows_a_version_with_a_lower_counter_than_that_of_a_thief(fleet):
+    async def story():
+        async with running(fleet, "a") as a:
+            await a.node.publish(MODEL, signed(fleet, "bert", MODEL, COUNTER_MAX))
+            await until(lambda: a.world.snapshot().models, "the version of bert")
+            await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+            await until(lambda: not a.world.snapshot().models, "its end")
+            await a.node.publish(MODEL, signed(fleet, "anna", MODEL, 1))
+            await until(lambda: a.world.snapshot().models, "the version of anna")
+
+    asyncio.run(story())
+
+
+def test_setting_ends_if_its_operator_is_revoked_before_it_is_stored(fleet, monkeypatch):
+    async def slow_disk(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(LateWrites, "write", slow_disk)
+
+    async def story():
+        async with running(fleet, "a") as a:
+            await a.node.publish(SPEED, signed(fleet, "bert", SPEED, 1, 99))
+            await until(lambda: a.setting("speed") == 99, "the value of bert")
+            await a.node.publish(REVOKED, pem_payload(fleet.revoke("bert")))
+            await until(lambda: a.report()["identity"]["revoked"], "the revocation")
+            assert a.setting("speed") is None
+
+    asyncio.run(story())

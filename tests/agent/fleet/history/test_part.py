@@ -1,0 +1,24 @@
+"""What a device passes on to its history."""
+
+from flockmq.testing import run
+from flockmq_agent.core.config.device_config import BrokerConfig, Config, HistoryConfig
+from flockmq_agent.device import Device
+
+
+def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
+    config = Config(
+        device="a", state=str(tmp_path), broker=BrokerConfig(port=0), history=HistoryConfig()
+    )
+
+    async def story():
+        async with Device(config) as device:
+            topic = f"flock/v1/{config.site}/sensor/a/gas"
+            for ppm in (10, 9_000, 10):
+                device.node.publish_nowait(topic, b'{"ppm": %d}' % ppm)
+            await device.node.committed()
+            recorder = device._parts.get("history").recorder
+            recorder._end_minute()
+            [minute] = recorder._waiting
+            return minute.values["sensor/a/gas/ppm"]
+
+    assert tuple(run(story())) == (10, 9_020 / 3, 9_000)

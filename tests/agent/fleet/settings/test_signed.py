@@ -1,0 +1,141 @@
+"""`flockmq setting` in fleets with identities: one site, and two that meet at a Mosquitto."""
+
+import asyncio
+import json
+
+import pytest
+
+from tests.agent.fleet.sites.certified import broker, issue, start
+from tests.broker.bridge.brokers import needs_mosquitto, needs_nats
+from tests.support.program import (
+    assert_one_line,
+    device,
+    member_toml,
+    output_of,
+    poll_until,
+    report,
+)
+from tests.support.waiting import until
+
+
+@pytest.fixture
+def here(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
+
+
+def test_operators_set_show_and_trace_a_setting(here, call):
+    assert call("ca", "init", "town")[0] == 0
+    assert call("ca", "issue", "lot-1")[0] == 0
+    for name in ("desk", "bert"):
+        assert call("ca", "issue", name, "--role", "operator")[0] == 0
+    with device(member_toml(here, "lot-1"), cwd=here) as (_, plain, secured):
+        desk, bert = (("-p", secured, "--identity", f"identity-{who}") for who in ("desk", "bert"))
+        assert output_of("setting", "show", "-p", plain) == "nothing is set\n"
+        assert output_of("setting", "history", "-p", plain) == "this device knows no value yet\n"
+        said = output_of("setting", "set", "max-speed", "-5", *desk)
+        assert said == "max-speed is set at site town, counter 1\n"
+        poll_until(
+            lambda: json.loads(output_of("setting", "show", "-p", plain, "--json")),
+            lambda shown: shown == {"max-speed": -5},
+        )
+        assert output_of("sub", "-p", plain, "local/flockmq/setting/+", "-C", "1").endswith("-5\n")
+        done = call("setting", "set", "max-speed", "7", *bert, "--after", "0")
+        assert_one_line(done, "--after 0: .* since it is -5, with 1; `flockmq setting history`")
+        said = output_of("setting", "set", "max-speed", '"slow"', *bert, "--after", "1", "--json")
+        assert json.loads(said) == [{"name": "max-speed", "site": "town", "counter": 2}]
+        past = poll_until(
+            lambda: output_of("setting", "history", "max-speed", "-p", plain).splitlines()[1:],
+            lambda lines: len(lines) == 2,
+        )
+        assert [line.split()[1:4] for line in past] == [
+            ["1", "-5", "desk"],
+            ["2", '"slow"', "bert"],
+        ]
+        assert_one_line(call("setting", "set", "Speed", "7", *desk), "write speed")
+        assert_one_line(call("setting", "set", "speed", "fast", *desk), "not JSON")
+        assert_one_line(call("setting", "show", "speed", "-p", plain), "speed is not set")
+        assert_one_line(call("setting", "set", "speed", "1", "-p", plain), "refused the setting")
+
+        assert call("ca", "revoke", "bert", "--via", f"127.0.0.1:{secured}")[0] == 0
+        poll_until(lambda: report(plain)["identity"]["revoked"], lambda revoked: revoked == 1)
+        assert json.loads(output_of("setting", "show", "-p", plain, "--json")) == {
+            "max-speed": -5
+        }, "what a revoked operator has set counts no more"
+        output_of("setting", "set", "max-speed", "9", *desk)
+        poll_until(
+            lambda: json.loads(output_of("setting", "show", "-p", plain, "--json")),
+            lambda shown: shown == {"max-speed": 9},
+        )
+
+
+@pytest.mark.slow
+def test_setting_of_a_revoked_operator_can_be_replaced_after_a_restart(here, call):
+    """The next counter follows from what the device remembers, since the revoked one's value is on no topic."""
+    assert call("ca", "init", "town")[0] == 0
+    assert call("ca", "issue", "lot-1")[0] == 0
+    for name in ("desk", "bert"):
+        assert call("ca", "issue", name, "--role", "operator")[0] == 0
+    config = member_toml(here, "lot-1")
+
+    def change(secured, value, who):
+        to = ("-p", secured, "--identity", f"identity-{who}")
+        return output_of("setting", "set", "speed", value, *to)
+
+    def shown(plain, value):
+        payload = f"{value}\n"
+        show = ("sub", "-p", plain, "local/flockmq/setting/speed", "-C", "1")
+        poll_until(lambda: output_of(*show), lambda text: text.endswith(payload))
+
+    with device(config, cwd=here) as (_, plain, secured):
+        for value, who in (("10", "desk"), ("98", "bert"), ("99", "bert")):
+            change(secured, value, who)
+        shown(plain, "99")
+        assert call("ca", "revoke", "bert", "--via", f"127.0.0.1:{secured}")[0] == 0
+        poll_until(lambda: report(plain)["identity"]["revoked"], lambda revoked: revoked == 1)
+    with device(config, cwd=here) as (_, plain, secured):
+        assert "counter 4" in change(secured, "30", "desk")
+        shown(plain, "30")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "kind",
+    [pytest.param("mosquitto", marks=needs_mosquitto), pytest.param("nats", marks=needs_nats)],
+)
+def test_one_command_sets_something_in_all_sites(here, call, kind):
+    issue(call, {"north": ["till-1"], "south": ["till-1"]}, nats=int(kind == "nats"))
+    assert call("ca", "issue", "desk", "--role", "operator", "--out", "desk")[0] == 0
+
+    def change(port, value, site, *more):
+        to = ("--host", "127.0.0.1", "--port", port, "--identity", "desk", "--site", site)
+        return call("setting", "set", "speed", value, *to, *more)
+
+    async def story():
+        async with broker(kind, here / "backbone") as port:
+            north = (await start(here, "north", ["till-1"], port))["till-1"]
+            south = (await start(here, "south", ["till-1"], port))["till-1"]
+            try:
+                for one in (north, south):
+                    await until(
+                        lambda at=one: at.report()["bridges"][0]["counters"].get("out"), "a summary"
+                    )
+                first = await asyncio.to_thread(change, port, "5", "all")
+                await until(lambda: (north.setting("speed"), south.setting("speed")) == (5, 5), "5")
+                second = await asyncio.to_thread(change, port, "6", "north")
+                await until(lambda: north.setting("speed") == 6, "the next one")
+                third = await asyncio.to_thread(change, port, "7", "south", "--device", "till-1")
+                await until(lambda: south.setting("speed") == 7, "that of the device")
+                no_such = await asyncio.to_thread(change, port, "7", "south", "--device", "till-9")
+                assert_one_line(no_such, "site south has no device 'till-9'; it has: till-1")
+                await asyncio.to_thread(change, port, "null", "south", "--device", "till-1")
+                await until(lambda: south.setting("speed") == 5, "that for all again")
+                return first, second, third, north.setting("speed")
+            finally:
+                await north.stop()
+                await south.stop()
+
+    first, second, third, in_north = asyncio.run(story())
+    assert (first[0], first[1].count("speed is set at site")) == (0, 2)
+    assert (second[0], in_north) == (0, 6)
+    assert third[1].startswith("speed is set for device till-1 at site south, counter ")

@@ -1,0 +1,151 @@
+"""Status messages: which device is up, which is lost, and how that is refuted."""
+
+import asyncio
+from typing import NamedTuple
+
+from flockmq.testing import LocalFleet, run
+from flockmq_agent.contract.messages import Status, encode
+from flockmq_agent.fleet.telemetry.presence import LOST_AGAIN_NS, UNDECLARED_NS, Presence
+from flockmq_broker.mesh.limits import INCARNATION_KNOWN_MAX
+from flockmq_broker.security.acl.permissions import origin_may_publish
+from flockmq_broker.topics.contract import status_rank
+
+
+class World(NamedTuple):
+    status: dict
+    living: tuple = ()
+
+    def alive(self, now_ns):
+        return self.living
+
+
+def status(state, incarnation=1, refutation=0, by="b"):
+    return Status(state=state, incarnation=incarnation, refutation=refutation, at_ms=0, by=by)
+
+
+def never(incarnation):
+    raise AssertionError(f"it would go above {incarnation}")
+
+
+def test_silent_former_neighbour_is_declared_lost_once():
+    presence = Presence("a", lambda: 1, never)
+    world = World({"b": status("up", 3, 2)})
+    ((name, lost),) = presence.lost({"b"}, world, 0, 5)
+    assert name == "b"
+    assert lost == Status(state="lost", incarnation=3, refutation=2, at_ms=5, by="a")
+    assert presence.lost({"b"}, world, 1, 6) == []
+
+
+def test_device_is_declared_lost_again_if_the_mesh_was_full():
+    presence = Presence("a", lambda: 1, never)
+    world = World({"b": status("up", 3, 2)})
+    assert presence.lost({"b"}, world, 0, 0)
+    assert presence.lost({"b"}, world, LOST_AGAIN_NS - 1, 0) == []
+    assert presence.lost({"b"}, world, LOST_AGAIN_NS, 0)
+    assert presence.lost({"b"}, world, LOST_AGAIN_NS + 1, 0) == []
+
+
+def test_device_is_not_declared_lost_if_no_other_would_accept_that():
+    """Such a high incarnation leaves no room to refute the report."""
+    for incarnation in (INCARNATION_KNOWN_MAX, INCARNATION_KNOWN_MAX + 1):
+        world = World({"b": status("up", incarnation)})
+        reports = Presence("a", lambda: 1, never).lost({"b"}, world, 0, 0)
+        payload, rank = encode(status("lost", incarnation, by="a")), status_rank(incarnation, 0)
+        accepted = origin_may_publish("a", "flock/v1/s/status/b", payload, rank)
+        assert bool(reports) == accepted == (incarnation == INCARNATION_KNOWN_MAX)
+
+
+def test_restarted_device_can_be_declared_lost_again():
+    presence = Presence("a", lambda: 1, never)
+    presence.lost({"b"}, World({"b": status("up", 3)}), 0, 0)
+    assert presence.lost({"b"}, World({"b": status("up", 4)}), 0, 0)
+
+
+def test_only_silent_devices_are_declared_lost():
+    presence = Presence("a", lambda: 1, never)
+    known = {"b": status("up"), "c": status("down"), "d": status("lost")}
+    assert presence.lost({"b", "c", "d", "e"}, World(known, ("b",)), 0, 0) == []
+
+
+def test_device_that_no_neighbour_declares_lost_is_declared_by_the_first_one():
+    known = {name: status("up") for name in "abc"}
+    first, second = Presence("a", lambda: 1, never), Presence("b", lambda: 1, never)
+    for now_ns, names in ((0, []), (UNDECLARED_NS - 1, []), (UNDECLARED_NS, ["c"])):
+        assert [name for name, _ in first.lost((), World(known, ("b",)), now_ns, 0)] == names
+        assert second.lost((), World(known, ("a",)), now_ns, 0) == []
+    known["c"] = status("up", refutation=1)
+    assert first.lost((), World(known, ("b",)), 2 * UNDECLARED_NS, 0) == [], "it has just answered"
+
+
+def test_next_device_declares_it_if_the_first_one_runs_an_earlier_release():
+    world = World({name: status("up") for name in "abc"}, ("a",))
+    second = Presence("b", lambda: 1, never)
+    assert second.lost((), world, 0, 0) == []
+    assert [name for name, _ in second.lost((), world, 2 * UNDECLARED_NS, 0)] == ["c"]
+
+
+def test_device_whose_answers_arrive_but_not_its_heartbeats_is_declared_only_once():
+    """A congested link drops heartbeats first."""
+    known, first, times = {"c": status("up")}, Presence("a", lambda: 1, never), 0
+    for minute, alive in enumerate([()] * 6 + [("c",), (), ()]):
+        if first.lost((), World(known, alive), minute * UNDECLARED_NS, 0):
+            times += 1
+            known["c"] = status("up", refutation=times)
+        assert times == (minute >= 1) + (minute >= 8)
+
+
+def test_rule_learns_of_a_device_that_does_not_return_from_a_power_cut():
+    tell = {"topic": "lost/{device}", "on": "ON", "retain": True}
+    rule = {"name": "lost", "when": "status/+/state", "equals": "lost", "publish": [tell]}
+
+    async def story():
+        async with LocalFleet() as fleet:
+            await fleet.add_device({"device": "kitchen", "rule": [rule]})
+            await fleet.add_device({"device": "cellar"})
+            await fleet.kill("kitchen")
+            await fleet.kill("cellar")
+            await fleet.restart("kitchen")
+            await asyncio.sleep(UNDECLARED_NS / 1e9 + 10)
+            return fleet.device("kitchen").node.retained_value("lost/cellar")
+
+    assert run(story()) == b"ON"
+
+
+def test_refutation_is_above_the_claimed_one():
+    presence = Presence("b", lambda: 3, never)
+    answer = presence.refute(status("lost", 3, 4, by="a"), 9)
+    assert answer == Status(state="up", incarnation=3, refutation=5, at_ms=9, by="b")
+    assert presence.own_status("down", 10).refutation == 5
+
+
+def test_missing_or_outdated_status_is_corrected():
+    presence = Presence("b", lambda: 3, never)
+    for believed in (status("down", 2), status("lost", 2), status("up", 2), None):
+        assert presence.refute(believed, 0) == presence.own_status("up", 0)
+    assert presence.refute(status("up", 3), 0) is None
+
+
+class Life:
+    """A mesh that raises its incarnation, up to the limit."""
+
+    def __init__(self, incarnation):
+        self.incarnation = incarnation
+
+    def rise_above(self, incarnation):
+        self.incarnation = max(self.incarnation, incarnation + 1)
+
+
+def test_status_of_a_later_incarnation_is_refuted_above_it():
+    """After a lost disk, or a false claim that the device could not refute otherwise."""
+    life = Life(6)
+    presence = Presence("b", lambda: life.incarnation, life.rise_above)
+    answer = presence.refute(status("lost", 1_001, 3, by="a"), 0)
+    assert (answer.state, answer.incarnation) == ("up", 1_002)
+    assert presence.refute(answer, 0) is None
+
+
+def test_highest_refutation_is_refuted_in_a_later_incarnation():
+    life = Life(6)
+    presence = Presence("b", lambda: life.incarnation, life.rise_above)
+    answer = presence.refute(status("lost", 6, 2**24 - 1, by="a"), 0)
+    assert (answer.state, answer.incarnation, answer.refutation) == ("up", 7, 0)

@@ -1,0 +1,65 @@
+"""Removal of what is retained about a device that is gone."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from flockmq_agent.fleet.telemetry.removal import remove_device
+from flockmq_agent.world.reducer import World
+
+
+def test_device_that_is_asked_to_remove_itself_is_still_running():
+    node = SimpleNamespace(retained_entries=lambda _: ())
+    publisher = SimpleNamespace(device="a", site="s", node=node, delete=lambda _: True)
+    world = World("s", "a").snapshot()
+    for name, alive in (("a", True), ("b", False)):
+        assert remove_device(publisher, world, name.encode(), secured=True) == {
+            "device": name,
+            "topics": 0,
+            "alive": alive,
+        }
+
+
+def test_name_that_no_device_can_have_removes_nothing():
+    node = SimpleNamespace(retained_entries=lambda _: (), retained_value=lambda _: b"{}")
+    publisher, world = SimpleNamespace(device="a", site="s", node=node), World("s", "a").snapshot()
+    for name in (b"", b"Pump 1", b"+", b"a/b", b"\xff"):
+        assert remove_device(publisher, world, name, secured=False)["topics"] == 0
+
+
+@pytest.mark.parametrize("alive", [True, False])
+def test_only_the_links_of_a_running_device_are_deleted(alive):
+    deleted = []
+    description = ("homeassistant/device/flockmq_s_b/config", b"{}", "b")
+    wanted = b'{"filters":[],"joins":true}'
+    node = SimpleNamespace(
+        retained_entries=lambda _: (description,),
+        retained_value={"flock/v1/s/wanted/b": wanted}.get,
+    )
+    publisher = SimpleNamespace(
+        device="a", site="s", node=node, delete=lambda topic: deleted.append(topic) or True
+    )
+    world = SimpleNamespace(
+        links={("a", "b"): None},
+        status={"b": None},
+        model_status={("b", "m"): None},
+        hourly={("b", "visitors"): None, ("c", "visitors"): None},
+        lessons={("b", "m"): None, ("c", "m"): None},
+        alerts={
+            ("gas", device, "air"): SimpleNamespace(message=SimpleNamespace(by=by))
+            for device, by in (("b", "c"), ("c", "b"), ("d", "c"))
+        },
+        alive=lambda _: ["b"] if alive else [],
+    )
+    remove_device(publisher, world, b"b", secured=False)
+    others = [
+        description[0],
+        "flock/v1/s/alert/gas/b/air",
+        "flock/v1/s/alert/gas/c/air",
+        "flock/v1/s/status/b",
+        "flock/v1/s/wanted/b",
+        "flock/v1/s/model-status/b/m",
+        "flock/v1/s/hourly/b/visitors",
+        "flock/v1/s/lesson/b/m",
+    ]
+    assert deleted == ["flock/v1/s/link/a/b", *([] if alive else others)]

@@ -1,0 +1,30 @@
+"""The rules for the files of the page."""
+
+import re
+
+from flockmq_agent.http.page.files import FILES
+
+BYTES_MAX = 150_000
+PARSES_TEXT = (
+    r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|new Function|srcdoc|DOMParser"
+)
+"""What would run or parse a payload."""
+
+
+def test_files_are_small_and_load_nothing_from_elsewhere():
+    texts = {path.name: path.read_text() for path in FILES.iterdir()}
+    assert sum(len(text.encode()) for text in texts.values()) <= BYTES_MAX
+    for name, text in texts.items():
+        addresses = set(re.findall(r"(?:https?:)?//[\w.-]+\.\w+[^\s'\"]*", text))
+        assert addresses <= {"http://www.w3.org/2000/svg"}, name
+        assert not re.search(PARSES_TEXT, text), name
+        assert not re.search(r"<[^>]+\son\w+=|<[^>]+\sstyle=|<style", text), (
+            f"{name}: forbidden by the policy"
+        )
+        assert len(text.splitlines()) <= 500, name
+
+
+def test_browsers_load_all_modules_at_once():
+    """Otherwise each file would wait for the one that imports it."""
+    named = re.findall(r'="page/(.*?\.js)"', (FILES / "index.html").read_text())
+    assert sorted(named) == sorted(path.name for path in FILES.glob("*.js"))

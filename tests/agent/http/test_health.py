@@ -1,0 +1,119 @@
+"""`GET /healthz`, and the HTTP server of a whole device."""
+
+import asyncio
+import socket
+import subprocess
+import sys
+from io import StringIO
+
+import msgspec
+import pytest
+from rich.console import Console
+
+from flockmq_agent.cli.commands.status.summary import render
+from flockmq_agent.core.config.device_config import (
+    BrokerConfig,
+    Config,
+    HttpConfig,
+    NeighbourConfig,
+)
+from flockmq_agent.core.problems.device_problems import DeviceProblems
+from flockmq_agent.core.problems.own_problems import ALONE_S
+from flockmq_agent.core.reports.fields import DeviceReport
+from flockmq_agent.device import Device
+from flockmq_agent.http.health import HealthCheck
+from flockmq_agent.world.reducer import World
+from tests.agent.http.servers import ask
+from tests.support.ports import closed_port
+from tests.support.power import FullDisk
+from tests.support.waiting import until
+
+
+def test_device_serves_its_health(tmp_path):
+    async def story(away):
+        config = Config(
+            device="a",
+            state=str(tmp_path),
+            broker=BrokerConfig(port=0),
+            neighbour=(NeighbourConfig(name="b", host="127.0.0.1", port=away),),
+            http=HttpConfig(port=0),
+        )
+        async with Device(config) as device:
+            answer = await ask(device._parts.get("http"), "/healthz")
+            assert (answer.status, answer.json) == (200, {"status": "ok"})
+            assert (await ask(device._parts.get("http"), "/healthz", "HEAD")).status == 200
+            assert (
+                device.report()["http"]["address"]
+                == f"http://127.0.0.1:{device._parts.get('http').port}"
+            )
+
+    with closed_port() as away:
+        asyncio.run(story(away))
+
+
+def test_device_runs_without_its_port(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        config = Config(
+            device="a",
+            state=str(tmp_path),
+            broker=BrokerConfig(port=0),
+            http=HttpConfig(port=port),
+        )
+
+        async def story():
+            async with Device(config) as device:
+                return device.report()
+
+        report = asyncio.run(story())
+    console = Console(file=StringIO(), width=200)
+    render(msgspec.convert(report, DeviceReport), console)
+    assert f"no HTTP server on 127.0.0.1:{port}: another program uses it" in console.file.getvalue()
+
+
+def test_device_without_any_link_is_unhealthy_after_a_while(tmp_path):
+    now_ns = 0
+    problems = DeviceProblems(World("home", "a"), lambda: now_ns)
+    health = HealthCheck("a", lambda: problems.now)
+    alone = {"device": "a", "incarnation": 1, "uptime_s": 1.0, "known": {"b": {}}}
+    problems.look(alone)
+    now_ns = int(ALONE_S * 1e9)
+    assert not health._failing()
+    problems.look(alone)
+    assert health._failing() == ["no link to any other device"]
+    problems.look(alone | {"links": [{"name": "b", "established": True}]})
+    assert not health._failing()
+    problems.look(alone | {"known": {}})
+    assert not health._failing()
+    now_ns *= 2
+    problems.look(alone | {"known": {}})
+    assert health._failing(), "it has had a link"
+
+
+def test_device_with_a_full_disk_is_unhealthy(tmp_path, monkeypatch):
+    disk = FullDisk(monkeypatch, tmp_path)
+
+    async def story():
+        config = Config(
+            device="a", state=str(tmp_path), broker=BrokerConfig(port=0), http=HttpConfig(port=0)
+        )
+        async with Device(config) as device:
+            disk.room = 0
+            device.node.publish_nowait("t", b"1", qos=1)
+            await until(lambda: device.node.statistics().store_problem, "a problem")
+            device.report()
+            answer = await ask(device._parts.get("http"), "/healthz")
+            assert answer.status == 503
+            assert answer.json["problems"][0].startswith("nothing can be stored")
+            disk.room = None
+            await device.node.publish("t", b"2", qos=1)
+            device.report()
+            assert (await ask(device._parts.get("http"), "/healthz")).status == 200
+
+    asyncio.run(story())
+
+
+@pytest.mark.slow
+def test_aiohttp_is_not_loaded_without_http():
+    program = "import sys, flockmq_agent.device; sys.exit('aiohttp' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

@@ -1,0 +1,16 @@
+"""Fixtures of the inference tests. They must also work on a machine that has only tflite-runtime."""
+
+import asyncio
+
+import pytest
+
+from tests.agent.inference.engine.stub_tpu import library, tpu
+from tests.support.fork_servers import start_program
+
+__all__ = ["library", "tpu"]
+
+
+@pytest.fixture
+def own_template(monkeypatch):
+    """Start templates as devices do, so that they are children of this process: see tests/support/fork_servers.py."""
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", start_program)

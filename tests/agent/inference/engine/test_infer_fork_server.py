@@ -1,0 +1,368 @@
+"""The template from which workers are forked: what they inherit, what it reports, and workers that outlive it."""
+
+import asyncio
+import gc
+import os
+import signal
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from flockmq_agent.inference.engine.failover_client import FailoverClient
+from flockmq_agent.inference.engine.inference_client import InferenceClient
+from flockmq_agent.inference.engine.limits import InferenceLimits
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.engine.results import WorkerLost
+from flockmq_agent.inference.engine.runtimes.edgetpu import EdgeTpu
+from flockmq_agent.inference.engine.worker import protocol as wire
+from flockmq_agent.inference.engine.worker.fork_server.shared import SharedTemplate
+from flockmq_agent.inference.engine.worker.process import WorkerProcess
+from flockmq_agent.inference.engine.worker.settings import WorkerSettings
+from tests.agent.inference.engine.dense_client import answers, load
+from tests.agent.inference.engine.processes import (
+    children,
+    descriptors,
+    on_every_start,
+    threads,
+    wait_for_end,
+    wait_until,
+)
+from tests.support.paths import IMPORT_PATH
+from tests.support.waiting import DEADLINE_S
+
+pytestmark = pytest.mark.usefixtures("own_template")
+
+SETTINGS = WorkerSettings((Kind.TFLITE,), 1, 1024, 5, EdgeTpu())
+
+
+CRASH = """
+import os, signal
+from flockmq_agent.inference.engine.runtimes import tflite
+def crash(*_):
+    os.write(2, b"the board is on fire\\n")
+    os.kill(os.getpid(), signal.SIGSEGV)
+tflite.TfliteBackend.invoke = crash
+"""
+REFUSE = """
+import os
+fork = os.fork
+def refused():
+    if os.path.exists({full!r}):
+        raise OSError(11, "Resource temporarily unavailable")
+    return fork()
+os.fork = refused
+"""
+
+
+@asynccontextmanager
+async def held():
+    """Yield a function that starts workers from the loop's template."""
+    template = SharedTemplate.hold()
+
+    async def fork():
+        return await WorkerProcess.start(template, memory.fileno(), SETTINGS, InferenceLimits())
+
+    try:
+        with wire.nameless_file() as memory:
+            async with asyncio.timeout(DEADLINE_S):
+                yield fork
+    finally:
+        await template.release()
+
+
+async def forked(fork):
+    """Start and end one worker, and return the template's process id."""
+    await (await fork()).close()
+    return template_pid()
+
+
+def parent(pid):
+    return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
+
+
+def template_pid():
+    """Return the process id of the only template."""
+    (pid,) = children()
+    return pid
+
+
+def test_clients_share_one_template_that_ends_with_the_last_client():
+    async def scenario():
+        async with FailoverClient():
+            template = template_pid()
+            async with InferenceClient() as first, InferenceClient() as second:
+                workers = [client.statistics().worker_pid for client in (first, second)]
+                assert len({template, *workers}) == 3
+                assert children(template) == sorted(workers)
+                await load(second)
+                await answers(second)
+            assert children() == [template]
+            assert children(template) == []
+        assert children() == []
+
+    asyncio.run(scenario())
+
+
+def test_client_without_a_model_checks_that_workers_start_and_keeps_none():
+    async def scenario():
+        async with FailoverClient() as client:
+            assert children(template_pid()) == []
+            statistics = client.statistics()
+            assert statistics.worker_pid is None
+            assert (statistics.workers_started, statistics.workers_lost) == (1, 0)
+            assert statistics.runtime in {"ai_edge_litert", "tflite_runtime"}
+
+    asyncio.run(scenario())
+
+
+def test_template_has_one_thread_and_none_of_its_workers_sockets(monkeypatch, tmp_path):
+    on_every_start(monkeypatch, tmp_path, "import warnings\nwarnings.simplefilter('error')\n")
+
+    async def scenario():
+        async with held() as fork:
+            first = await fork()
+            pid, before = template_pid(), descriptors(template_pid())
+            gc.collect()  # files of earlier tests
+            ours = descriptors()
+            workers = [await fork() for _ in range(3)]
+            assert threads(pid) == 1
+            # Beside what it had, a pidfd for each.
+            new = {name: what for name, what in descriptors(pid).items() if name not in before}
+            assert len(new) == 3
+            assert not [what for what in new.values() if "pidfd" not in what]
+            sockets = {what for what in descriptors(pid).values() if "socket" in what}
+            for worker in workers:
+                has = descriptors(worker.pid)
+                assert not [what for what in has.values() if "pidfd" in what]
+                (own,) = (what for what in has.values() if "socket" in what)
+                assert own not in sockets
+                sockets.add(own)
+                await worker.close()
+            assert descriptors(pid) == before
+            assert descriptors() == ours
+            await first.close()
+
+    asyncio.run(scenario())
+
+
+def test_workers_have_no_pipe_of_a_template_that_uvloop_starts():
+    uvloop = pytest.importorskip("uvloop")
+
+    def pipes(pid):
+        return {what for what in descriptors(pid).values() if "pipe" in what}
+
+    async def scenario():
+        async with held() as fork:
+            worker = await fork()
+            assert not pipes(worker.pid) & pipes(template_pid())
+            await worker.close()
+
+    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        runner.run(scenario())
+
+
+@pytest.mark.slow
+def test_template_keeps_nothing_of_200_ended_workers():
+    async def scenario():
+        async with held() as fork:
+            pid = await forked(fork)
+            gc.collect()
+            before = descriptors(), descriptors(pid)
+            for _ in range(50):
+                started = await asyncio.gather(*(fork() for _ in range(4)))
+                assert len({worker.pid for worker in started}) == 4
+                await asyncio.gather(*(worker.close() for worker in started))
+            gc.collect()
+            assert (descriptors(), descriptors(pid)) == before
+            assert children(pid) == []
+            assert threads(pid) == 1
+            assert children() == [pid]
+
+    asyncio.run(scenario())
+
+
+def test_crashed_worker_is_reported_with_its_last_output(monkeypatch, tmp_path):
+    on_every_start(monkeypatch, tmp_path, CRASH)
+
+    async def scenario():
+        async with held() as fork:
+            match = r"was killed by SIGSEGV \(the board is on fire\)"
+            with pytest.raises(WorkerLost, match=match):
+                await fork()
+
+    asyncio.run(scenario())
+
+
+def test_worker_already_reaped_by_its_template_can_be_killed():
+    async def scenario():
+        async with held() as fork:
+            worker = await fork()
+            os.kill(worker.pid, signal.SIGKILL)
+            # Without running the event loop, which would notice it.
+            wait_until(lambda: worker.pid not in children(template_pid()), "it is reaped")
+            worker.kill("as the test says")
+            assert await worker.wait_lost() == "as the test says"
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+def test_workers_continue_without_their_template_and_the_next_start_creates_one():
+    async def scenario():
+        async with InferenceClient() as client, InferenceClient() as other:
+            async with asyncio.timeout(DEADLINE_S):
+                await load(client)
+                await load(other)
+                lost, worker = template_pid(), client.statistics().worker_pid
+                os.kill(lost, signal.SIGKILL)
+                wait_for_end(lost)
+                for _ in range(20):
+                    await answers(client)
+                assert client.statistics().worker_pid == worker
+                os.kill(worker, signal.SIGKILL)
+                with pytest.raises(WorkerLost) as caught:
+                    await answers(client)
+                assert "ended with an unknown status" in caught.value.reason
+                await answers(client)
+                assert template_pid() != lost
+                assert parent(client.statistics().worker_pid) == template_pid()
+                await answers(other)
+                assert other.statistics().workers_lost == 0
+
+    asyncio.run(scenario())
+
+
+def test_template_that_fails_to_start_is_reported_with_its_last_output(monkeypatch, tmp_path):
+    code = "import os, sys\nprint('no such disk', file=sys.stderr, flush=True)\nos._exit(7)\n"
+    on_every_start(monkeypatch, tmp_path, code)
+
+    async def scenario():
+        match = r"its template ended with status 7 \(no such disk\)"
+        with pytest.raises(WorkerLost, match=match):
+            await InferenceClient().start()
+        with pytest.raises(WorkerLost, match=match):
+            await FailoverClient().start()
+        assert children() == []
+
+    asyncio.run(scenario())
+
+
+def test_start_of_a_template_times_out(monkeypatch, tmp_path):
+    on_every_start(monkeypatch, tmp_path, "import time\ntime.sleep(3600)\n")
+
+    async def scenario():
+        with pytest.raises(WorkerLost, match=r"its template sent no reply within 0\.2 s"):
+            await InferenceClient(InferenceLimits(start_timeout_s=0.2)).start()
+        assert children() == []
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+def test_stuck_template_is_replaced():
+    async def scenario():
+        limits = InferenceLimits(template_timeout_s=0.2, restart_backoff_s=0.001)
+        async with InferenceClient(limits) as client, asyncio.timeout(DEADLINE_S):
+            await load(client)
+            stuck = template_pid()
+            os.kill(stuck, signal.SIGSTOP)
+            await answers(client)
+            os.kill(client.statistics().worker_pid, signal.SIGKILL)
+            with pytest.raises(WorkerLost, match="ended with an unknown status"):
+                await answers(client)
+            await answers(client)
+            wait_for_end(stuck)
+            assert template_pid() != stuck
+
+    asyncio.run(scenario())
+
+
+def test_failed_fork_is_reported_and_the_template_continues(monkeypatch, tmp_path):
+    full = tmp_path / "full"
+    code = REFUSE.format(full=str(full))
+    on_every_start(monkeypatch, tmp_path, code)
+
+    async def scenario():
+        async with held() as fork:
+            pid = await forked(fork)
+            full.touch()
+            with pytest.raises(WorkerLost, match="Resource temporarily unavailable"):
+                await fork()
+            full.unlink()
+            await (await fork()).close()
+            assert template_pid() == pid
+
+    asyncio.run(scenario())
+
+
+def test_cancelled_start_leaves_no_worker():
+    async def scenario():
+        async with held() as fork:
+            pid = await forked(fork)
+            os.kill(pid, signal.SIGSTOP)
+            starting = asyncio.create_task(fork())
+            await asyncio.sleep(0)
+            starting.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await starting
+            os.kill(pid, signal.SIGCONT)
+            await (await fork()).close()
+            while children(pid):
+                await asyncio.sleep(0.005)
+            assert threads(pid) == 1
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+def test_orphaned_workers_are_reaped_by_the_device():
+    """This happens in a container, where the device is process 1."""
+    program = """
+import asyncio, ctypes, os, signal
+from tests.agent.inference.engine.processes import children, wait_for_end
+from flockmq_agent.inference.engine.inference_client import InferenceClient
+async def main():
+    async with InferenceClient() as client:
+        (template,), worker = children(), client.statistics().worker_pid
+        os.kill(template, signal.SIGKILL)
+        wait_for_end(template)
+        os.kill(worker, signal.SIGKILL)
+        while client.statistics().workers_started < 2:
+            await asyncio.sleep(0.005)
+    assert not children(), children()
+PR_SET_CHILD_SUBREAPER = 36
+assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+asyncio.run(main())
+"""
+    subprocess.run(
+        [sys.executable, "-c", program],
+        env={**os.environ, "PYTHONPATH": IMPORT_PATH},
+        timeout=DEADLINE_S,
+        check=True,
+    )
+
+
+def test_template_and_workers_end_when_their_device_is_killed():
+    program = """
+import asyncio
+from flockmq_agent.inference.engine.inference_client import InferenceClient
+async def main():
+    async with InferenceClient() as one, InferenceClient() as two:
+        print(one.statistics().worker_pid, two.statistics().worker_pid, flush=True)
+        await asyncio.Event().wait()
+asyncio.run(main())
+"""
+    with subprocess.Popen(
+        [sys.executable, "-c", program],
+        stdout=subprocess.PIPE,
+        env={**os.environ, "PYTHONPATH": IMPORT_PATH},
+    ) as device:
+        workers = list(map(int, device.stdout.readline().split()))
+        template = parent(workers[0])
+        assert parent(template) == device.pid
+        device.kill()
+        for pid in (template, *workers):
+            wait_for_end(pid)

@@ -1,0 +1,48 @@
+"""The names of labels: their spellings, and what cannot be one."""
+
+import pytest
+
+from flockmq_agent.inference.learning.label_names import key_of, name_problem, tidied
+
+
+@pytest.mark.parametrize(
+    "other", ["drill", " Drill ", "DRILL", "drill\n", "\tdrill\u00a0", "\u3000drill"]
+)
+def test_case_and_spaces_around_a_name_do_not_matter(other):
+    assert key_of(other) == key_of("Drill")
+
+
+def test_spellings_in_unicode_do_not_matter():
+    for one, other in (("Tür", "Tu\u0308r"), ("STRASSE", "straße"), ("gate  open", "Gate\nopen")):
+        assert key_of(one) == key_of(other)
+    for one, other in (
+        ("pump 2", "\uff50ump\u3000\uff12"),  # as Japanese keyboards write it
+        ("می\u200cچکد", "میچکد"),
+        ("👩\u200d🔧", "👩🔧"),
+        ("ΟΔΟΣ", "οδος"),
+    ):
+        assert key_of(one) == key_of(other)
+        assert not name_problem(tidied(one))
+    assert tidied(" Tu\u0308r  offen ") == "Tür offen"
+    assert key_of("saw") != key_of("saws")
+
+
+@pytest.mark.parametrize(
+    ("name", "reason"),
+    [
+        ("", "is empty"),
+        (" \n", "is empty"),
+        ("\u200d", "is empty"),
+        ("x" * 33, "has 33 characters; 32 are possible"),
+        ("a\0b", "cannot be printed"),
+        ("\u202eevil", "cannot be printed"),
+        ("\ud800", "cannot be printed"),
+    ],
+)
+def test_unusable_name_has_a_reason(name, reason):
+    assert reason in name_problem(tidied(name))
+
+
+def test_usual_names_are_accepted():
+    for name in ("x", "x" * 32, "gate open", "Lager defekt (links)", "門が開いた", "🚪"):
+        assert not name_problem(tidied(name))

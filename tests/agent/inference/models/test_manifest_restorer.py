@@ -1,0 +1,165 @@
+"""Two versions of a model that were published with the same counter: the whole fleet ends with one of them."""
+
+import asyncio
+import random
+
+import pytest
+
+from flockmq_agent.cli.commands.model import publish as model_publish
+from flockmq_agent.cli.commands.model import show as model_show
+from flockmq_agent.cli.commands.model.publish import PublishSettings, publish
+from flockmq_agent.cli.commands.model.show import status
+from flockmq_agent.cli.connection.connect import Target
+from flockmq_agent.contract.errors import ModelUnusable
+from flockmq_agent.core.signed_documents import restorer
+from flockmq_agent.core.signed_documents.history import ManifestHistory
+from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.content import sha256_of
+from flockmq_agent.inference.models.manifest import encode_manifest, manifest_from_draft
+from flockmq_agent.inference.models.publishing import signing
+from flockmq_agent.inference.models.publishing.history import remember
+from flockmq_agent.inference.models.publishing.signing import SignedManifest
+from flockmq_agent.inference.models.rollout.acceptance import (
+    Acceptance,
+    CounterConflict,
+    manifest_digest,
+)
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.identity.member import Moment
+from flockmq_broker.security.signing.model_envelope import write_envelope
+from flockmq_broker.server.links.link import Neighbour
+from tests.agent.inference.models.devices import one, running, state
+from tests.agent.inference.models.follow import OTHER, SITE, good, payload, rivals
+from tests.agent.inference.models.manifests import MADE_MS, manifest
+from tests.support.waiting import until
+
+TOPIC = "flock/v1/town/model/forecast"
+
+
+class Device:
+    """A device with its accepted manifest and the retained one."""
+
+    def __init__(self, path):
+        self._path = path
+        self.stands = (0, b"")
+        """Clock and manifest. For equal counters, the newer is retained."""
+        self.protect = b""
+        self.puts_back = None
+        self.boot()
+
+    def boot(self):
+        memory = ManifestHistory(self._path, lambda _: False)
+        moment = Moment(MADE_MS, synchronised=True)
+        kinds = (Kind.TFLITE,)
+        self._acceptance = Acceptance(TOPIC, None, memory, lambda: moment, kinds, unsigned=True)
+
+    def hear(self, stands):
+        if stands <= self.stands:
+            return
+        self.stands, self.puts_back = stands, None
+        try:
+            self.protect = self._acceptance.accept(stands[1]).payload
+        except CounterConflict as outdone:
+            self.puts_back = outdone.other.payload if outdone.other else None
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_fleet_agrees_on_one_version_in_any_order_of_arrival(tmp_path, seed):
+    chance = random.Random(seed)
+    devices = [Device(tmp_path / f"{number}") for number in range(4)]
+    clock = 0
+    for number in range(3):  # each on its side of a partition, or at the same time
+        clock += 1
+        payload = write_envelope(encode_manifest(manifest(version=f"{seed}-{number}")))
+        for device in chance.sample(devices, 2):
+            device.hear((clock, payload))
+    for device in chance.sample(devices, 2):
+        device.boot()
+    for _ in range(10):
+        newest = max(device.stands for device in devices)
+        for device in devices:
+            device.hear(newest)
+        if not any(device.puts_back for device in devices):
+            break
+        for device in devices:
+            if device.puts_back:
+                clock += 1
+                device.hear((clock, device.puts_back))
+    else:
+        pytest.fail("it never rests")
+    assert {device.protect for device in devices} == {newest[1]}
+
+
+def test_operator_who_loses_a_counter_conflict_sees_the_winning_version(tmp_path, monkeypatch):
+    models = tmp_path / "models"
+    counts, late = payload(good(models, "1"), 1), good(models, "2", OTHER)
+    days, now_ms = 1, wall_ms()
+
+    def digest(made_ms):
+        made = {"made_ms": made_ms, "expires_ms": made_ms + days * DAY_MS}
+        return sha256_of(encode_manifest(manifest_from_draft(late, site=SITE, counter=1, **made)))
+
+    made_ms = next(ms for ms in range(now_ms, 0, -1) if digest(ms) < manifest_digest(counts))
+    monkeypatch.setattr(signing, "wall_ms", lambda: made_ms)
+    asked = model_publish.fetch_retained
+
+    async def ask_before(at, filters):
+        return (await asked(at, filters))._replace(retained={})
+
+    monkeypatch.setattr(model_publish, "fetch_retained", ask_before)
+
+    async def story():
+        async with one(tmp_path, "a", models=models) as (a, at):
+            await a.publish_model(counts)
+            await until(running(a, "1"), "version 1")
+            with pytest.raises(
+                ModelUnusable, match="version 1 of occupancy, signed by nobody, was pub"
+            ):
+                await asyncio.to_thread(
+                    publish, str(models / "occupancy-2"), at, PublishSettings(days, upload=False)
+                )
+
+    asyncio.run(story())
+
+
+def test_status_shows_the_current_version_and_the_own_one_that_it_replaced(
+    tmp_path, monkeypatch, capsys
+):
+    current, own = manifest(version="theirs", counter=5), manifest(version="ours", counter=5)
+    told = FleetSnapshot("town", "a", {TOPIC: b"as it travels"})
+    monkeypatch.setattr(model_show, "fetch_retained", lambda *_: asyncio.sleep(0, told))
+    monkeypatch.setattr(
+        model_show, "read_signed_manifest", lambda *_: SignedManifest(current, "operator lab")
+    )
+    for published, gave_way in ((current, False), (own, True)):
+        remember(tmp_path, published, encode_manifest(published), None)
+        status(Target("127.0.0.1", 1, identity=tmp_path), "forecast")
+        said = capsys.readouterr().out
+        assert ("version theirs is current, counter 5, signed by operator lab" in said) is gave_way
+        assert ("it replaced version ours, which" in said) is gave_way
+
+
+def test_devices_with_different_versions_agree_once_they_are_linked(tmp_path, monkeypatch):
+    monkeypatch.setattr(restorer, "PAUSE_S", 0.001)
+    models = tmp_path / "models"
+    counts, other = rivals(good(models, "1"), good(models, "2", OTHER), 1)
+
+    async def story():
+        async with (
+            one(tmp_path, "a", models=models) as (a, _),
+            one(tmp_path, "b", models=models) as (b, at),
+        ):
+            await a.publish_model(counts)
+            await until(running(a, "1"), "version 1")
+            await b.publish_model(other)
+            await until(running(b, "2"), "version 2")
+            a.node.dial(Neighbour("b", at.host, at.port))
+            await until(running(b, "1"), "that both run version 1")
+            assert state(a)["version"] == "1"
+            topic = f"flock/v1/{a.world.site}/model/occupancy"
+            for each in (a, b):
+                await until(lambda e=each: e.node.retained_value(topic) == counts, "it stands")
+
+    asyncio.run(story())

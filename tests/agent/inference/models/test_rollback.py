@@ -1,0 +1,140 @@
+"""Rollbacks whose result is unknown."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+
+from flockmq_agent.contract.errors import ModelMissing, NoDevice
+from flockmq_agent.contract.local_topics import VERSIONS_TOPIC
+from flockmq_agent.contract.messages import ModelStatus, encode
+from flockmq_agent.core.signed_documents.history import TriedVersion
+from flockmq_agent.core.signed_documents.retained import FleetSnapshot
+from flockmq_agent.core.signed_documents.signer import Signer
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.content import content_of, sha256_of
+from flockmq_agent.inference.models.manifest import Variant
+from flockmq_agent.inference.models.publishing import rollback
+from flockmq_agent.inference.models.publishing.history import remember
+from flockmq_agent.inference.models.publishing.rollback import PreparedRollback, prepare_rollback
+from flockmq_agent.inference.models.publishing.signing import SignedVersion, sign_version
+from flockmq_broker.base.runtime.wall_clock import wall_ms
+from flockmq_broker.security.identity.member import Role
+from tests.agent.inference.models.manifests import manifest
+from tests.broker.security.identity.fleet import Fleet
+
+
+class Desk:
+    """An operator whose fleet has one device."""
+
+    def __init__(self, directory, monkeypatch):
+        self.members = Fleet(directory, now_ms=wall_ms())
+        self.identity = self.members.join("desk", Role.OPERATOR)
+        self.fleet = FleetSnapshot("town", "a", {})
+        monkeypatch.setattr(rollback, "fetch_retained", lambda *_: asyncio.sleep(0, self.fleet))
+
+    def __str__(self):
+        return "a"
+
+    def publish(self, version, state):
+        """Publish a version; the device then reports this state about it."""
+        variant = Variant(kind=Kind.TFLITE, content=content_of(version.encode()))
+        draft = manifest(version=version, variants=(variant,))
+        self.add(
+            sign_version(draft, self.fleet, Signer(self.identity, self.fleet.retained), days=1),
+            state,
+        )
+
+    def add(self, signed, state):
+        remember(self.identity, signed.manifest, signed.data, None)
+        digest = sha256_of(signed.data)
+        status = ModelStatus(
+            "forecast", signed.manifest.version, digest, digest, state, "", 0, None, {}
+        )
+        self.fleet.retained["flock/v1/town/model/forecast"] = signed.payload
+        self.fleet.retained["flock/v1/town/model-status/a/forecast"] = encode(status)
+
+    def roll_back(self, state="active", version=None):
+        """Return the version to which a rollback returns; the device then reports this state about it."""
+        prepared = asyncio.run(prepare_rollback("forecast", self, self.identity, version=version))
+        self.add(prepared.earlier.signed, state)
+        return prepared.earlier.signed.manifest.version
+
+    def connect(self):
+        raise NoDevice("the files are not uploaded")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "state", ["failed", "refused", "rolled-back", "held", "missing", "waiting"]
+)
+def test_rollback_returns_to_the_last_version_that_ran(tmp_path, monkeypatch, state):
+    desk = Desk(tmp_path, monkeypatch)
+    for version, reported in (("1", "active"), ("2", state), ("3", "watched")):
+        desk.publish(version, reported)
+    assert desk.roll_back() == "1"
+    assert desk.roll_back() == "3"
+    assert desk.roll_back("failed", version="2") == "2"
+    assert desk.roll_back() == "3"
+
+
+def test_rollback_skips_a_version_that_was_rejected_the_next_time(tmp_path, monkeypatch):
+    desk = Desk(tmp_path, monkeypatch)
+    for version, reported in (("1", "active"), ("2", "active"), ("2", "failed"), ("3", "active")):
+        desk.publish(version, reported)
+    assert desk.roll_back() == "1"
+
+
+def test_rollback_skips_a_failed_version_that_another_operator_has_replaced(tmp_path, monkeypatch):
+    desk = Desk(tmp_path, monkeypatch)
+    desk.publish("1", "active")
+    desk.publish("2", "failed")
+    own, desk.identity = desk.identity, desk.members.join("field", Role.OPERATOR)
+    desk.publish("3", "active")
+    desk.identity = own
+    tried = TriedVersion("2", 2, "desk", 0, "", state="failed")
+    desk.fleet.retained[VERSIONS_TOPIC] = msgspec.json.encode({"forecast": [tried]})
+    assert desk.roll_back() == "1"
+
+
+def test_rollback_names_the_versions_that_devices_rejected(tmp_path, monkeypatch):
+    desk = Desk(tmp_path, monkeypatch)
+    desk.publish("1", "failed")
+    desk.publish("2", "active")
+    with pytest.raises(ModelMissing, match=r"known versions: 1 \(failed on devices\), 2$"):
+        desk.roll_back()
+
+
+def test_rollback_to_a_version_that_no_device_has_seen_is_possible(tmp_path, monkeypatch):
+    """Devices may have been off, or without the files."""
+    desk = Desk(tmp_path, monkeypatch)
+    desk.publish("1", "missing")
+    desk.publish("2", "active")
+    assert desk.roll_back() == "1"
+
+
+def test_rollback_without_an_answer_says_how_to_repeat_it_safely():
+    """The version may be published already, and a second plain rollback would return to the bad one."""
+
+    class Access:
+        identity = None
+
+        @asynccontextmanager
+        async def connect(self):
+            yield self
+
+        async def subscribe(self, *_, **__):
+            pass
+
+        async def publish(self, *_, **__):
+            raise NoDevice("the broker closed the connection")
+
+    earlier = (SignedVersion(manifest(version="1"), b"", b"", Signer(None, {})), None, None)
+    prepared = PreparedRollback(Access(), earlier, 1.0, None, "")
+    with pytest.raises(NoDevice) as told:
+        asyncio.run(prepared.publish())
+    assert str(told.value) == (
+        "the broker closed the connection; version 1 may be published all the same, so repeat this with "
+        "`flockmq model rollback forecast --to 1`: without --to, it could return to the version that you replace"
+    )

@@ -1,0 +1,310 @@
+"""Who runs what: a runner between models and devices that are played by the test."""
+
+import asyncio
+import time
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from flockmq_agent.contract.errors import NoAnswer
+from flockmq_agent.contract.messages import Offer
+from flockmq_agent.inference.offload.fleet_models import SharedModels
+from flockmq_agent.inference.offload.runner import Job, Runner
+from flockmq_agent.inference.offload.scheduling.remote_workers import Helper, Helpers, Penalties
+from flockmq_agent.inference.offload.serving.served_model import Refusal
+from flockmq_agent.inference.offload.wire.messages import Answer, InferenceRequest, Purpose, Step
+from flockmq_agent.inference.offload.wire.tensors import Form, Packed, join, split, unpack
+from flockmq_broker.base.errors import CallTimeout, Unreachable
+
+FORM = Form((1, 2))
+PACKED = Packed(FORM, np.float32([1, 2]).tobytes())
+OFFER = Offer("0" * 64, "any", "1", 1.0, 0)
+
+
+class Clock:
+    """Stands still while nothing waits, so that no answer is late on a busy machine."""
+
+    def __init__(self):
+        self.now_s = time.monotonic()
+
+    def monotonic(self):
+        return self.now_s
+
+    def monotonic_ns(self):
+        return int(self.now_s * 1e9)
+
+
+class Calls:
+    """Other devices, which all give the same answer."""
+
+    def __init__(self, clock):
+        self.clock = clock
+        self.asked = []
+        self.rerouted = []
+        self.silent = set()
+        self.answer = Answer(FORM, (Step("b", "m", "1", 0.0, 0.1),))
+
+    def serve(self, service, handler, *, binary):
+        self.handler = handler
+
+    async def call(
+        self, to, service, payload, *, deadline_ms, binary, grace_s, repeatable, reroute
+    ):
+        if not 1 <= deadline_ms <= 600_000:
+            raise ValueError("the deadline is outside its limits")
+        self.asked.append((to, payload))
+        assert grace_s == 0, "a request waits no longer than its deadline"
+        assert repeatable, "a neighbour gets it straight over the link"
+        self.rerouted.append(reroute)
+        if to in self.silent:
+            self.clock.now_s += deadline_ms / 1000
+            raise CallTimeout(to, service, "no answer")
+        if isinstance(self.answer, Exception):
+            raise self.answer
+        return join(self.answer, PACKED.data if self.answer.tensor else b"")
+
+
+class Model:
+    """A model that returns its input."""
+
+    expected_ms = 1_000.0
+    stage = ""
+    waiting = 0
+
+    def __init__(self, name, why_not=""):
+        self.id = self.name = self.model = name
+        self.why_not = why_not
+
+    def offer(self):
+        return None if self.why_not else OFFER
+
+    async def run(self, packed, due_s, *, own, caller=""):
+        if time.monotonic() > due_s:
+            raise Refusal("late", "the deadline has passed")
+        return packed, Step("a", self.name, "1", 0.0, 0.0), False
+
+
+class LocalDevice:
+    device, site = "a", "site"
+
+    def __init__(self):
+        self.published = []
+        self.messages = []
+
+    def publish(self, topic, message):
+        self.published.append(topic)
+        self.messages.append(message)
+
+    def now_ms(self):
+        return 0
+
+
+@pytest.fixture
+def device(monkeypatch):
+    """Return a function that makes the runner of device `a`, which knows the quicker device `b`."""
+
+    clock = Clock()
+    monkeypatch.setattr("flockmq_agent.inference.offload.runner.time", clock)
+    monkeypatch.setattr(f"{__name__}.time", clock)
+
+    def make(*served, privacy=None, others=("b",)):
+        calls, here, helpers = Calls(clock), LocalDevice(), Helpers(Penalties())
+        runner = Runner(here, calls, None, helpers, served, privacy)
+        found = [Helper(name, OFFER, 1.0, 0) for name in others]
+        monkeypatch.setattr(
+            runner,
+            "ranked",
+            lambda _, __, without=(): [h for h in found if h.device not in without],
+        )
+        return SimpleNamespace(runner=runner, calls=calls, here=here, helpers=helpers)
+
+    return make
+
+
+def job(*stages, left_s=10.0, **options):
+    now_s = time.monotonic()
+    return Job(PACKED, now_s + left_s, now_s, stages, **options)
+
+
+def known(made):
+    return made.helpers._known["b"]
+
+
+def test_stage_that_must_run_here_is_never_sent_to_others(device):
+    made = device(Model("encode"))
+    with pytest.raises(Refusal) as refused:  # `see` has just been replaced by another version
+        asyncio.run(made.runner.run(job("see", "encode", here=1)))
+    assert refused.value.failure == "unknown"
+    assert made.calls.asked == []
+
+
+def test_others_are_asked_while_the_own_version_does_not_run(device):
+    missing = Model("m")
+    missing.id, missing.expected_ms = "", 0.0
+    made = device(missing)
+    assert asyncio.run(made.runner.run(job(model="m"))).steps[0].device == "b"
+
+
+def test_others_are_asked_if_the_own_queue_is_full(device):
+    async def refuse(packed, due_s, *, own, caller):
+        raise Refusal("busy", "5 requests are waiting")
+
+    full = Model("m")
+    full.expected_ms, full.run = 0.0, refuse
+    made = device(full)
+    assert asyncio.run(made.runner.run(job(model="m", own=False))).steps[0].device == "b"
+    with pytest.raises(Refusal, match="waiting"):
+        asyncio.run(made.runner.run(job(model="m", own=False, here=1)))
+    with pytest.raises(Refusal, match="waiting"):
+        asyncio.run(device(full, others=()).runner.run(job(model="m", own=False)))
+
+
+def test_stage_that_is_not_shared_does_not_run_for_others(device):
+    made = device(Model("encode"), Model("decide", "it is not in models of [share]"), others=())
+    assert len(asyncio.run(made.runner.run(job("encode", "decide"))).steps) == 2
+    with pytest.raises(Refusal) as refused:
+        asyncio.run(made.runner.run(job("encode", "decide", own=False, here=1)))
+    assert refused.value.failure == "unknown"
+
+
+def test_only_the_device_that_needs_the_decision_publishes_it(device):
+    for at, topics in (("light", []), ("a", ["flock/v1/site/inference/a/decide"])):
+        made = device(Model("decide"), others=())
+        purpose = Purpose(at=at, tick_s=0.0, horizon_s=0.0, state_age_ms=0.0)
+        asyncio.run(made.runner.run(job("decide", purpose=purpose)))
+        assert made.here.published == topics
+
+
+def test_latency_counts_the_way_to_a_device_that_only_shares(device):
+    last = Model("decide")
+    last.id = "0" * 64
+    made = device(last, others=())
+    link = SimpleNamespace(message=SimpleNamespace(rtt_ms=40.0))
+    world = SimpleNamespace(alive=lambda _: (), resources={}, links={("a", "c"): link})
+    made.runner._world = SimpleNamespace(snapshot=lambda: world)
+    asked = InferenceRequest(
+        tensor=FORM,
+        left_ms=1_000.0,
+        stages=("0" * 64,),
+        age_ms=100.0,
+        purpose=Purpose(at="a", tick_s=0.0, horizon_s=0.0, state_age_ms=0.0),
+    )
+    call = SimpleNamespace(sender="c", payload=join(asked, PACKED.data))
+    asyncio.run(made.calls.handler(call))
+    assert [each.latency_ms for each in made.here.messages] == [pytest.approx(120.0)]
+
+
+def test_refused_input_leaves_no_request_open(device):
+    made = device()
+    made.calls.answer = Answer(failure="invalid", reason="NaN")
+    with pytest.raises(Refusal):
+        asyncio.run(made.runner.run_elsewhere(job("m")))
+    assert known(made).asked == 0
+
+
+def test_answer_of_another_device_is_unpacked_once(device, monkeypatch):
+    unpacked = []
+
+    def count(data, form):
+        unpacked.append(form)
+        return unpack(data, form)
+
+    monkeypatch.setattr("flockmq_agent.inference.offload.wire.tensors.unpack", count)
+    result = asyncio.run(device().runner.run_elsewhere(job("m")))
+    assert result.values().tolist() == [[1, 2]]
+    assert len(unpacked) == 1
+
+
+def test_device_that_answers_with_another_shape_counts_as_failed(device):
+    made = device()
+    with pytest.raises(Refusal, match="shape"):
+        asyncio.run(made.runner.run_elsewhere(job("m", output_shape=(1, 3))))
+    assert known(made).failures == 1
+
+
+def test_device_is_not_blamed_for_a_deadline_that_was_too_short(device):
+    made = device()
+    made.calls.answer = CallTimeout("b", "infer", "not acknowledged")
+    with pytest.raises(Refusal) as refused:
+        asyncio.run(made.runner.run_elsewhere(job("m")))
+    assert refused.value.failure == "late"
+    assert not known(made).failures
+    assert not known(made).asked
+
+
+@pytest.mark.parametrize(("is_timed", "failures"), [(True, 1), (False, 0)])
+def test_device_is_not_blamed_for_a_slow_model_whose_time_nobody_knows(
+    device, monkeypatch, is_timed, failures
+):
+    made = device()
+    found = [Helper("b", OFFER, 1.0, 0, is_timed)]
+    monkeypatch.setattr(made.runner, "ranked", lambda _, __, without: [] if without else found)
+    made.calls.silent = {"b"}
+    with pytest.raises(Refusal, match="no answer within 500 ms"):
+        asyncio.run(made.runner.run_elsewhere(job("m", left_s=0.5)))
+    assert known(made).failures == failures
+
+
+def test_device_is_not_blamed_for_the_next_one_in_the_chain(device):
+    gateway = device(Model("encode"), others=("light",))
+    gateway.calls.answer = Unreachable("light", "infer")
+    with pytest.raises(Refusal) as refused:
+        asyncio.run(gateway.runner.run(job("encode", "decide", own=False, here=1)))
+    camera = device()
+    camera.calls.answer = refused.value.answer()
+    with pytest.raises(Refusal):
+        asyncio.run(camera.runner.run_elsewhere(job("encode", "decide")))
+    assert not known(camera).failures
+
+
+def test_noise_protects_what_programs_send_through_the_device_too(device):
+    class Noise:
+        protected = 0
+
+        async def protect(self, packed):
+            self.protected += 1
+            return packed
+
+    noise = Noise()
+    made = device(Model("encode"), privacy=noise)
+    asyncio.run(made.runner.run_elsewhere(job("m", own=False)))
+    assert noise.protected == 1
+    # The device that sent this one has protected it.
+    asked = InferenceRequest(tensor=FORM, left_ms=1_000.0, stages=("0" * 64, "1" * 64))
+    made.runner._served[0].id = "0" * 64
+    call = SimpleNamespace(sender="c", payload=join(asked, PACKED.data))
+    asyncio.run(made.calls.handler(call))
+    assert len(made.calls.asked) == 2
+    assert noise.protected == 1
+
+
+@pytest.mark.parametrize(
+    "values", [[[1, 2, 3]], [[1], [1, 2]], "text", [[1, np.nan]], [[1, 10**400]], [[1, 1e300]]]
+)
+def test_input_that_does_not_fit_is_refused_here(device, values):
+    made = device()
+    tensor = SimpleNamespace(shape=(1, 2), dtype="float32", scale=0.0, zero_point=0)
+    published = SimpleNamespace(manifest=lambda _: SimpleNamespace(plain=True, inputs=[tensor]))
+    with pytest.raises(NoAnswer):
+        asyncio.run(SharedModels(published, made.runner).infer("m", values, deadline_ms=1_000))
+    assert made.calls.asked == []
+
+
+@pytest.mark.parametrize(("here", "others"), [((), ("b", "c")), (("m",), ("b",))])
+def test_silent_device_leaves_time_for_another_or_this_one(device, here, others):
+    made = device(*map(Model, here), others=others)
+    made.calls.silent = {"b"}
+    result = asyncio.run(made.runner.run(job("m", left_s=0.5, own=False)))
+    assert len(result.steps) == 1
+    assert known(made).failures == 1
+    assert not any(made.calls.rerouted), "it need not come back if it is lost"
+
+
+def test_very_long_deadline_is_the_longest_of_a_call(device):
+    made = device()
+    asyncio.run(made.runner.run_elsewhere(job("0" * 64, left_s=1e6)))
+    ((_, body),) = made.calls.asked
+    request, _ = split(body, InferenceRequest)
+    assert request.left_ms == 600_000
+    assert made.calls.rerouted == [True]

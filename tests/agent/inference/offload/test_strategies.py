@@ -1,0 +1,264 @@
+"""The parts of the plans that decide without other devices: majorities, and where a small model is least sure."""
+
+import asyncio
+import time
+from random import Random
+from types import SimpleNamespace
+from typing import NamedTuple
+
+import numpy as np
+import pytest
+
+from flockmq_agent.core.interfaces.backend import InferenceError, TensorInfo
+from flockmq_agent.inference.engine.results import InputRefused, ModelInfo
+from flockmq_agent.inference.offload.client import SharedClient
+from flockmq_agent.inference.offload.strategies.experts import Experts
+from flockmq_agent.inference.offload.strategies.query import answer_in_time
+from flockmq_agent.inference.offload.strategies.student_first import (
+    StudentFirst,
+    Unsure,
+    margin_doubt,
+)
+from flockmq_agent.inference.offload.strategies.voting import Voting, majority
+
+
+def answers(*values):
+    return [np.full((1, 2), value, np.float32) for value in values]
+
+
+@pytest.mark.parametrize(
+    ("values", "voters", "agreeing"),
+    [
+        ((1.0,), 3, []),
+        ((1.0, 1.05), 3, [0, 1]),
+        ((9.0, 1.0), 3, []),
+        ((9.0, 1.0, 1.0), 3, [1, 2]),
+        ((1.0, 2.0, 3.0), 3, []),
+        ((1.0, 1.0), 4, []),
+        ((1.0, 1.0, 9.0, 1.0), 5, [0, 1, 3]),
+        ((1.0, 1.18, 1.09), 5, [2, 0, 1]),  # the answer that the others agree with comes first
+    ],
+)
+def test_more_than_half_of_the_voters_must_agree(values, voters, agreeing):
+    assert majority(answers(*values), 0.1, voters) == agreeing
+
+
+def test_nan_agrees_with_nothing():
+    assert majority(answers(np.nan, np.nan, np.nan), 0.1, 3) == []
+
+
+@pytest.mark.parametrize("share", [0.05, 0.2, 0.5])
+def test_teacher_is_asked_for_the_share_with_the_most_doubt(share):
+    random, unsure = Random(1), Unsure(share)
+    doubts = [random.random() for _ in range(5_000)]
+    picked = [doubt for doubt in doubts if unsure.picks(doubt)]
+    assert share * 0.85 < len(picked) / len(doubts) <= share + 0.001
+    assert sum(picked) / len(picked) > 1 - share / 2 - 0.1
+
+
+def test_share_holds_if_all_answers_are_equally_unsure_or_ever_less_sure():
+    for doubts in ([0.5] * 2_000, range(2_000)):
+        unsure = Unsure(0.2)
+        assert sum(unsure.picks(float(doubt)) for doubt in doubts) <= 0.2 * 2_000 + 13
+
+
+def test_doubt_about_classes_is_how_close_the_best_two_are():
+    assert margin_doubt(np.float32([[0.1, 0.8, 0.1]])) == pytest.approx(0.3)
+    assert margin_doubt(np.float32([[0.45, 0.1, 0.45]])) == pytest.approx(1.0)
+    assert margin_doubt(np.float32([3.0])) == 0.0
+
+
+async def answer_soon(result, after=3):
+    for _ in range(after):
+        await asyncio.sleep(0)
+    if isinstance(result, Exception):
+        raise result
+    return result
+
+
+@pytest.mark.parametrize(
+    ("own", "others", "answer"),
+    [
+        (InferenceError("worker lost"), answer_soon("others", 30), "others"),
+        ("own", answer_soon(ValueError("a defect")), "own"),
+        ("own", answer_soon(InferenceError("refused")), "own"),
+    ],
+)
+def test_whoever_can_answer_does(own, others, answer):
+    async def story():
+        task = asyncio.ensure_future(answer_soon(own, 10))
+        question = SimpleNamespace(due_s=time.monotonic(), own_ms=1.0, own=lambda: task)
+        assert await answer_in_time(question, others) == answer
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize(("own_ms", "runs"), [(0.0, 1), (1.0, 0)])
+def test_own_model_runs_at_once_until_its_time_is_known(own_ms, runs):
+    """Otherwise it would begin too late if others do not answer."""
+
+    async def story():
+        ran = []
+        question = SimpleNamespace(
+            due_s=time.monotonic() + 9, own_ms=own_ms, own=lambda: ran.append(1)
+        )
+        assert await answer_in_time(question, answer_soon("others")) == "others"
+        assert len(ran) == runs
+
+    asyncio.run(story())
+
+
+def test_own_model_that_is_too_slow_for_the_deadline_runs_only_if_nobody_answers():
+    async def story():
+        ran = []
+        question = SimpleNamespace(
+            due_s=time.monotonic() + 60, own_ms=90_000.0, own=lambda: ran.append(1)
+        )
+        assert await answer_in_time(question, answer_soon("others")) == "others"
+        assert not ran
+
+    asyncio.run(story())
+
+
+def test_slow_own_model_runs_once_a_minute_to_show_whether_it_is_quick_again(monkeypatch):
+    clock = SimpleNamespace(now_s=1_000.0, monotonic=lambda: clock.now_s)
+    monkeypatch.setattr("flockmq_agent.inference.offload.client.time", clock)
+    ran = []
+
+    class Own:
+        in_use = SimpleNamespace(input=SimpleNamespace(shape=(1, 2)))
+
+        async def infer_filled(self, fill):
+            ran.append(clock.now_s)
+            clock.now_s += 0.5
+            await answer_soon(None, 20)  # several decisions are made meanwhile
+            return fill(np.empty((1, 2), np.float32)), "own"
+
+    class Others:
+        async def answer(self, question):
+            if not question.own_ms:
+                return await question.own()
+            await answer_soon(None)
+            return "others"
+
+    def fill(into):
+        into[...] = 0
+
+    async def story():
+        origin = SimpleNamespace(captured_ns=0)
+        client = SharedClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
+        for _ in range(150):
+            await client.infer_filled(fill)
+            clock.now_s += 1
+        assert len(ran) == 3
+
+    asyncio.run(story())
+
+
+def test_inputs_by_name_are_asked_of_others_one_row_at_a_time():
+    row = TensorInfo((1, 2), "float32", name="x", open=(0,))
+
+    class Own:
+        in_use = ModelInfo("a", 1, row, row, inputs=(row,), outputs=(row,))
+
+        async def infer_named(self, fill):
+            return fill({}), "own"
+
+    class Others:
+        async def answer(self, question):
+            return question.values.tolist()
+
+    async def story():
+        origin = SimpleNamespace(captured_ns=0)
+        client = SharedClient(Own(), lambda: "a manifest", Others(), 100, lambda _: origin)
+        assert await client.infer_named(lambda into: into.update(x=[1, 2])) == (None, [[1, 2]])
+        with pytest.raises(InputRefused, match="other devices take one row at a time"):
+            await client.infer_named(lambda into: into.update(x=[[1, 2], [3, 4]]))
+        alone = SharedClient(Own(), lambda: None, Others(), 100, lambda _: origin)
+        assert await alone.infer_named(lambda into: into.update(x=[1, 2])) == (None, "own")
+
+    asyncio.run(story())
+
+
+def test_experts_are_heard_although_the_own_model_is_slow():
+    class Answer(NamedTuple):
+        output: np.ndarray
+
+    async def run(job):
+        if job["model"] == "gate":
+            return SimpleNamespace(values=lambda: np.float32([[1.0]]))
+        return await answer_soon(Answer(np.float32([[7.0]])))
+
+    class Asked(dict):
+        def _replace(self, **changes):
+            return Asked(self | changes)
+
+    question = SimpleNamespace(
+        due_s=time.monotonic() + 60, own_ms=60_000.0, job=Asked, result=lambda answer: answer
+    )
+    experts = Experts(SimpleNamespace(run=run), "gate", ["east"], 1)
+    assert asyncio.run(experts._ask(question)).output == 7.0
+
+
+def test_device_that_may_be_right_is_not_blamed():
+    """Two devices that are each off by the tolerance differ by twice as much."""
+
+    async def story():
+        outputs = dict(zip("abc", answers(0.0, 0.02, 0.15), strict=True))
+        blamed = []
+
+        async def ask(helper, job):
+            for _ in range(10 if helper.device == "c" else 1):
+                await asyncio.sleep(0)
+            return helper.device
+
+        def result(device):
+            return SimpleNamespace(output=outputs[device], _replace=SimpleNamespace)
+
+        own = asyncio.ensure_future(answer_soon(result("a"), 0))
+        question = SimpleNamespace(
+            manifest=SimpleNamespace(sample=SimpleNamespace(tolerance=0.1)),
+            own=lambda: own,
+            job=lambda _: None,
+            result=result,
+        )
+        helpers = SimpleNamespace(on_wrong_answer=lambda device, _: blamed.append(device))
+        voting = Voting(SimpleNamespace(ask=ask), helpers, 3, "vote")
+        others = [SimpleNamespace(device=device) for device in "bc"]
+        await voting._vote(question, "m", others)
+        while voting._votes:
+            await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        assert blamed == []
+
+    asyncio.run(story())
+
+
+def test_model_with_another_shape_meanwhile_costs_one_decision():
+    async def story():
+        async def infer_filled(fill):
+            return fill(np.empty((1, 3), np.float32)), None
+
+        own = SimpleNamespace(infer_filled=infer_filled)
+        client = SharedClient(own, None, None, 100, None)
+        with pytest.raises(InputRefused):
+            await client._run(np.zeros((1, 2), np.float32))
+
+    asyncio.run(story())
+
+
+@pytest.mark.parametrize("doubt", [lambda _: 1 / 0, lambda _: float("nan"), lambda _: None])
+def test_features_that_cannot_tell_their_doubt_cost_no_decision(doubt):
+    class Student:
+        output = np.float32([1])
+
+        def _replace(self, *, provenance):
+            return provenance.kind
+
+    async def story():
+        own = asyncio.ensure_future(answer_soon(Student(), 0))
+        question = SimpleNamespace(manifest=SimpleNamespace(version="1"), own=lambda: own)
+        plan = StudentFirst("a", None, "teacher", 1.0, doubt)
+        assert await plan.answer(question) == "student"
+
+    asyncio.run(story())

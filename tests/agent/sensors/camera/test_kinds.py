@@ -1,0 +1,93 @@
+"""What a camera's reading counts: after a start, in a crowd, and if its model knows hundreds of kinds."""
+
+import asyncio
+import time
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from flockmq.testing import LocalFleet, run
+from flockmq_agent.sensors.camera.detection.detections import Detection, detections_of
+from flockmq_agent.sensors.camera.detection.formats import FORMATS, Format
+from flockmq_agent.sensors.camera.options import Options
+from flockmq_agent.sensors.camera.scene import KINDS_MAX, Scene
+from flockmq_agent.sensors.camera.sensor import CameraSensor
+from flockmq_agent.sensors.camera.tracking.lens import Lens
+from tests.agent.sensors.camera.scripted import DETECTOR
+
+MINUTE = 60_000_000_000
+
+
+def test_kinds_that_are_seen_again_and_wanted_ones_stay():
+    options = SimpleNamespace(
+        overlap_min=0.3, frames_min=1, gone_ms=100, zones={}, lines={}, format="yolo"
+    )
+    scene = Scene(options)
+    scene.want(["person"])
+    for minute in range(2 * KINDS_MAX):
+        tracks = [SimpleNamespace(kind=kind) for kind in ("dog", f"odd-{minute}")]
+        reading = scene._count(tracks, minute * MINUTE)
+    assert len(reading) == KINDS_MAX
+    assert (reading["person"], reading["dog"], reading[f"odd-{minute}"]) == (0, 1, 1)
+    assert "odd-0" not in reading
+
+
+def readings(detections, frames):
+    """Return the readings of a camera that sees the same from its start."""
+    options = Options(source=0, model="m", format="yolo")
+    scene, lens = Scene(options), Lens(40.0, {}, options.approaches)
+    scene.name = "door"
+    scene.want(["person"])
+    return [each.reading for at in range(frames) for each in scene.see(detections, lens, at, 1.0)]
+
+
+def test_camera_that_starts_does_not_say_that_nobody_is_there():
+    assert readings([Detection("person", 0.9, (0.1, 0.1, 0.9, 0.4))], 3) == [{"person": 1}]
+    assert readings([], 1) == [{"person": 0}]
+
+
+def test_crowd_is_counted_whole():
+    boxes = [(16 + 32 * x, 16 + 32 * y, 20, 20, 0.9) for x in range(15) for y in range(10)]
+    output = np.array(boxes, np.float32).T[None]
+    rows = FORMATS[Format.YOLO].decode({"output0": output}, (320, 480), 0.5)
+    assert readings(detections_of(rows[None], {0: "person"}, (), 0.5), 3) == [{"person": 150}]
+
+
+class Gate(CameraSensor):
+    """A camera without `kinds`, whose model finds the same each second."""
+
+    def __init__(self, *found):
+        zones = {"gate": ((0, 0), (1, 0), (1, 1), (0, 1))}
+        super().__init__(Options(source=0, model=str(DETECTOR), zones=zones), None)
+        self.found = found
+
+    async def observations(self):
+        lens = Lens(40.0, {}, self._options.approaches)
+        while True:
+            for each in self._scene.see(self.found, lens, time.monotonic_ns(), 1.0):
+                yield each
+            await asyncio.sleep(1)
+
+
+@pytest.mark.parametrize("field", ["dog", "zones.gate.dog"])
+def test_alert_ends_if_its_kind_has_left_while_the_device_was_off(field):
+    rule = {"name": "dog", "when": f"sensor/yard/objects/{field}", "above": 0}
+    camera = Gate(Detection("dog", 0.9, (0.1, 0.1, 0.9, 0.4)))
+
+    async def story():
+        async with LocalFleet() as fleet:
+
+            async def states():
+                await asyncio.sleep(20)
+                alerts = fleet.device("yard").world.snapshot().alerts
+                return [each.message.state for each in alerts.values()]
+
+            await fleet.add_device({"device": "yard", "rule": [rule]}, sensor=camera)
+            assert await states() == ["on"]
+            await fleet.kill("yard")
+            camera.__init__()
+            await fleet.restart("yard")
+            assert await states() == ["off"]
+
+    run(story())

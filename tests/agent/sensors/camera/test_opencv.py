@@ -1,0 +1,218 @@
+"""Files, absent cameras and streams, read by OpenCV."""
+
+import asyncio
+import contextlib
+import http.server
+import json
+import random
+import socket
+import threading
+
+import numpy as np
+import pytest
+
+from flockmq_agent.sensors.camera.capture.reader import SourceLost
+from flockmq_agent.sensors.camera.capture.source import source_of
+from flockmq_agent.sensors.camera.detection.formats import FORMATS, Format
+from tests.agent.sensors.camera.lot import OBSTACLE, looking
+from tests.agent.sensors.camera.scripted import DETECTOR, RED, scene
+from tests.support.ports import closed_port
+
+cv2 = pytest.importorskip("cv2", reason="no OpenCV here; pip install -e '.[camera]'")
+opencv = pytest.importorskip("flockmq_agent.sensors.camera.capture.opencv")
+
+SECRET = "hunter2"
+FRAMES = 5
+FPS = 20
+
+
+@pytest.fixture
+def video(tmp_path):
+    """Return the path of a short video with a red thing."""
+    path = tmp_path / "yard.avi"
+    writer = cv2.VideoWriter(str(path), cv2.VideoWriter.fourcc(*"MJPG"), FPS, (64, 64))
+    assert writer.isOpened()
+    for _ in range(FRAMES):
+        writer.write(cv2.cvtColor(scene((1, 1, RED)), cv2.COLOR_RGB2BGR))
+    writer.release()
+    return path
+
+
+def opened(where, width=64, height=64):
+    return opencv.OpenCvSource(source_of(where), width, height)
+
+
+def frames(source):
+    """Return all frames to the end."""
+    found = []
+    with contextlib.closing(source):
+        while source.grab():
+            found.append(source.picture())
+    return found
+
+
+def test_file_delivers_its_frames_and_ends(video):
+    source = opened(str(video))
+    assert source.period_s == pytest.approx(1 / FPS)
+    pictures = frames(source)
+    assert len(pictures) == FRAMES
+    for picture in pictures:
+        assert picture.shape == (64, 64, 3)
+        red, green, blue = picture[24, 24]
+        assert red > 200 and green < 60 and blue < 60
+        assert picture[56, 56].max() < 60
+
+
+def test_pictures_are_scaled_for_the_model(video):
+    pictures = frames(opened(str(video), width=32, height=48))
+    assert {picture.shape for picture in pictures} == {(48, 32, 3)}
+
+
+@pytest.mark.parametrize("name", ["detr", "rtdetr", "dfine"])
+def test_pictures_for_a_detr_are_those_of_pillow(name):
+    picture = np.uint8(np.arange(5 * 8 * 3) ** 2 * 11 % 256).reshape(5, 8, 3)
+    prepared = opencv.prepared(picture[..., ::-1], (3, 4), FORMATS[Format(name)].placing)
+    assert prepared.tolist() == [
+        [[96, 125, 39], [141, 100, 90], [137, 109, 76], [175, 159, 122]],
+        [[122, 111, 114], [147, 160, 112], [129, 152, 102], [98, 169, 158]],
+        [[84, 137, 128], [116, 166, 138], [85, 121, 165], [83, 117, 131]],
+    ]
+
+
+@pytest.mark.parametrize(("cameras", "threads"), [(1, 4), (2, 2), (3, 1), (16, 1)])
+def test_cameras_share_the_threads_that_decode(tmp_path, monkeypatch, cameras, threads):
+    path = str(tmp_path / "yard.mp4")
+    writer = cv2.VideoWriter(path, cv2.VideoWriter.fourcc(*"mp4v"), FPS, (64, 64))
+    writer.write(scene())
+    writer.release()
+    monkeypatch.setattr(opencv.os, "sched_getaffinity", lambda _: set(range(8)))
+    source = opencv.OpenCvSource(source_of(path), 64, 64, cameras=cameras)
+    assert source._capture.get(cv2.CAP_PROP_N_THREADS) == threads
+
+
+def test_damaged_file_delivers_fewer_frames_or_is_lost(video, tmp_path):
+    """Never raises anything but SourceLost."""
+    whole, chance = video.read_bytes(), random.Random(1)
+    damaged = [
+        b"",
+        bytes(1000),
+        whole[: len(whole) // 2],
+        whole[:100],
+        chance.randbytes(len(whole)),
+    ]
+    for _ in range(10):
+        flipped = bytearray(whole)
+        for _ in range(50):
+            flipped[chance.randrange(len(flipped))] = chance.randrange(256)
+        damaged.append(bytes(flipped))
+    for number, data in enumerate(damaged):
+        path = tmp_path / f"damaged-{number}.avi"
+        path.write_bytes(data)
+        try:
+            pictures = frames(opened(str(path)))
+        except SourceLost:
+            continue
+        assert len(pictures) <= 2 * FRAMES
+        assert all(picture is None or picture.shape == (64, 64, 3) for picture in pictures)
+
+
+def test_file_with_a_time_in_its_name_is_read(video, monkeypatch):
+    monkeypatch.chdir(video.parent)
+    video.rename("2026-12-22T10:30:00.avi")
+    assert len(frames(opened("2026-12-22T10:30:00.avi"))) == FRAMES
+
+
+def test_file_that_is_no_whole_video_is_explained(tmp_path):
+    path = tmp_path / "yard.mp4"
+    path.write_bytes(b"not yet")
+    with pytest.raises(SourceLost, match="no video that OpenCV reads, or not complete"):
+        opened(str(path))
+    source = source_of(str(path))
+    path.unlink()
+    with pytest.raises(SourceLost, match="cannot be opened: No such file"):
+        opencv.OpenCvSource(source, 64, 64)
+
+
+def test_too_large_picture_is_refused(video, monkeypatch):
+    monkeypatch.setattr(opencv, "PIXELS_MAX", 64 * 64 - 1)
+    with pytest.raises(SourceLost, match="4096 pixels"):
+        opened(str(video))
+
+
+@pytest.mark.parametrize("where", [250, "/dev/video250"])
+def test_absent_camera_is_lost(where):
+    with pytest.raises(SourceLost, match="cannot be opened: No such file"):
+        opened(where)
+
+
+def test_busy_camera_is_lost():
+    with pytest.raises(SourceLost, match="another program uses it"):
+        opened("/dev/null")
+
+
+def test_refused_stream_is_lost_without_showing_secrets(capfd):
+    with closed_port() as port, pytest.raises(SourceLost, match="Connection refused") as lost:
+        opened(f"rtsp://anna:{SECRET}@127.0.0.1:{port}/{SECRET}")
+    written = capfd.readouterr()
+    assert SECRET not in written.out + written.err + str(lost.value)
+
+
+def test_silent_stream_is_lost_after_a_timeout(monkeypatch):
+    monkeypatch.setattr(opencv, "OPEN_MS", 300)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as silent,
+        pytest.raises(SourceLost, match="its machine answers, but gives no video"),
+    ):
+        opened(f"rtsp://127.0.0.1:{silent.getsockname()[1]}/live")
+
+
+class _Stream(http.server.BaseHTTPRequestHandler):
+    """A camera with an HTTP stream: sends JPEG pictures, then closes the connection."""
+
+    def do_GET(self):
+        self.send_response(200)
+        self.send_header("Content-Type", "multipart/x-mixed-replace; boundary=frame")
+        self.end_headers()
+        picture = cv2.cvtColor(scene((1, 1, RED)), cv2.COLOR_RGB2BGR)
+        jpeg = cv2.imencode(".jpg", picture)[1].tobytes()
+        for _ in range(FRAMES):
+            head = f"--frame\r\nContent-Type: image/jpeg\r\nContent-Length: {len(jpeg)}\r\n\r\n"
+            self.wfile.write(head.encode() + jpeg + b"\r\n")
+
+    def log_message(self, *_):
+        pass
+
+
+def test_stream_delivers_its_frames_before_it_ends():
+    with http.server.HTTPServer(("127.0.0.1", 0), _Stream) as server:
+        serving = threading.Thread(target=server.serve_forever, daemon=True)
+        serving.start()
+        source = opened(f"http://127.0.0.1:{server.server_port}/stream.mjpg")
+        assert source.period_s == 0
+        pictures = frames(source)
+        server.shutdown()
+        serving.join()
+    assert 1 <= len(pictures) <= FRAMES
+    assert pictures[0][24, 24, 0] > 200
+
+
+def test_device_publishes_obstacles_from_a_file(video, tmp_path):
+    path = tmp_path / "device.toml"
+    path.write_text(
+        f"""
+device = "lot-1"
+[broker]
+port = 0
+[sensor]
+factory = "flockmq_agent.sensors.camera.sensor:make"
+options = {{ source = "{video}", model = "{DETECTOR}", frames_min = 2, frames_per_s = 20.0 }}
+"""
+    )
+
+    async def story():
+        async with looking(path) as (device, heard):
+            assert json.loads(heard[OBSTACLE])["kind"] == "class-0"
+            report = device.report()["sensor"]
+            assert report["source"] == str(video)
+
+    asyncio.run(story())

@@ -1,0 +1,153 @@
+"""A Raspberry Pi's camera module, with a stand-in for picamera2."""
+
+import asyncio
+import contextlib
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.sensors.camera.capture import reader as capture
+from flockmq_agent.sensors.camera.capture.reader import SourceLost
+from flockmq_agent.sensors.camera.capture.source import source_of
+from flockmq_agent.sensors.camera.sensor import make
+from tests.agent.sensors.camera.lot import OBSTACLE, looking
+from tests.agent.sensors.camera.picamera2_stand_in import SENSOR, WHOLE, Bench
+from tests.agent.sensors.camera.scripted import DETECTOR, RED, scene
+from tests.support.waiting import until
+
+
+@pytest.fixture
+def bench(monkeypatch):
+    """Cameras that see a red thing on the left."""
+    bench = Bench()
+    bench.cameras[0] = scene((1, 0, RED))
+    monkeypatch.setitem(sys.modules, "picamera2", bench.module())
+    monkeypatch.delitem(sys.modules, "flockmq_agent.sensors.camera.capture.picamera", raising=False)
+    yield bench
+    sys.modules.pop("flockmq_agent.sensors.camera.capture.picamera", None)
+
+
+def opened(where="picamera", width=64, height=64):
+    from flockmq_agent.sensors.camera.capture.picamera import PiCameraSource  # noqa: PLC0415 - it imports the stand-in
+
+    return PiCameraSource(source_of(where), width, height)
+
+
+def open_files():
+    return len(list(Path("/proc/self/fd").iterdir()))
+
+
+def test_pictures_are_rgb_and_show_the_whole_view(bench):
+    with contextlib.closing(opened()) as source:
+        (camera,) = bench.opened
+        config = camera.camera_configuration()
+        assert config["raw"]["size"] == (SENSOR[0] // 2, SENSOR[1] // 2)
+        assert config["main"]["preserve_ar"] is False
+        assert bench.set == {"ScalerCrop": WHOLE}
+        assert source.period_s == 0
+        for _ in range(10):  # more than there are buffers
+            assert source.grab()
+            assert np.array_equal(source.picture(), scene((1, 0, RED)))
+    assert bench.opened == []
+
+
+@pytest.mark.parametrize("size", [(33, 47), (300, 300)])
+def test_pictures_have_the_size_of_the_model(bench, size):
+    bench.rounded = lambda size: (size[0] // 32 * 32, size[1])
+    with contextlib.closing(opened(width=size[0], height=size[1])) as source:
+        assert source.grab()
+        picture = source.picture()
+        assert picture.shape == (size[1], size[0], 3)
+        assert tuple(picture[size[1] * 3 // 8, size[0] // 8]) == RED
+
+
+def test_second_camera_is_another_one(bench):
+    with pytest.raises(SourceLost, match="not connected; cameras found: 1"):
+        opened("picamera:1")
+    bench.cameras[1] = scene()
+    with contextlib.closing(opened("picamera:1")) as source:
+        assert source.grab()
+        assert not source.picture().any()
+
+
+def test_silent_camera_is_lost(bench, monkeypatch):
+    with contextlib.closing(opened()) as source:
+        monkeypatch.setattr("flockmq_agent.sensors.camera.capture.picamera.SILENT_S", 0.01)
+        assert source.grab()
+        bench.cameras[0] = None
+        assert not source.grab()
+
+
+def test_camera_that_cannot_be_opened_leaves_no_files_open(bench):
+    bench.busy = True
+    before = open_files()
+    for _ in range(5):
+        with pytest.raises(SourceLost, match=r"cannot be opened: .* Device or resource busy"):
+            opened()
+    assert open_files() <= before
+
+
+def test_usb_camera_is_left_to_opencv(bench):
+    bench.delivered = "YUYV"
+    with pytest.raises(SourceLost, match="its pictures are YUYV"):
+        opened()
+    assert bench.opened == []
+
+
+@pytest.mark.parametrize("where", ["picamera:", "picamera", "picamera:0"])
+def test_first_camera_module_has_three_spellings(where):
+    assert source_of(where) == source_of("picamera")
+
+
+def test_invalid_camera_module_is_explained():
+    with pytest.raises(SensorError, match='write "picamera", or "picamera:1"'):
+        source_of("picamera:left")
+
+
+def test_missing_picamera2_is_explained(monkeypatch):
+    monkeypatch.setitem(sys.modules, "picamera2", None)
+    monkeypatch.delitem(sys.modules, "flockmq_agent.sensors.camera.capture.picamera", raising=False)
+    with pytest.raises(SensorError, match=r"apt install python3-picamera2") as error:
+        make("lot-1", {"source": "picamera", "model": str(DETECTOR)})
+    assert "\n" not in str(error.value)
+
+
+def test_picamera2_for_another_numpy_is_explained(monkeypatch, tmp_path):
+    (tmp_path / "picamera2.py").write_text('raise ValueError("numpy.dtype size changed")')
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.delitem(sys.modules, "flockmq_agent.sensors.camera.capture.picamera", raising=False)
+    with pytest.raises(SensorError, match=r"numpy\.dtype size changed.*pip install 'numpy<2'"):
+        make("lot-1", {"source": "picamera", "model": str(DETECTOR)})
+
+
+def test_device_publishes_what_its_camera_module_sees(bench, tmp_path, monkeypatch):
+    """Without OpenCV, and again after the camera was silent."""
+    monkeypatch.setitem(sys.modules, "cv2", None)
+    monkeypatch.setattr(capture, "PAUSE_S", 0.01)
+    path = tmp_path / "device.toml"
+    path.write_text(
+        f"""
+device = "lot-1"
+[broker]
+port = 0
+[sensor]
+factory = "flockmq_agent.sensors.camera.sensor:make"
+options = {{ source = "picamera", model = "{DETECTOR}", frames_per_s = 50.0 }}
+"""
+    )
+
+    async def story():
+        async with looking(path) as (device, heard):
+            assert OBSTACLE in heard
+            monkeypatch.setattr("flockmq_agent.sensors.camera.capture.picamera.SILENT_S", 0.01)
+            picture, bench.cameras[0] = bench.cameras[0], None
+            await until(lambda: device.report()["sensor"]["state"] == "away", "it is silent")
+            bench.cameras[0] = picture
+            await until(lambda: device.report()["sensor"]["state"] == "delivering", "it is back")
+            assert device.report()["sensor"]["source"] == "picamera:0"
+
+    asyncio.run(story())
+    assert bench.opened == []

@@ -1,0 +1,187 @@
+"""A camera whose pictures are examined by another device."""
+
+import asyncio
+import json
+from contextlib import aclosing
+from types import SimpleNamespace
+
+import msgspec
+import numpy as np
+import pytest
+
+from flockmq_agent.contract.errors import SensorError
+from flockmq_agent.core.config.device_config import SensorConfig
+from flockmq_agent.core.config.tables.offload import AskConfig, ShareConfig
+from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
+from flockmq_agent.inference.engine.failover_client import FailoverClient
+from flockmq_agent.inference.engine.model_kinds import Kind
+from flockmq_agent.inference.models.manifest import Rollout
+from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.inference.models.packing.builder import VersionDescription, load, pack
+from flockmq_agent.sensors.camera.detection import shared_worker
+from flockmq_agent.sensors.camera.sensor import CameraSensor, Options
+from tests.agent.inference.offload.fleet import devices, offered
+from tests.agent.sensors.camera.detection_graphs import GRAPHS
+from tests.agent.sensors.camera.scripted import DETECTOR, GREEN, SIDE, Scripted, endless, scene
+from tests.support.program import output_of
+from tests.support.waiting import DEADLINE_S, until
+
+SOURCE = "rtsp://192.0.2.40/stream"
+
+
+def picture():
+    return scene((0, 3, GREEN))
+
+
+def camera(**options):
+    """Return a camera that sees one object."""
+    chosen = {"source": SOURCE, "frames_per_s": 240.0, "detector": "objects"} | options
+    return CameraSensor(
+        msgspec.convert(chosen, Options), Scripted(endless(picture), period_s=0.01).open
+    )
+
+
+def make(device, options):
+    return camera()
+
+
+@pytest.mark.slow
+def test_neighbour_detects_and_its_failure_is_no_empty_street(tmp_path):
+    sensor = SensorConfig(
+        factory="tests.agent.sensors.camera.test_shared_detector:make", options={}
+    )
+    tables = {
+        "gateway": {"model": None, "share": ShareConfig(models=("objects",), unsigned=True)},
+        "yard": {"model": None, "sensor": sensor, "ask": AskConfig()},
+    }
+    package = tmp_path / "objects"
+    described = ("--name", "objects", "--version", "1", "--task", "objects", "-o", package)
+    assert "output: (1, 10, 6) float32" in output_of("model", "pack", DETECTOR, *described)
+    seen = []
+
+    async def story():
+        async with devices(tmp_path, **tables) as fleet:
+            gateway, yard = fleet.values()
+            yard.node.subscribe(
+                lambda batch: seen.extend(
+                    json.loads(each.payload) for each in batch if "/sensor/yard/" in each.topic
+                )
+            )
+            await asyncio.to_thread(output_of, "model", "publish", package, "-p", gateway.node.port)
+            await offered(yard, "objects", "gateway")
+            await until(lambda: yard.world.snapshot().obstacles, "an obstacle")
+            assert yard.report()["sensor"]["runs_on"] == "gateway"
+
+            gateway._inference.calls.serve("infer", lambda _: 1 / 0, binary=True)
+            failed = yard.report()["sensor"]["counters"]["failed"]
+            await until(
+                lambda: yard.report()["sensor"]["counters"]["failed"] > failed + 5, "failures"
+            )
+            assert yard.world.snapshot().obstacles
+
+    asyncio.run(story())
+    assert {tuple(reading["vehicles"]) for reading in seen} == {(0, 0, 1)}
+
+
+@pytest.mark.parametrize("format_", ["yolo", "dfine", "detr"])
+def test_shared_detector_needs_no_settings(tmp_path, format_):
+    """The package has the format and the labels, and one output for all of them."""
+    (tmp_path / "model.onnx").write_bytes(GRAPHS[format_]())
+    (tmp_path / "labels.txt").write_text("person\ncar\ndog")
+    package = tmp_path / "objects"
+    described = ("--name", "objects", "--version", "1", "--task", "objects", "-o", package)
+    labels = ("--format", format_, "--labels", tmp_path / "labels.txt")
+    output_of("model", "pack", tmp_path / "model.onnx", *described, *labels)
+    manifest = read_package(package).draft
+    backend = load(read_package(package).read(Kind.ONNX), "it", Kind.ONNX)
+    sensor = camera(frames_min=1, kinds=["Person", "dog"])
+
+    async def infer(name, values, *, deadline_ms):
+        return backend.invoke(values), "gateway"
+
+    sensor.use(SimpleNamespace(manifest=lambda _: manifest, infer=infer))
+
+    async def story():
+        async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
+            observation = await anext(observations)
+            assert [each.kind for each in observation.sightings] == ["person", "dog"]
+
+    asyncio.run(story())
+
+
+def test_own_model_answers_if_nobody_else_does():
+    sensor = camera(model=str(DETECTOR))
+    sensor.use(SimpleNamespace(manifest=lambda _: None))
+
+    async def story():
+        async with asyncio.timeout(DEADLINE_S), aclosing(sensor.observations()) as observations:
+            observation = await anext(observations)
+            assert observation.reading.vehicles == (0, 0, 1)
+            assert sensor.report().runs_on.startswith("ai_edge_litert")
+
+    asyncio.run(story())
+
+
+def test_others_are_asked_while_the_own_model_cannot_start(monkeypatch, caplog):
+    described = VersionDescription("objects", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+    published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])
+
+    tries = []
+
+    async def unavailable(_):
+        tries.append(1)
+        raise RuntimeUnavailable("no TFLite runtime works here")
+
+    monkeypatch.setattr(FailoverClient, "start", unavailable)
+    monkeypatch.setattr(shared_worker, "START_AGAIN_S", 0.001)
+    sensor = camera(model=str(DETECTOR))
+    sensor.use(SimpleNamespace(manifest=lambda _: published))
+
+    async def story():
+        async with asyncio.timeout(DEADLINE_S):
+            assert await sensor._detector.start() == (SIDE, SIDE)
+            await until(lambda: len(tries) > 5, "more tries")
+            await sensor._detector.stop()
+        assert len(asyncio.all_tasks()) == 1
+
+    asyncio.run(story())
+    assert caplog.text.count("no inference for now") == 1
+
+
+def test_failure_of_the_own_model_is_logged_while_others_answer(monkeypatch, caplog):
+    described = VersionDescription("objects", "1", "a test", Rollout(), 0.0, 1.0, 1, None)
+    published, _ = pack(described, [("detector.tflite", DETECTOR.read_bytes())])
+    sensor = camera(model=str(DETECTOR))
+    sensor.use(SimpleNamespace(manifest=lambda _: published))
+    own = sensor._detector._own
+
+    async def story():
+        fails = asyncio.Event()
+
+        async def start():
+            own.runner.problem = "no memory"
+            await fails.wait()
+            raise SensorError("the model cannot be used")
+
+        monkeypatch.setattr(own, "start", start)
+        assert await sensor._detector.start() == (SIDE, SIDE)
+        fails.set()
+        await until(lambda: "the model cannot be used" in caplog.text, "a line in the log")
+        await sensor._detector.stop()
+
+    asyncio.run(story())
+
+
+def test_device_that_asks_nobody_is_told_what_to_add():
+    async def story():
+        await anext(camera().observations())
+
+    with pytest.raises(SensorError, match=r"add \[ask\]"):
+        asyncio.run(story())
+
+
+def test_picture_of_another_size_is_resized():
+    into = np.empty((1, 32, 128, 3), np.uint8)
+    camera()._fill(SimpleNamespace(picture=picture(), captured_ns=0), into)
+    assert (into[0, :8, 96:] == GREEN).all()
+    assert into.sum() == 8 * 32 * sum(GREEN)

@@ -1,0 +1,468 @@
+import pytest
+from msgspec.structs import replace
+
+from flockmq_agent.contract import messages
+from flockmq_agent.contract.limits import REPLICAS_MAX
+from flockmq_agent.contract.messages import PayloadInvalid, encode
+from flockmq_agent.world import reducer
+from flockmq_agent.world.crdt.counters import PnCounter
+from flockmq_agent.world.crdt.orset import OrSet
+from flockmq_agent.world.reducer import Outcome, World
+from flockmq_agent.world.replicas import (
+    counter_of,
+    replica_name,
+    task_set_of,
+    to_count,
+)
+from flockmq_broker.mesh import limits
+from flockmq_broker.topics import contract, topic_names
+from tests.agent.world.world_inputs import (
+    SITE,
+    WALL_MS,
+    S,
+    alert,
+    at_ns,
+    clock,
+    count,
+    deletion,
+    delivered,
+    heartbeat,
+    inference,
+    link,
+    measurement,
+    model,
+    obstacle,
+    reading,
+    status,
+    tasks,
+    to_task_set,
+)
+
+
+@pytest.fixture
+def subject():
+    return World(SITE, "j-1")
+
+
+def test_obstacles_appear_change_and_disappear(subject):
+    assert subject.apply(obstacle(version=1), 1) is Outcome.APPLIED
+    assert subject.apply(obstacle(version=2, distance_m=2.0), 2) is Outcome.APPLIED
+    assert subject.apply(obstacle(version=1), 3) is Outcome.STALE
+    assert subject.apply(obstacle("j-2", version=1), 4) is Outcome.APPLIED
+    seen = subject.snapshot().obstacles
+    assert set(seen) == {("j-1", "o-1"), ("j-2", "o-1")}
+    assert seen["j-1", "o-1"].event.distance_m == 2.0
+    assert seen["j-1", "o-1"].clock == clock(2)
+    assert subject.apply(obstacle(version=3, state="gone"), 5) is Outcome.APPLIED
+    assert set(subject.snapshot().obstacles) == {("j-2", "o-1")}
+    assert set(seen) == {("j-1", "o-1"), ("j-2", "o-1")}, "a snapshot never changes"
+
+
+def test_older_event_does_not_restore_a_removed_obstacle(subject):
+    subject.apply(obstacle(version=2, state="gone"), 1)
+    assert subject.apply(obstacle(version=1), 2) is Outcome.STALE
+    assert subject.snapshot().obstacles == {}
+    subject.expire_until(at_ns(clock(59_000)))
+    assert subject.apply(obstacle(version=1), 3) is Outcome.STALE
+    subject.expire_until(at_ns(clock(60_002)))
+    assert subject.statistics().obstacles == 0
+    assert subject.apply(obstacle(version=1), 4) is Outcome.EXPIRED
+    assert subject.snapshot().obstacles == {}
+
+
+def test_obstacles_expire_by_a_hybrid_clock(subject):
+    assert subject.expire(clock(9_000)) == 0
+    subject.apply(obstacle(name="short", ttl_ms=1_000), 1)
+    subject.apply(obstacle(name="long", ttl_ms=9_000), 1)
+    assert subject.expire(clock(1_000)) == 0
+    assert subject.expire(clock(1_001)) == 1
+    assert set(subject.snapshot().obstacles) == {("j-1", "long")}
+
+
+def test_obstacles_expire_in_order(subject):
+    subject.apply(obstacle(name="short", ttl_ms=1_000), 1)
+    subject.apply(obstacle(name="long", ttl_ms=9_000), 1)
+    assert subject.expire_until(at_ns(clock(1_000))) == 0
+    assert subject.expire_until(at_ns(clock(1_001))) == 1
+    assert set(subject.snapshot().obstacles) == {("j-1", "long")}
+    assert subject.expire_until(0) == 0, "time does not run back"
+    assert len(subject._places) == 1, "a camera's ids never come again"
+
+
+@pytest.mark.parametrize("wrong_ms", [-7_200_000, 7_200_000, -WALL_MS])
+def test_expiry_does_not_depend_on_the_observers_clock(wrong_ms):
+    subject = World(SITE, "j-1")
+    subject.expire_until(100 * S)
+    event = obstacle(at=clock(wrong_ms), ttl_ms=9_000)
+    assert subject.apply(replace(event, made_ns=99 * S), 100 * S) is Outcome.APPLIED
+    assert subject.expire_until(108 * S - 1) == 0
+    assert subject.expire_until(108 * S) == 1
+
+
+def test_obstacle_version_outranks_its_clock(subject):
+    subject.apply(obstacle(version=2, at=clock(1)), 1)
+    assert subject.apply(obstacle(version=1, at=clock(5), state="gone"), 1) is Outcome.STALE
+    assert subject.apply(obstacle(version=3, at=clock(0), state="gone"), 1) is Outcome.APPLIED
+
+
+def test_shorter_ttl_does_not_shorten_the_expiry():
+    long, short = obstacle(version=1, ttl_ms=9_000), obstacle(version=2, ttl_ms=1_000, state="gone")
+    for order in ([long, short], [short, long]):
+        subject = World(SITE, "j-1")
+        subject.apply_batch(order, 1)
+        assert subject.expire_until(at_ns(clock(8_000))) == 0
+        assert subject.apply(long, 1) is Outcome.STALE
+        assert subject.expire_until(at_ns(clock(9_001))) == 1
+
+
+def test_full_world_evicts_the_obstacle_that_expires_first(subject, monkeypatch):
+    monkeypatch.setattr(reducer, "OBSTACLES_MAX", 2)
+    events = [obstacle(name=f"o-{ttl_s}", ttl_ms=ttl_s * 1_000) for ttl_s in (5, 7, 3, 9)]
+    for order in (events, events[::-1]):
+        subject = World(SITE, "j-1")
+        subject.apply_batch(order, 1)
+        assert set(subject.snapshot().obstacles) == {("j-1", "o-7"), ("j-1", "o-9")}
+    assert subject.statistics().evicted == 2
+
+
+def test_mesh_evicts_retained_topics_before_the_world():
+    assert limits.RETAINED_MERGED_TOPICS_MAX + limits.TOMBSTONES_MIN <= reducer.KEPT_TOPICS_MAX
+
+
+def test_full_world_evicts_the_topic_with_the_lowest_rank(monkeypatch):
+    monkeypatch.setattr(reducer, "KEPT_TOPICS_MAX", 2)
+    inputs = [status(), count("j-2", {"1": (1, 0)}, 5), tasks("j-2", OrSet().add("j-2:1", "x"), 6)]
+    for order in (inputs, inputs[::-1]):
+        subject = World(SITE, "j-1")
+        subject.apply_batch(order, 1)
+        snapshot = subject.snapshot()
+        assert (len(snapshot.status), dict(snapshot.counts)) == (1, {})
+        assert snapshot.tasks == {"patrol": {"x"}}
+
+
+def test_models_are_ordered_by_counter_then_clock(subject):
+    assert subject.apply(model(2, at=0), 1) is Outcome.APPLIED
+    assert subject.apply(model(1, at=9), 1) is Outcome.STALE
+    assert subject.apply(model(3, at=-9), 1) is Outcome.APPLIED
+    assert subject.snapshot().models["forecast"].counter == 3
+
+
+def test_deletion_has_the_rank_of_its_header(subject):
+    subject.apply(model(3), 1)
+    assert subject.apply(deletion(model(2), at=9), 1) is Outcome.STALE
+    assert subject.apply(deletion(model(3), at=9), 1) is Outcome.APPLIED
+    assert subject.snapshot().models == {}
+    assert subject.apply(model(3, at=5), 1) is Outcome.STALE
+    assert subject.digest(0) == World(SITE, "j-2").digest(0)
+    assert subject.apply(model(4, at=5), 1) is Outcome.APPLIED
+
+
+def test_status_is_ordered_by_incarnation_then_refutation(subject):
+    subject.apply(status(incarnation=2, at=0), 1)
+    assert subject.apply(status(state="lost", incarnation=1, at=9, by="j-3"), 1) is Outcome.STALE
+    assert subject.apply(status(state="lost", incarnation=2, at=9, by="j-3"), 1) is Outcome.APPLIED
+    assert subject.snapshot().status["j-2"].state == "lost"
+    assert subject.apply(status(incarnation=2, refutation=1, at=1), 1) is Outcome.APPLIED
+    assert subject.snapshot().status["j-2"].state == "up"
+
+
+def test_counts_are_joined_over_devices_and_incarnations(subject):
+    subject.apply(count("j-1", {"1": (5, 1), "2": (1, 0)}), 1)
+    subject.apply(count("j-2", {"1": (10, 0)}), 1)
+    assert subject.snapshot().counts == {"passed": 15}
+    subject.apply(count("j-2", {"1": (10, 0), "2": (0, 2)}, at=1), 1)
+    assert subject.snapshot().counts == {"passed": 13}
+    subject.apply(deletion(count("j-1", {}), at=2), 1)
+    assert subject.snapshot().counts == {"passed": 8}
+    subject.apply(deletion(count("j-2", {}), at=2), 1)
+    assert subject.snapshot().counts == {}
+    assert subject.counter("passed") == PnCounter()
+
+
+def test_writer_continues_from_the_joined_counter(subject):
+    subject.apply(count("j-1", {"1": (5, 1)}), 1)
+    subject.apply(count("j-2", {"7": (2, 0)}), 1)
+    counter = subject.counter("passed").add(replica_name("j-1", 2), 3)
+    mine = to_count("j-1", counter)
+    assert mine == messages.Count(replicas={"1": (5, 1), "2": (3, 0)})
+    assert subject.counter("passed").join(counter_of("j-1", mine)).value == 9
+
+
+def test_counter_stays_small_whatever_the_number_of_restarts(subject):
+    subject.apply(count("j-1", {str(number): (3, 1) for number in range(REPLICAS_MAX)}), 1)
+    for incarnation in (REPLICAS_MAX, REPLICAS_MAX + 1):
+        counter = subject.counter("passed").add(replica_name("j-1", incarnation), 1)
+        message = to_count("j-1", counter)
+        assert len(message.replicas) == 2
+        subject.apply(count("j-1", message.replicas, at=incarnation), 1)
+    assert subject.snapshot().counts == {"passed": 2 * REPLICAS_MAX + 2}
+    assert to_count("j-2", counter) == messages.Count(replicas={})
+
+
+def test_task_sets_are_joined_over_devices(subject):
+    mine = OrSet().add("j-1:1", "sweep").add("j-1:1", "watch")
+    subject.apply(tasks("j-1", mine), 1)
+    assert subject.snapshot().tasks == {"patrol": {"sweep", "watch"}}
+    theirs = subject.task_set("patrol").remove("sweep").add("j-2:1", "charge")
+    subject.apply(tasks("j-2", theirs), 1)
+    assert subject.snapshot().tasks == {"patrol": {"watch", "charge"}}
+    subject.apply(deletion(tasks("j-2", theirs), at=1), 1)
+    assert subject.snapshot().tasks == {"patrol": {"sweep", "watch"}}
+    assert task_set_of(to_task_set(theirs)) == theirs
+    assert subject.task_set("other") == OrSet()
+
+
+def test_task_set_can_change_whatever_the_number_of_restarts(subject):
+    starts = {replica_name("j-1", number): 3 for number in range(1, REPLICAS_MAX)}
+    first = OrSet({"sweep": frozenset([("j-1:1", 3)])}, starts | {"j-2:1": 5})
+    subject.apply(tasks("j-2", first), 1)  # it does not notice yet that the task is removed
+    for incarnation in (REPLICAS_MAX, REPLICAS_MAX + 1):
+        own = replica_name("j-1", incarnation)
+        changed = subject.task_set("patrol").remove("sweep").add(own, "watch")
+        subject.apply(tasks("j-1", changed, at=incarnation), 1)
+        assert subject.snapshot().tasks == {"patrol": {"watch"}}
+    assert len(changed.context) == REPLICAS_MAX
+    assert changed.context.keys() >= {"j-1:1", "j-2:1", own}
+
+
+def test_writer_of_a_too_large_task_set_gets_an_error():
+    value = OrSet()
+    for number in range(513):
+        value = value.add("j-1:1", f"task {number}")
+    with pytest.raises(PayloadInvalid):
+        encode(to_task_set(value))
+
+
+def test_newest_reading_wins(subject):
+    subject.apply(reading(at=5, tick_s=5.0), 7)
+    assert subject.apply(reading(at=4, tick_s=4.0), 8) is Outcome.STALE
+    heard = subject.snapshot().readings["j-2", "camera"]
+    assert (heard.message.tick_s, heard.heard_ns, heard.clock) == (5.0, 7, clock(5))
+
+
+def test_readings_with_own_fields_have_their_own_view(subject):
+    subject.apply(measurement(name="pose", x_m=1.5), 7)
+    subject.apply(measurement(name="battery", charge_percent=80), 8)
+    seen = subject.snapshot()
+    assert not seen.readings
+    assert seen.measurements["j-2", "battery"].message == {"charge_percent": 80}
+    pose = seen.measurements["j-2", "pose"]
+    assert (pose.message, pose.heard_ns, pose.clock) == ({"x_m": 1.5}, 7, clock(0))
+    with pytest.raises(TypeError):
+        pose.message["x_m"] = 2.0
+
+
+def test_newest_reading_and_result_can_be_shown_as_they_arrived(subject):
+    of_pump = measurement("pump", "air", ppm=2)
+    for message in (measurement("pump", "air", ppm=1), replace(of_pump, clock=of_pump.clock + 1)):
+        subject.apply(message, 0)
+    result, beat = inference("pump"), heartbeat("pump")
+    subject.apply_batch([result, beat], 0)
+    assert list(subject.newest(of_pump.topic)) == [(of_pump.topic, of_pump.payload, 0)]
+    assert list(subject.newest(result.topic)) == [(result.topic, result.payload, 0)]
+    for other in (beat.topic, "flock/v1/+/sensor/#", "local/x"):
+        assert not list(subject.newest(other))
+    subject.remove_device("pump")
+    assert not list(subject.newest(of_pump.topic))
+
+
+def test_newest_reading_under_a_name_replaces_one_of_another_kind(subject):
+    subject.apply(measurement(name="camera", ppm=1), 7)
+    subject.apply(reading(at=1), 8)
+    seen = subject.snapshot()
+    assert (list(seen.readings), list(seen.measurements)) == ([("j-2", "camera")], [])
+    subject.apply(measurement(name="camera", at=2, ppm=2), 9)
+    seen = subject.snapshot()
+    assert (list(seen.readings), list(seen.measurements)) == ([], [("j-2", "camera")])
+
+
+def test_forgotten_reading_leaves_its_view(subject, monkeypatch):
+    monkeypatch.setattr(subject._fresh, "entries_max", 1)
+    subject.apply(measurement(name="pose", x_m=1.5), 7)
+    subject.apply(measurement(name="battery", at=1, charge_percent=80), 8)
+    assert list(subject.snapshot().measurements) == [("j-2", "battery")]
+
+
+def test_full_world_forgets_the_oldest_reading_whatever_its_devices_incarnation(
+    subject, monkeypatch
+):
+    monkeypatch.setattr(subject._fresh, "entries_max", 1)
+    subject.apply(replace(measurement(name="pose", x_m=1.5), incarnation=900), 7)
+    subject.apply(measurement(name="battery", at=1, charge_percent=80), 8)
+    assert list(subject.snapshot().measurements) == [("j-2", "battery")]
+
+
+def test_every_topic_class_has_its_view(subject):
+    inference = messages.Inference(
+        name="forecast",
+        version="1",
+        tick_s=1.0,
+        horizon_s=30.0,
+        forecast=(1.0,),
+        latency_ms=1.0,
+        state_age_ms=2.0,
+        at_ms=WALL_MS,
+    )
+    resources = messages.Resources(
+        cpu_percent=1.0, rss_mb=2.0, loop_lag_ms=0.0, temperature_c=50.0, at_ms=WALL_MS
+    )
+    has = messages.ModelStatus(
+        name="forecast",
+        version="1",
+        manifest=64 * "b",
+        sha256=64 * "a",
+        state="active",
+        reason="",
+        running="1",
+        refused={},
+        at_ms=WALL_MS,
+    )
+    name = {"site": SITE, "device": "j-2", "name": "forecast"}
+    device = {"site": SITE, "device": "j-2"}
+    inputs = [
+        delivered("j-2", clock(), topic_names.inference_topic(**name), inference),
+        delivered("j-2", clock(), topic_names.resources_topic(**device), resources),
+        delivered("j-2", clock(), topic_names.model_status_topic(**name), has),
+        link(state="up"),
+    ]
+    assert subject.apply_batch(inputs, 3) == 4 * [Outcome.APPLIED]
+    snapshot = subject.snapshot()
+    assert snapshot.inferences["j-2", "forecast"].message == inference
+    assert snapshot.resources["j-2"].message == resources
+    assert snapshot.model_status["j-2", "forecast"] == has
+    assert snapshot.links["j-3", "j-2"].message.state == "up"
+    subject.apply(deletion(link(), at=1), 4)
+    assert subject.snapshot().links == {}
+
+
+def test_heartbeats_update_liveness(subject):
+    subject.apply(heartbeat(), 1 * S)
+    subject.apply(heartbeat("j-1"), 1 * S)  # one's own says nothing
+    snapshot = subject.snapshot()
+    assert snapshot.alive(2 * S) == subject.liveness.alive(2 * S) == ("j-2",)
+    assert snapshot.alive(20 * S) == ()
+    assert subject.apply(heartbeat(), 9 * S) is Outcome.STALE
+    assert subject.snapshot().peers["j-2"].heard_ns == 1 * S
+    late = replace(heartbeat(sequence=2), rebuild=True)
+    assert subject.apply(late, 9 * S) is Outcome.APPLIED
+    assert subject.snapshot().peers["j-2"].heard_ns == 1 * S
+
+
+def test_status_down_and_broken_link_update_liveness(subject):
+    subject.apply(heartbeat("j-2"), 1 * S)
+    subject.apply(heartbeat("j-3"), 1 * S)
+    subject.apply(status("j-3", state="down", at=1), 1 * S)
+    assert subject.snapshot().alive(5 * S) == ("j-2",)
+    subject.apply(link(device="j-4", neighbour="j-2"), 1 * S)
+    assert subject.snapshot().alive(5 * S) == ()
+    subject.liveness.loop_lag(S)
+    subject.liveness.loop_lag(S)
+    assert subject.snapshot().alive(5 * S) == ("j-2",)
+
+
+@pytest.mark.parametrize(
+    ("topic", "payload", "reason"),
+    [
+        (obstacle().topic, b"nonsense", "obstacle: JSON is malformed"),
+        (obstacle().topic, b"", "obstacle: Input data was truncated"),
+        (heartbeat().topic, b'{"at_ms": "now"}', "heartbeat: "),
+        (status().topic, b"\xff", "status: not UTF-8"),
+        (
+            topic_names.model_topic(site=SITE, name="other"),
+            model(1).payload,
+            "but other in its topic",
+        ),
+        (
+            model(1).topic,
+            model(1).payload.replace(b'"site":"town"', b'"site":"city"'),
+            "site is city, but town in its topic",
+        ),
+        (count("j-1", {}).topic, b'{"replicas": {"1": [NaN, 1]}}', "count: "),
+    ],
+)
+def test_invalid_payload_is_counted_and_the_next_applied(subject, topic, payload, reason):
+    name = contract.classify(topic).name
+    valid = {"obstacle": obstacle, "heartbeat": heartbeat, "status": status}.get(name)
+    bad = delivered("j-9", clock(-1), topic, payload)
+    before = subject.digest(0)
+    assert subject.apply(bad, 5) is Outcome.INVALID
+    assert subject.digest(0) == before
+    assert subject.snapshot().newest_ns is None
+    statistics = subject.statistics()
+    assert statistics.outcomes[name] == {Outcome.INVALID: 1}
+    assert statistics.last_invalid[name][:2] == (topic, "j-9")
+    assert reason in statistics.last_invalid[name].reason
+    if valid is not None:
+        assert subject.apply(valid(), 6) is Outcome.APPLIED
+        assert subject.statistics().outcomes[name] == {Outcome.INVALID: 1, Outcome.APPLIED: 1}
+
+
+def test_invalid_retained_payload_keeps_the_previous_value(subject):
+    subject.apply(model(1), 1)
+    assert subject.apply(replace(model(2), payload=b"{}"), 2) is Outcome.INVALID
+    assert subject.snapshot().models["forecast"].counter == 1
+    assert subject.apply(model(3), 3) is Outcome.APPLIED
+
+
+@pytest.mark.parametrize(
+    "topic",
+    [
+        "home/kitchen",
+        "local/x",
+        "flock/v1/elsewhere/heartbeat/j-2",
+        topic_names.call_topic(site=SITE, to="j-1", service="pull", sender="j-2", call="1"),
+        "mesh/v1/j-1/j-2",
+    ],
+)
+def test_messages_for_other_worlds_are_ignored(subject, topic):
+    assert subject.apply(delivered("j-2", clock(), topic, b"x"), 1) is Outcome.IGNORED
+    assert subject.statistics().outcomes == {contract.classify(topic).name: {Outcome.IGNORED: 1}}
+
+
+def test_snapshot_knows_its_age(subject):
+    assert subject.snapshot().age_ns(5) is None
+    subject.apply(obstacle(), 10)
+    subject.apply(obstacle(), 20)  # stale: no news
+    subject.apply(replace(obstacle(version=2), rebuild=True), 30)  # memory: no news
+    assert subject.snapshot().age_ns(50) == 40
+
+
+def test_snapshot_is_immutable(subject):
+    subject.apply(obstacle(), 1)
+    snapshot = subject.snapshot()
+    with pytest.raises(AttributeError):
+        snapshot.site = "x"
+    with pytest.raises(TypeError):
+        snapshot.obstacles["j-1", "o-1"] = None
+    subject.apply(reading(), 2)
+    later = subject.snapshot()
+    assert later.readings != snapshot.readings
+    assert later.obstacles is snapshot.obstacles, "what did not change is shared, and costs nothing"
+
+
+def test_digest_covers_only_what_must_agree():
+    one, other = World(SITE, "j-1"), World(SITE, "j-2")
+    must = [obstacle(), status(), model(1), count("j-1", {"1": (1, 0)})]
+    must.append(tasks("j-1", OrSet().add("j-1:1", "x")))
+    for message in must:
+        one.apply(message, 1)
+        assert one.digest(clock()) != other.digest(clock()), message.topic
+        other.apply(message, 2)
+        assert one.digest(clock()) == other.digest(clock())
+    one.apply_batch([heartbeat(), reading(), link()], 9)
+    one.apply(obstacle(name="o-2", state="gone"), 9)
+    assert one.digest(clock()) == other.digest(clock())
+    one.apply(obstacle(name="o-3", ttl_ms=5), 9)
+    assert one.digest(clock(5)) != other.digest(clock(5))
+    assert one.digest(clock(6)) == other.digest(clock(6))
+    assert len(one.digest(0)) == 32
+
+
+def test_alerts_are_kept_until_they_are_deleted(subject):
+    subject.apply(alert("pump", "air", 12_000), 7)
+    heard = subject.snapshot().alerts["gas", "pump", "air"]
+    assert (heard.message.state, heard.message.value, heard.heard_ns) == ("on", 12_000, 7)
+    wrong = replace(alert("pump", "air", 1, at=5), topic=alert("door", "air", 1).topic)
+    assert subject.apply(wrong, 8) is Outcome.INVALID
+    subject.apply(deletion(alert("pump", "air", 1), at=9), 9)
+    assert not subject.snapshot().alerts

@@ -1,0 +1,276 @@
+"""Starts third-party brokers on free ports: Mosquitto, nats-server, and a simulated one that misbehaves."""
+
+import asyncio
+import contextlib
+import shutil
+import socket
+import struct
+
+import pytest
+
+from flockmq_broker.bridge.client.mqtt_client import MQTT5_START
+from flockmq_broker.mqtt import packets
+from flockmq_broker.topics.topic_names import topic_matcher
+from tests.support.waiting import DEADLINE_S
+
+needs_mosquitto = pytest.mark.skipif(
+    not (shutil.which("mosquitto") and shutil.which("mosquitto_sub")),
+    reason="mosquitto and mosquitto-clients are not installed",
+)
+needs_nats = pytest.mark.skipif(
+    shutil.which("nats-server") is None, reason="nats-server is not installed"
+)
+OLD_MOSQUITTO = "mosquitto-3.1.1"
+"""A Mosquitto that rejects MQTT 5, as before version 1.6."""
+KINDS = [
+    pytest.param("mosquitto", marks=needs_mosquitto),
+    pytest.param(OLD_MOSQUITTO, marks=[needs_mosquitto, pytest.mark.slow]),
+    pytest.param("nats", marks=needs_nats),
+]
+MOSQUITTOS = KINDS[:2]
+
+NATS = """
+server_name: foreign
+listen: 127.0.0.1:-1
+jetstream {{ store_dir: "{directory}" }}
+mqtt {{ listen: "127.0.0.1:{port}", ack_wait: "{ack_wait_s}s" }}
+"""
+MOSQUITTO = """
+listener {port} 127.0.0.1
+allow_anonymous true
+persistence true
+persistence_location {directory}/
+"""
+
+
+RESERVED_MAX = 32
+"""More ports than one test needs."""
+_reserved = []
+
+
+def free_port():
+    """Return a port for a broker. It stays bound, so the kernel gives it to nobody else, also while that is stopped."""
+    if len(_reserved) == RESERVED_MAX:
+        _reserved.pop(0).close()
+    held = socket.socket()
+    _reserved.append(held)
+    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as brokers do, so both may bind it
+    held.bind(("127.0.0.1", 0))
+    return held.getsockname()[1]
+
+
+class Foreign:
+    """A Mosquitto or nats-server in a process of its own."""
+
+    def __init__(self, kind, directory, extra="", ack_wait_s=30):
+        """`ack_wait_s` is when nats-server repeats a message that was not acknowledged."""
+        self.kind = kind
+        self.directory = directory / kind
+        self.directory.mkdir()
+        self.port = self._own_port = free_port()
+        text = (NATS if kind == "nats" else MOSQUITTO) + extra
+        self._file = self.directory / "broker.conf"
+        self._file.write_text(
+            text.format(port=self.port, directory=self.directory, ack_wait_s=ack_wait_s)
+        )
+        self._process = None
+
+    async def start(self):
+        if self.kind == "nats":
+            command = ["nats-server", "-c", str(self._file)]
+        else:
+            command = ["mosquitto", "-c", str(self._file)]
+        self._process = await asyncio.create_subprocess_exec(
+            *command, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL
+        )
+        async with asyncio.timeout(DEADLINE_S):
+            while True:
+                assert self._process.returncode is None, f"{self.kind} did not start"
+                try:
+                    _, writer = await asyncio.open_connection("127.0.0.1", self._own_port)
+                except OSError:
+                    await asyncio.sleep(0.02)
+                else:
+                    writer.close()
+                    return
+
+    async def kill(self):
+        """Stop the broker as `kill -9` does."""
+        with contextlib.suppress(ProcessLookupError):
+            self._process.kill()
+        await self._process.wait()
+
+
+@contextlib.asynccontextmanager
+async def foreign(kind, directory, extra="", **options):
+    broker = Foreign(kind, directory, extra, **options)
+    try:
+        await broker.start()
+        if kind == OLD_MOSQUITTO:
+            async with VersionGate(broker) as gate:
+                broker.port = gate.port
+                yield broker
+        else:
+            yield broker
+    finally:
+        await broker.kill()
+
+
+class Cable:
+    """Forwards connections to a broker, and can interrupt them."""
+
+    def __init__(self, broker):
+        self._port = broker.port
+        self._ends = []
+        self._connected = True
+        self._silent = []
+
+    async def __aenter__(self):
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self.port = self._server.sockets[0].getsockname()[1]
+        return self
+
+    async def __aexit__(self, *_):
+        self._ends += self._silent
+        self.cut()
+        self._server.close()
+        await self._server.wait_closed()
+
+    def fall_silent(self):
+        """Lose all bytes of the present connections and tell neither end, as a failing Wi-Fi does."""
+        self._connected = False
+        self._silent += self._ends
+        self._ends.clear()
+
+    def cut(self):
+        self._connected = False
+        for writer in self._ends:
+            writer.close()
+        self._ends.clear()
+
+    def mend(self):
+        self._connected = True
+
+    async def _serve(self, reader, writer):
+        try:
+            far_reader, far_writer = await self._connect(reader, writer)
+        except (OSError, EOFError):
+            writer.close()
+            return
+        self._ends += [writer, far_writer]
+        if not self._connected:
+            self.cut()
+        await asyncio.gather(self._carry(reader, far_writer), self._carry(far_reader, writer))
+
+    async def _connect(self, reader, writer):
+        return await asyncio.open_connection("127.0.0.1", self._port)
+
+    async def _carry(self, reader, writer):
+        with contextlib.suppress(OSError):
+            while data := await reader.read(65_536):
+                if writer not in self._silent:
+                    writer.write(data)
+                    await writer.drain()
+        if writer not in self._silent:
+            writer.close()
+
+
+class StartingProxy(Cable):
+    """Accepts connections and closes them, as a proxy does whose broker is starting, then forwards them."""
+
+    def __init__(self, broker, closes):
+        super().__init__(broker)
+        self._closes = closes
+
+    async def _connect(self, reader, writer):
+        if self._closes:
+            self._closes -= 1
+            raise ConnectionRefusedError
+        return await super()._connect(reader, writer)
+
+
+class VersionGate(Cable):
+    """Forwards connections to a broker, but answers CONNECT of MQTT 5 with these bytes and closes."""
+
+    def __init__(self, broker, answer=packets.encode_connack(1)):
+        super().__init__(broker)
+        self.rejected = 0
+        self._answer = answer
+
+    async def _connect(self, reader, writer):
+        head = await reader.readexactly(12)
+        if MQTT5_START in head:
+            self.rejected += 1
+            writer.write(self._answer)
+            raise ConnectionRefusedError
+        far_reader, far_writer = await super()._connect(reader, writer)
+        far_writer.write(head)
+        return far_reader, far_writer
+
+
+class FaultyHub:
+    """A broker for QoS 0 that forwards what `mangle(topic, payload)` returns: a list of topics and payloads."""
+
+    def __init__(self, mangle=lambda topic, payload: [(topic, payload)]):
+        self.mangle = mangle
+        self.seen = []
+        self.connections = 0
+        self.reads = True
+        self.suback_code = 0
+        self._clients = {}
+        self._server = None
+
+    async def start(self):
+        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self.port = self._server.sockets[0].getsockname()[1]
+
+    async def stop(self):
+        self._server.close()
+        self.cut()
+        await self._server.wait_closed()
+
+    def cut(self):
+        """Reset every connection."""
+        for writer in list(self._clients):
+            linger = struct.pack("ii", 1, 0)
+            sock = writer.get_extra_info("socket")
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+            writer.transport.abort()
+
+    def publish(self, topic, payload):
+        """Send a message to all subscribers."""
+        for writer, filters in list(self._clients.items()):
+            if any(topic_matcher(known)(topic) for known in filters):
+                writer.write(packets.encode_publish(topic, payload))
+
+    async def _serve(self, reader, writer):
+        self.connections += 1
+        filters = self._clients[writer] = []
+        parser = packets.PacketParser(1 << 20)
+        with contextlib.suppress(ConnectionError):
+            while data := await reader.read(65536):
+                parser.feed(data)
+                for kind, flags, body in parser.packets():
+                    self._packet(writer, filters, kind, flags, body)
+                while not self.reads:
+                    await asyncio.sleep(0.01)
+        del self._clients[writer]
+        writer.close()
+
+    def _packet(self, writer, filters, kind, flags, body):
+        if kind == packets.CONNECT:
+            writer.write(packets.encode_connack(0))
+        elif kind == packets.SUBSCRIBE:
+            at = 2
+            while at < len(body):
+                length = int.from_bytes(body[at : at + 2], "big")
+                filters.append(body[at + 2 : at + 2 + length].decode())
+                at += length + 3
+            writer.write(packets.encode_suback(1, bytes([self.suback_code]) * len(filters)))
+        elif kind == packets.PINGREQ:
+            writer.write(packets.PINGRESP_PACKET)
+        elif kind == packets.PUBLISH:
+            topic, payload, _ = packets.parse_publish(flags, body)
+            self.seen.append((topic, payload))
+            for passed in self.mangle(topic, payload):
+                self.publish(*passed)

@@ -1,0 +1,397 @@
+"""Tests a bridge's parts without a broker: the active device, the send queue, and echoes."""
+
+from random import Random
+
+import pytest
+
+from flockmq_broker.bridge.echo import ECHO_MS, ECHOES_MAX, Echoes
+from flockmq_broker.bridge.election.claims import (
+    CLAIM_MS,
+    LISTEN_MS,
+    MS,
+    RETURN_MS,
+    SETTLE_MS,
+    Claims,
+)
+from flockmq_broker.bridge.filters import BridgeFilters, Filter
+from flockmq_broker.bridge.outbound.send_queue import (
+    GROUP_MIN,
+    IN_FLIGHT_MAX,
+    REJECTED_HANG_UPS,
+    SUSPECT_HANG_UPS,
+    TOO_LONG_BYTES,
+    Outgoing,
+    PublishEncoder,
+    SendQueue,
+)
+from flockmq_broker.bridge.state_files import pending_retained
+from flockmq_broker.mqtt import packets
+from flockmq_broker.mqtt.broker_packets import Connack
+
+TICK_MS = 100
+
+
+class Attached:
+    """Devices attached to one broker, on virtual time. Claims reach the devices in the same one of `parts`."""
+
+    def __init__(self, *names):
+        self.now_ms = 0
+        self.claims = {name: Claims(name, 0) for name in names}
+        self.connected = dict.fromkeys(names, True)
+        self.alive = set(names)
+        self.parts = [set(names)]
+        self.history = []
+        self.published = dict.fromkeys(names, 0)
+
+    def publish(self, sender, payload):
+        self.published[sender] += 1
+        for part in self.parts:
+            if sender in part:
+                for name in part & self.alive:
+                    self.claims[name].on_claim(sender, payload, self.now_ms * MS)
+
+    def run(self, ms):
+        for _ in range(ms // TICK_MS):
+            self.now_ms += TICK_MS
+            for name in sorted(self.alive):
+                claims, connected = self.claims[name], self.connected[name]
+                claims.update(self.now_ms * MS, connected=connected)
+                if claims.is_due(self.now_ms * MS):
+                    self.publish(name, claims.claim(connected=connected))
+            self.history.append(self.active())
+        return self.active()
+
+    def active(self):
+        return {name for name in self.alive if self.claims[name].active}
+
+
+def test_no_device_is_active_before_it_has_listened():
+    fleet = Attached("a", "b")
+    assert fleet.run(LISTEN_MS - TICK_MS) == set()
+    assert fleet.run(SETTLE_MS + 5 * TICK_MS) == {"a"}
+
+
+def test_another_device_takes_over_when_the_active_one_is_disconnected():
+    fleet = Attached("a", "b", "c")
+    fleet.run(6_000)
+    fleet.connected["a"] = False
+    assert fleet.run(SETTLE_MS + 3 * TICK_MS) == {"b"}
+    fleet.connected["a"] = True
+    assert fleet.run(10_000) == {"b"}, "the active device remains active"
+
+
+@pytest.mark.parametrize("last", ["a", "b"])
+def test_device_that_was_active_last_continues_if_all_were_disconnected(last):
+    """The broker has queued messages for it."""
+    fleet = Attached("a", "b")
+    fleet.connected["ba"["ab".index(last)]] = False
+    assert fleet.run(6_000) == {last}
+    fleet.connected = {"a": False, "b": False}
+    assert fleet.run(5_000) == set()
+    fleet.connected = {"a": last != "a", "b": last != "b"}
+    assert fleet.run(3_000) == set()
+    fleet.connected = {"a": True, "b": True}
+    assert fleet.run(5_000) == {last}
+
+
+def test_another_device_takes_over_if_the_last_one_stays_disconnected():
+    fleet = Attached("a", "b")
+    fleet.run(6_000)
+    fleet.connected = {"a": False, "b": False}
+    fleet.run(5_000)
+    fleet.connected["b"] = True
+    assert fleet.run(RETURN_MS + SETTLE_MS + 2 * TICK_MS) == {"b"}
+
+
+def test_another_device_takes_over_when_a_claim_expires():
+    fleet = Attached("a", "b")
+    fleet.run(6_000)
+    fleet.alive.remove("a")
+    assert fleet.run(CLAIM_MS - 1_500) == set()
+    assert fleet.run(1_500 + SETTLE_MS + 2 * TICK_MS) == {"b"}
+
+
+def test_another_device_takes_over_at_once_when_the_active_one_resigns():
+    fleet = Attached("a", "b")
+    fleet.run(6_000)
+    fleet.publish("a", fleet.claims["a"].resign())
+    fleet.alive.remove("a")
+    assert fleet.run(SETTLE_MS + 2 * TICK_MS) == {"b"}
+
+
+def test_each_part_of_a_split_mesh_has_an_active_device_until_it_heals():
+    fleet = Attached("a", "b", "c")
+    fleet.run(6_000)
+    fleet.parts = [{"a"}, {"b", "c"}]
+    assert fleet.run(6_000) == {"a", "b"}
+    fleet.parts = [{"a", "b", "c"}]
+    assert fleet.run(1_500) == {"a"}
+
+
+def test_device_that_stands_by_alone_is_silent_until_it_is_needed():
+    fleet = Attached("a", "b")
+    fleet.run(10_000)
+    before = dict(fleet.published)
+    fleet.run(60_000)
+    assert fleet.published["b"] == before["b"]
+    assert fleet.published["a"] > before["a"] + 30
+    fleet.alive.remove("a")
+    assert fleet.run(CLAIM_MS + SETTLE_MS + 2 * TICK_MS) == {"b"}
+
+
+def test_devices_that_stand_by_together_agree_on_the_next_one():
+    fleet = Attached("a", "b")
+    fleet.run(60_000)
+    fleet.alive.add("c")
+    fleet.claims["c"], fleet.connected["c"] = Claims("c", fleet.now_ms * MS), True
+    fleet.published["c"] = 0
+    fleet.parts[0].add("c")
+    fleet.run(60_000)
+    fleet.alive.remove("a")
+    fleet.history.clear()
+    fleet.run(10_000)
+    assert fleet.active() == {"b"}
+    assert all(active <= {"b"} for active in fleet.history)
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_one_connected_device_is_active_after_random_faults(seed):
+    chance = Random(seed)
+    names = "abcd"
+    fleet = Attached(*names)
+    for _ in range(30):
+        match chance.randrange(4):
+            case 0:
+                fleet.connected[chance.choice(names)] ^= True
+            case 1:
+                cut = set(chance.sample(names, 2))
+                fleet.parts = [cut, set(names) - cut]
+            case 2:
+                fleet.parts = [set(names)]
+            case 3:
+                name = chance.choice(names)
+                fleet.alive ^= {name}
+                fleet.claims[name] = Claims(name, fleet.now_ms * MS)
+        fleet.run(chance.choice([200, 1_000, 5_000]))
+    fleet.parts = [set(names)]
+    fleet.alive.add("c")
+    fleet.connected["c"] = True
+    fleet.run(15_000)
+    assert len(fleet.active()) == 1
+    assert fleet.connected[fleet.active().pop()]
+
+
+def test_invalid_claims_are_counted():
+    claims = Claims("a", 0)
+    for payload in (b"", b"{}", b'{"state":"king","connected":true}', b"[" * 5_000, b"\xff"):
+        claims.on_claim("b", payload, 1)
+    assert claims.invalid == 5
+    assert claims.others(1) == {}
+
+
+def parsed(data):
+    parser = packets.PacketParser()
+    parser.feed(data)
+    return [
+        (*packets.parse_publish(flags, body)[1:], bool(flags & packets.FLAG_DUP))
+        for _, flags, body in parser.packets()
+    ]
+
+
+def queue_of(count):
+    queue = SendQueue()
+    for number in range(count):
+        queue.add(Outgoing(f"t/{number}", b"%d" % number, retained=False))
+    return queue
+
+
+def test_messages_in_flight_are_sent_again_first_and_in_order():
+    queue = queue_of(IN_FLIGHT_MAX + 10)
+    sent, data, _ = queue.next_packets(0)
+    assert len(sent) == IN_FLIGHT_MAX == len(parsed(data))
+    queue.on_acknowledged(1)
+    queue.on_acknowledged(1)
+    queue.on_acknowledged(999)
+    assert queue.acknowledged == 1
+    queue.on_connected(PublishEncoder())
+    sent, data, _ = queue.next_packets(0)
+    again = [(b"%d" % (n - 1), n, True) for n in range(2, IN_FLIGHT_MAX + 1)]
+    assert parsed(data) == [*again, (b"%d" % IN_FLIGHT_MAX, IN_FLIGHT_MAX + 1, False)]
+    assert [message.payload for message in sent] == [b"%d" % IN_FLIGHT_MAX]
+    assert len(queue) == IN_FLIGHT_MAX + 9
+
+
+def exchange(queue, rejects, *, breaks=lambda: False, connections=200):
+    """Send to a broker that disconnects on some messages; return the payloads that it accepted, and the rejected."""
+    taken, rejected = [], []
+    for _ in range(connections):
+        queue.on_connected(PublishEncoder())
+        while came := parsed(queue.next_packets(0)[1]):
+            for payload, number, _ in came:
+                if rejects(payload) or breaks():
+                    break
+                taken.append(payload)
+                queue.on_acknowledged(number)
+            else:
+                continue
+            break
+        if not len(queue):
+            break
+        rejected.append(queue.on_hang_up())
+    return taken, [message.payload for message in rejected if message is not None]
+
+
+def test_rejected_messages_are_found_and_the_others_arrive():
+    queue = queue_of(3 * IN_FLIGHT_MAX)
+    refused = {b"7", b"8", b"41"}
+    taken, rejected = exchange(queue, refused.__contains__)
+    assert set(rejected) == refused
+    assert taken == [b"%d" % n for n in range(3 * IN_FLIGHT_MAX) if b"%d" % n not in refused]
+    assert queue.rejected == 3
+    assert not queue.sends_singly
+
+
+def test_messages_like_a_rejected_one_are_dropped_until_that_is_forgotten():
+    queue = queue_of(1)
+    exchange(queue, lambda _: True)
+    queue.add(Outgoing("t/0", b"5", retained=False))
+    assert (len(queue), queue.rejected) == (0, 2)
+    queue.add(Outgoing("t/0", b"", retained=False))
+    assert len(queue) == 1, "the broker may accept a smaller message"
+    queue.forget_rejected()
+    queue.add(Outgoing("t/0", b"5", retained=False))
+    assert len(queue) == 2
+
+
+def test_others_on_a_rejected_topic_are_removed_without_another_disconnection():
+    queue = SendQueue()
+    for number in range(2 * IN_FLIGHT_MAX):
+        queue.add(Outgoing("bad topic", b"%d" % number, retained=False))
+    queue.add(Outgoing("bad topic", b"", retained=False))
+    queue.add(Outgoing("t", b"last", retained=False))
+    taken, rejected = exchange(queue, lambda payload: payload.isdigit())
+    assert (taken, rejected) == ([b"", b"last"], [b"0"])
+    assert queue.rejected == 2 * IN_FLIGHT_MAX
+
+
+def test_outdated_value_is_deleted_if_the_broker_rejects_a_long_one():
+    queue = SendQueue()
+    long = bytes(TOO_LONG_BYTES)
+    for payload in (b"short", long):
+        queue.add(Outgoing("t", payload, retained=True))
+    assert exchange(queue, long.__eq__) == ([b"short", b""], [long])
+    queue.forget_rejected()
+    for payload in (long, b"newer"):
+        queue.add(Outgoing("t", payload, retained=True))
+    assert exchange(queue, long.__eq__) == ([b"newer"], [long])
+    for payload in (long, b"small"):
+        queue.add(Outgoing("t", payload, retained=True))
+    assert exchange(queue, long.__eq__) == ([b"", b"small"], [])
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_no_message_is_lost_when_the_broker_restarts_repeatedly(seed):
+    """The broker accepts some messages on each connection."""
+    chance = Random(seed)
+    queue = queue_of(200)
+    taken, rejected = exchange(queue, lambda _: False, breaks=lambda: chance.random() < 0.05)
+    assert rejected == []
+    assert sorted(taken) == sorted(b"%d" % n for n in range(200))
+
+
+def test_no_message_is_lost_when_the_broker_restarts_with_one_in_flight():
+    queue = queue_of(1)
+    for _ in range(REJECTED_HANG_UPS - 1):
+        queue.on_connected(PublishEncoder())
+        assert len(parsed(queue.next_packets(0)[1])) == 1
+        assert queue.on_hang_up() is None
+    assert queue.sends_singly is (REJECTED_HANG_UPS - 1 >= SUSPECT_HANG_UPS)
+    queue.on_connected(PublishEncoder())
+    queue.next_packets(0)
+    assert queue.on_acknowledged(1) == Outgoing("t/0", b"0", retained=False)
+
+
+def test_topics_on_which_brokers_disconnect_do_not_cross():
+    filters = BridgeFilters((Filter("#", 1),), (Filter("#", 1),))
+    for topic in ("a\tb", "a\x7f", "a\x85", "a\uffff", "$SYS/x", "local/x", "mesh/v1/a/b"):
+        assert filters.outward_qos(topic) is None and not filters.is_two_way(topic)
+    assert filters.is_two_way("a b/\u00e4/\u2713")
+
+
+def test_packet_ids_in_flight_are_not_reused():
+    queue = SendQueue()
+    queue.add(Outgoing("t", b"stuck", retained=False))
+    queue.next_packets(0)
+    queue._last_id = 65_530
+    ids = []
+    for _ in range(10):
+        queue.add(Outgoing("t", b"", retained=False))
+        ids += [packet_id for _, packet_id, _ in parsed(queue.next_packets(0)[1])]
+        queue.on_acknowledged(ids[-1])
+    assert ids == [65_531, 65_532, 65_533, 65_534, 65_535, 2, 3, 4, 5, 6]
+
+
+def test_each_echo_is_recognised_once_and_further_equal_messages_enter():
+    echoes = Echoes()
+    for _ in range(3):
+        echoes.note("t", b"same", 0)
+    assert [echoes.is_echo("t", b"same", 1) for _ in range(5)] == [True, True, True, False, False]
+    assert not echoes.is_echo("t", b"other", 1)
+    assert not echoes.is_echo("u", b"same", 1)
+
+
+def test_missing_echo_expires():
+    echoes = Echoes()
+    echoes.note("t", b"x", 0)
+    echoes.note("t", b"x", 5_000 * MS)
+    assert echoes.is_echo("t", b"x", 6_000 * MS)
+    assert echoes.is_echo("t", b"x", (ECHO_MS + 1) * MS), "the second publish has not expired"
+    assert not echoes.is_echo("t", b"x", (ECHO_MS + 2) * MS)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_echoes_match_a_simple_model(seed):
+    chance = Random(seed)
+    echoes, model = Echoes(), []
+    for now_ms in range(0, 60_000, 50):
+        key = chance.choice("abc")
+        model = [(at, known) for at, known in model if now_ms - at < ECHO_MS]
+        if chance.random() < 0.5:
+            echoes.note("t", key.encode() * 100, now_ms * MS)
+            model.append((now_ms, key))
+        else:
+            mine = [entry for entry in model if entry[1] == key]
+            assert echoes.is_echo("t", key.encode() * 100, now_ms * MS) is bool(mine)
+            if mine:
+                model.remove(mine[0])
+
+
+def test_number_of_expected_echoes_is_limited():
+    echoes = Echoes()
+    for number in range(ECHOES_MAX + 10):
+        echoes.note("t", b"%d" % number, 0)
+    assert len(echoes._counts) == len(echoes._order) == ECHOES_MAX
+
+
+def test_topics_that_could_not_be_stored_are_written_next_time(tmp_path):
+    path = tmp_path / "state" / "bridge.json"
+    pending = pending_retained(path)
+    pending.value = ["both/x"]
+    pending.write()
+    path.parent.mkdir()
+    pending.write()
+    assert pending_retained(path).value == ["both/x"]
+
+
+def test_next_write_waits_for_a_few_pubacks_but_only_for_those_that_will_come():
+    queue = queue_of(2 * IN_FLIGHT_MAX)
+    queue.next_packets(0)
+    for packet_id in range(1, GROUP_MIN + 1):
+        assert queue.is_nearly_full
+        queue.on_acknowledged(packet_id)
+    assert not queue.is_nearly_full
+
+    queue = queue_of(2 * IN_FLIGHT_MAX)
+    queue.on_connected(PublishEncoder(mqtt5=True, limits=Connack(receive_maximum=2)))
+    queue.next_packets(0)
+    assert not queue.is_nearly_full

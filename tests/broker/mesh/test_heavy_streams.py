@@ -1,0 +1,63 @@
+"""One device that publishes much fills the logs of others only while somebody may still need that."""
+
+from random import Random
+
+import pytest
+
+from flockmq_broker.mesh.spread import log
+from sim.network import Network
+
+SHARE_BYTES = 100_000
+pytestmark = pytest.mark.interpreted
+
+
+@pytest.fixture
+def chain(monkeypatch):
+    monkeypatch.setattr(log, "LOG_STREAM_BYTES_MAX", SHARE_BYTES)
+    network = Network(["a", "b", "c"], [("a", "b"), ("b", "c")])
+    network.run(4_000)
+    for name in "abc":
+        network.devices[name].running.set_all_there(are_there=True)
+    return network
+
+
+def flood(network):
+    """Let `a` publish five times its share, and return the payloads."""
+    payloads = [Random(number).randbytes(10_000) for number in range(50)]
+    for payload in payloads:
+        network.publish("a", "t", payload, qos=1)
+        network.run(500)
+    return payloads
+
+
+def held(network, name):
+    return network.devices[name].running.statistics().log_bytes
+
+
+def test_others_keep_only_a_share_of_what_all_have(chain):
+    payloads = flood(chain)
+    assert chain.payloads("c") == payloads
+    unconfirmed = 5 * 10_100  # a neighbour says every two seconds what it has
+    assert max(held(chain, "b"), held(chain, "c")) <= SHARE_BYTES + unconfirmed
+    assert held(chain, "a") > 500_000
+
+
+def test_all_is_kept_while_a_device_is_absent(chain):
+    chain.devices["b"].running.set_all_there(are_there=False)
+    flood(chain)
+    assert held(chain, "b") > 4 * SHARE_BYTES
+
+
+def test_neighbour_that_is_cut_off_misses_nothing_although_nobody_has_said_so(chain):
+    chain.partition([("b", "c")])
+    payloads = flood(chain)
+    chain.heal()
+    chain.run(5_000)
+    assert chain.payloads("c") == payloads
+
+
+def test_full_log_passes_over_bundles_that_have_gone_before(chain, monkeypatch):
+    monkeypatch.setattr(log, "LOG_BUNDLES_MAX", 30)
+    assert flood(chain) == chain.payloads("c")
+    kept = chain.devices["c"].running._state.log
+    assert kept.size_bytes == sum(len(each.head) + len(each.body) for each in kept.all())

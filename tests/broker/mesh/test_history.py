@@ -1,0 +1,126 @@
+"""After a boot, a device gets the messages that it had already delivered back from its neighbours, as history."""
+
+from flockmq_broker.mesh.limits import REBUILD_MS
+from sim.network import Network
+from tests.broker.mesh.messages import new_payloads, numbered, publish_all
+
+
+def restart_device_ahead(names, edges):
+    """Restart c after it received six messages of a, while b received five, d none, and a is off."""
+    network = Network(names, edges)
+    network.run(4_000)
+    network.partition([edge for edge in edges if "d" in edge])
+    publish_all(network, "a", numbered(5), 100)
+    network.partition([edge for edge in edges if "b" in edge])
+    publish_all(network, "a", [b"5"], 500)
+    network.kill("a")
+    network.kill("c")
+    network.devices["c"].received.clear()
+    network.heal()
+    network.restart("c")
+    return network
+
+
+def test_restarted_device_gets_back_the_history_that_neighbours_hold():
+    network = restart_device_ahead("abc", [("a", "b"), ("a", "c"), ("b", "c")])
+    network.run(5_000)
+    assert network.payloads("c") == numbered(5)
+    assert network.payloads("c", rebuild=True) == numbered(5)
+    served = network.devices["b"].running.statistics().peers[0].bundles_out
+    network.run(20_000)
+    assert network.devices["b"].running.statistics().peers[0].bundles_out == served
+
+
+def test_requests_for_history_are_forgotten_when_it_ends():
+    network = restart_device_ahead("abc", [("a", "b"), ("a", "c"), ("b", "c")])
+    network.run(5_000)
+    rebuild = network.devices["c"].running._state.rebuild
+    assert rebuild._wanted
+    assert rebuild._requests
+    network.run(REBUILD_MS)
+    assert not rebuild._wanted
+    assert not rebuild._requests
+
+
+def test_device_behind_a_restarted_relay_receives_what_others_hold():
+    network = restart_device_ahead("abcd", [("a", "b"), ("a", "c"), ("b", "c"), ("c", "d")])
+    network.run(60_000)
+    assert new_payloads(network, "d") == numbered(5)
+    assert len(network.devices["d"].gaps) == 1
+
+
+def two_newcomers_in_a_row():
+    """Return a network a - x - y in which x and y have just booted without stored state, after a has published."""
+    network = Network("axy", [("a", "x"), ("x", "y")])
+    for name in "xy":
+        network.kill(name, disk_lost=True)
+    network.run(4_000)
+    publish_all(network, "a", numbered(5, b"past"))
+    network.run(500)
+    network.boot("x")
+    network.boot("y")
+    network.connect(("x", "y"))
+    network.connect(("a", "x"))
+    return network
+
+
+def test_newcomer_behind_a_newcomer_receives_earlier_messages_as_history():
+    network = two_newcomers_in_a_row()
+    network.run(20_000)
+    assert new_payloads(network, "y") == []
+    assert network.devices["y"].mesh._state.waiting_bytes == 0
+    assert sorted(network.payloads("y", rebuild=True)) == numbered(5, b"past")
+
+
+def test_history_is_fetched_even_if_the_first_link_takes_minutes():
+    network = Network("ab", [("a", "b")])
+    network.run(4_000)
+    publish_all(network, "a", numbered(3))
+    network.run(500)
+    network.kill("b")
+    network.devices["b"].received.clear()
+    network.partition([("a", "b")])
+    network.restart("b")
+    network.run(300_000)
+    network.heal()
+    network.run(2_000)
+    assert network.payloads("b", rebuild=True) == numbered(3)
+
+
+def test_history_is_accepted_from_a_device_with_clock_days_ahead():
+    network = Network("ab", [("a", "b")])
+    network.run(4_000)
+    network.set_wall_clock("a", skew_ms=3 * 24 * 3600 * 1000, synchronised=False)
+    publish_all(network, "a", [b"past"])
+    network.kill("b", disk_lost=True)
+    network.run(100)
+    network.restart("b")
+    network.run(3_000)
+    assert network.payloads("b") == network.payloads("b", rebuild=True) == [b"past"]
+
+
+def test_new_messages_that_wait_behind_history_are_delivered_as_new():
+    network = two_newcomers_in_a_row()
+    publish_all(network, "a", numbered(5, b"new"), 1)
+    network.run(20_000)
+    for name in "xy":
+        received = network.payloads(name)
+        assert sorted(received) == sorted([*numbered(5, b"past"), *numbered(5, b"new")])
+        late = new_payloads(network, name)
+        assert late
+        assert late == numbered(5, b"new")[-len(late) :]
+        assert network.devices[name].mesh._state.waiting_bytes == 0
+
+
+def test_newcomer_does_not_claim_bundles_evicted_before_it_had_joined():
+    network = two_newcomers_in_a_row()
+    publish_all(network, "a", numbered(5), 1)
+    mesh = network.devices["y"].running
+    while not len(mesh._state.log):
+        network.run(0.1)
+    assert mesh.joining
+    stream = mesh._state.log._evict_oldest()
+    gone = mesh._state.log.floors[stream]
+    network.run(20_000)
+    assert mesh._state.kept[stream].position > gone
+    assert mesh._state.vector.entry(stream)[1] >= gone

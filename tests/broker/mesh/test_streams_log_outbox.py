@@ -1,0 +1,264 @@
+"""Streams, log and outbox, partly compared with simple models."""
+
+import tracemalloc
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flockmq_broker.mesh.limits import (
+    DUPLICATE_WINDOW,
+    HOUSEKEEPING_MS,
+    MS,
+    WAITING_BUNDLES_MAX,
+)
+from flockmq_broker.mesh.peer import outbox as outbox_module
+from flockmq_broker.mesh.peer.outbox import Outbox
+from flockmq_broker.mesh.spread import log as log_module
+from flockmq_broker.mesh.spread.log import Log, Stored
+from flockmq_broker.mesh.spread.streams import FreshStream, KeptStream, Verdict
+from flockmq_broker.mesh.wire.bundle import Header, encode_header, lane_of
+
+KEPT, FRESH = lane_of(2, kept=True), lane_of(3, kept=False)
+
+
+def stored(incarnation, sequence, *, lane=KEPT, closes=None, size=10, expires_ns=None, topics=()):
+    lifetime_ms = 0 if expires_ns is None else 1_000
+    header = Header(
+        "o", lane, incarnation, sequence, 1, 5, lifetime_ms, size, closes, topics=topics
+    )
+    return Stored(header, encode_header(header), bytes(size), expires_ns, 0)
+
+
+def chain(lengths):
+    """Return the bundles of a stream over several incarnations, each of which closes the previous one."""
+    rows, before = [], None
+    for number, length in enumerate(lengths):
+        incarnation = 2 * number + 1
+        rows += [
+            stored(incarnation, sequence, closes=before if sequence == 1 else None)
+            for sequence in range(1, length + 1)
+        ]
+        before = (incarnation, length)
+    return rows
+
+
+@given(st.lists(st.integers(1, 5), min_size=1, max_size=4), st.randoms(use_true_random=False))
+def test_kept_stream_passes_every_bundle_once_and_in_order(lengths, random):
+    rows = chain(lengths)
+    arriving = rows * 2
+    random.shuffle(arriving)
+    stream, passed = KeptStream(), []
+    for bundle in arriving:
+        if not stream.knows(bundle.header.position):
+            verdict, next_ones = stream.accept(bundle)
+            assert verdict is Verdict.NEW
+            passed += next_ones
+    assert passed == rows
+    assert stream.position == rows[-1].header.position
+    assert stream.waiting == {}
+    assert stream.waiting_bytes == 0
+
+
+def test_kept_stream_accepts_history_once_without_moving():
+    stream = KeptStream((1, 3), rebuild=True)
+    assert stream.accept(stored(1, 2)) == (Verdict.REBUILD, [])
+    assert stream.knows((1, 2))
+    assert not stream.knows((1, 1))
+    assert stream.position == (1, 3)
+    stream.end_rebuild()
+    assert stream.knows((1, 1))
+
+
+def test_full_kept_stream_prefers_the_nearest_bundles():
+    stream = KeptStream()
+    for sequence in range(WAITING_BUNDLES_MAX, 0, -1):
+        stream.accept(stored(1, sequence + 2))
+    assert stream.accept(stored(1, WAITING_BUNDLES_MAX + 5)) == (Verdict.FULL, [])
+    assert stream.accept(stored(1, 2)) == (Verdict.NEW, [])
+    assert len(stream.waiting) == WAITING_BUNDLES_MAX
+    assert (1, WAITING_BUNDLES_MAX + 2) not in stream.waiting
+
+
+def test_jump_stops_before_waiting_bundles():
+    stream = KeptStream((1, 1))
+    stream.accept(stored(1, 5))
+    assert stream.jump((1, 9)) == (1, 4)
+    assert [bundle.header.sequence for bundle in stream.advance()] == [5]
+
+
+@given(st.lists(st.tuples(st.integers(1, 3), st.integers(1, 3_000)), max_size=60))
+def test_fresh_stream_accepts_each_sequence_once_within_its_window(rows):
+    stream, seen, newest, incarnation = FreshStream(), set(), 0, 0
+    for inc, sequence in rows:
+        if inc > incarnation:
+            seen, newest, incarnation = set(), 0, inc
+        expected = (
+            inc == incarnation and sequence not in seen and newest - sequence < DUPLICATE_WINDOW
+        )
+        assert stream.knows(inc, sequence) is not expected
+        if expected:
+            stream.accept(inc, sequence)
+            seen.add(sequence)
+            newest = max(newest, sequence)
+
+
+@given(
+    st.lists(st.integers(1, 30), max_size=40, unique=True),
+    st.integers(0, 30),
+    st.integers(0, 30),
+    st.integers(5, 40),
+)
+@pytest.mark.interpreted
+def test_log_evicts_the_oldest_and_reports_its_floor(sequences, after, upto, bound):
+    log = Log()
+    limit, log_module.LOG_BUNDLES_MAX = log_module.LOG_BUNDLES_MAX, bound
+    try:
+        for sequence in sequences:
+            log.add(stored(1, sequence))
+    finally:
+        log_module.LOG_BUNDLES_MAX = limit
+    held = sequences[max(0, len(sequences) - bound) :]
+    found = [bundle.header.sequence for bundle in log.between(("o", KEPT), (1, after), (1, upto))]
+    assert found == sorted(s for s in held if after < s <= upto)
+    assert [s for s in range(32) if log.get(("o", KEPT), (1, s)) is not None] == sorted(held)
+    assert len(log) == len(held)
+    assert log.size_bytes == sum(stored(1, sequence).weight_bytes for sequence in held)
+    evicted = sequences[: len(sequences) - len(held)]
+    assert log.floors.get(("o", KEPT), (0, 0)) == max(((1, s) for s in evicted), default=(0, 0))
+
+
+def test_expired_bundle_keeps_only_its_header():
+    log = Log()
+    short, long = stored(1, 1, expires_ns=5), stored(1, 2, expires_ns=3 * HOUSEKEEPING_MS * MS)
+    log.add(short)
+    log.add(long)
+    log.expire(HOUSEKEEPING_MS * MS)
+    held = log.between(("o", KEPT), (0, 0), (9, 9))
+    assert [bundle.header for bundle in held] == [short.header, long.header]
+    assert [len(bundle.body) for bundle in held] == [0, 10]
+    assert log.size_bytes == len(short.head) + len(long.head) + 10
+    assert log.tail_start(("o", KEPT), 2 * long.weight_bytes - 1, 9) == (1, 1), (
+        "the limit applies to the size on disk"
+    )
+
+
+def add_expired(log, begin, end):
+    """Add bundles with the sequences from `begin` to `end` - 1, and let each expire at once."""
+    for sequence in range(begin, end):
+        header = Header("o", KEPT, 300, sequence, 1, 1 << 50, 1_000, 300, tag=bytes(52))
+        log.add(Stored(header, encode_header(header), bytes(300), MS, 0))
+        log.expire(HOUSEKEEPING_MS * MS)
+
+
+@pytest.mark.interpreted
+def test_full_log_of_expired_bundles_takes_little_more_than_their_headers(
+    monkeypatch,
+):
+    """A full log consists mostly of such bundles, so this determines the memory of a device."""
+    bundles, log = 1_000, Log()
+    monkeypatch.setattr(log_module, "LOG_BUNDLES_MAX", bundles)
+    tracemalloc.start()
+    try:
+        add_expired(log, 1, 2 * bundles + 10)
+        full_bytes = tracemalloc.get_traced_memory()[0]
+        add_expired(log, 2 * bundles + 10, 3 * bundles - 90)
+        later_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert full_bytes / bundles < 300
+    assert later_bytes / full_bytes < 1.05
+
+
+def test_older_bundles_lower_the_floor_as_far_as_they_are_contiguous():
+    log = Log()
+    log.floors["o", KEPT] = (1, 5)
+    for sequence in (2, 4, 5):
+        log.add(stored(1, sequence))
+    assert log.lower_floor(("o", KEPT))
+    assert log.floors["o", KEPT] == (1, 3)
+    log.add(stored(1, 3))
+    assert log.lower_floor(("o", KEPT))
+    assert log.floors["o", KEPT] == (1, 1)
+    assert not log.lower_floor(("o", KEPT))
+
+
+def pop_all(outbox, now_ns=0):
+    found = []
+    while (bundle := outbox.pop(range(5), now_ns)) is not None:
+        found.append(bundle)
+    return found
+
+
+def test_outbox_returns_bundles_by_priority_and_then_in_order():
+    outbox = Outbox()
+    rows = [
+        stored(1, n, lane=lane_of(priority, kept=True))
+        for n, priority in enumerate([3, 1, 3, 0, 1], 1)
+    ]
+    for bundle in rows:
+        outbox.add(bundle)
+    assert [bundle.header.sequence for bundle in pop_all(outbox)] == [4, 2, 5, 1, 3]
+    assert (outbox.count, outbox.size_bytes) == (0, 0)
+
+
+def outbox_behind():
+    """Return an empty outbox whose neighbour was behind when the last turn ended."""
+    outbox = Outbox()
+    outbox.is_behind = True
+    return outbox
+
+
+def test_fresh_bundles_that_arrive_in_one_turn_are_all_sent():
+    outbox = Outbox()
+    both = [stored(1, number, lane=FRESH, topics=(7,)) for number in (1, 2)]
+    for bundle in both:
+        outbox.add(bundle)
+    assert pop_all(outbox) == both
+
+
+def test_fresh_bundles_are_all_sent_again_once_the_neighbour_has_caught_up():
+    outbox = outbox_behind()
+    outbox.is_behind = False
+    both = [stored(1, number, lane=FRESH, topics=(7,)) for number in (1, 2)]
+    for bundle in both:
+        outbox.add(bundle)
+    assert pop_all(outbox) == both
+
+
+def test_newer_fresh_bundle_replaces_one_whose_topics_it_covers_while_the_neighbour_is_behind():
+    outbox = outbox_behind()
+    older = stored(1, 1, lane=FRESH, topics=(7,))
+    other = stored(1, 2, lane=FRESH, topics=(8,))
+    newer = stored(1, 3, lane=FRESH, topics=(7, 8))
+    outbox.add(older)
+    outbox.add(other)
+    outbox.add(newer)
+    assert outbox.conflated == 1
+    assert pop_all(outbox) == [older, newer]
+    outbox.add(newer)
+    outbox.add(older)  # an older one that arrives later over another link is sent too
+    assert pop_all(outbox) == [newer, older]
+
+
+def test_outbox_skips_expired_fresh_bundles_but_sends_kept_ones():
+    outbox = Outbox()
+    outbox.add(stored(1, 1, lane=FRESH, topics=(7,), expires_ns=5 * MS))
+    kept = stored(1, 1, expires_ns=5 * MS)
+    outbox.add(kept)
+    assert pop_all(outbox, 10 * MS) == [kept]
+
+
+@pytest.mark.interpreted
+def test_full_outbox_drops_the_oldest_of_the_least_urgent():
+    outbox = Outbox()
+    limit, outbox_module.OUTBOX_BUNDLES_MAX = outbox_module.OUTBOX_BUNDLES_MAX, 3
+    try:
+        urgent = stored(1, 1, lane=lane_of(1, kept=True))
+        bulk = [stored(1, n, lane=lane_of(4, kept=True)) for n in (1, 2, 3)]
+        for bundle in (urgent, *bulk):
+            outbox.add(bundle)
+    finally:
+        outbox_module.OUTBOX_BUNDLES_MAX = limit
+    assert outbox.dropped == 1
+    assert pop_all(outbox) == [urgent, *bulk[1:]]

@@ -1,0 +1,136 @@
+"""A device's own messages reach its MQTT sessions once and in order, whichever way each of them takes."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from flockmq_broker.mesh.events import Deliver
+from flockmq_broker.mesh.wire.bundle import Message
+from flockmq_broker.mqtt import packets
+from flockmq_broker.node.publisher import Publisher
+from tests.broker.node.clients import session
+from tests.broker.node.fleet import Listener, established, start
+from tests.support.waiting import until
+
+
+class Sessions:
+    def __init__(self):
+        self.filters = SimpleNamespace(count=1)
+        self.shares = SimpleNamespace(has_to_tell=False)
+        self.routed = []
+
+    def route(self, topic, payload, qos, *, retained=False, properties=b"", source=None, via=0):
+        self.routed.append((topic, payload))
+
+
+class Mesh:
+    """Gives stamps, and has room for everything."""
+
+    def __init__(self):
+        self.retained = SimpleNamespace(has_room=lambda *_: True)
+        self.clock = 0
+
+    def has_room_for_clients(self, *, kept):
+        return True
+
+    def publish(self, *_, **__):
+        self.clock += 1
+        return self.clock
+
+
+def publisher():
+    sessions, local = Sessions(), Publisher("a", Mesh(), lambda: None, None, None)
+    local.serve(sessions)
+    return sessions, local
+
+
+def message(clock, qos, *, retained=False):
+    return Message(clock, qos << 1 | retained, 0, 0, "t", b"%d" % clock)
+
+
+@pytest.mark.interpreted
+def test_messages_after_one_that_waits_wait_as_well():
+    sessions, local = publisher()
+    kinds = [(1, False, "t"), (0, False, "t"), (1, True, "t"), (1, False, "t")]
+    kinds.append((0, False, "flock/v1/s/reply/b/a/x"))
+    messages = []
+    for clock, (qos, retained, topic) in enumerate(kinds, 1):
+        assert local.publish(topic, b"%d" % clock, qos, retained=retained) == clock
+        if topic == "t":
+            messages.append(message(clock, qos, retained=retained))
+    assert [payload for _, payload in sessions.routed] == [b"1", b"2"]
+    local.deliver(Deliver("a", 1, messages, rebuild=False))
+    assert [payload for _, payload in sessions.routed] == [b"1", b"2", b"3", b"4"]
+    local.on_turn_end()
+    local.publish("t", b"9", 0, retained=False)
+    assert sessions.routed[-1] == ("t", b"9")
+
+
+@pytest.mark.interpreted
+def test_only_messages_for_local_sessions_bypass_the_mesh():
+    _, local = publisher()
+
+    def bypasses(topic, payload):
+        return not local.client_publish(topic, payload, 0, retained=False)
+
+    assert bypasses("t", b"1")
+    assert not bypasses("flock/v1/home/heartbeat/a", b"2")
+    local.publish("t", b"3", 1, retained=True)
+    assert not bypasses("t", b"4")  # it would overtake
+    local.on_turn_end()
+    local.links = 1
+    assert not bypasses("t", b"5")
+    local.links, local.listeners = 0, 1
+    assert not bypasses("t", b"6")
+
+
+def test_new_neighbour_gets_what_is_published_from_then_on(tmp_path):
+    async def scenario():
+        one = await start("a", tmp_path)
+        async with session(one, clean=True, present=False) as raw:
+            raw.send(packets.encode_publish("t", b"alone"))
+            assert await raw.rest() == []
+            assert one.statistics().mesh.counters.get("published", 0) == 0
+            assert not one.has_neighbours()
+            other = await start("b", tmp_path, [one])
+            received = Listener(other)
+            await until(lambda: "a" in established(other) and not other.joining, "a link")
+            raw.send(packets.encode_publish("t", b"together"))
+            await until(lambda: received.payloads("t") == [b"together"], "the message")
+            assert one.has_neighbours()  # so clients leave it time
+            await other.stop()
+            await until(lambda: not one._publisher.links, "the link to go")
+            raw.send(packets.encode_subscribe(1, [("t", 0)]), packets.encode_publish("t", b"alone"))
+            assert (await raw.rest())[-1][2].endswith(b"alone")
+        await one.stop()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.interpreted
+def test_messages_of_two_devices_may_have_the_same_clock():
+    sessions, local = publisher()
+    clock = local.publish("t", b"own", 1, retained=False)
+    local.deliver(Deliver("b", 1, [message(clock, 1)], rebuild=False))
+    local.deliver(Deliver("a", 1, [message(clock, 1)], rebuild=False))
+    local.deliver(Deliver("b", 1, [message(8, 1)], rebuild=True))
+    assert [payload for _, payload in sessions.routed] == [b"own", b"%d" % clock]
+
+
+@pytest.mark.parametrize("qos", [0, 1, 2])
+def test_messages_arrive_once_and_in_order_among_retained_ones(tmp_path, qos):
+    async def scenario():
+        node = await start("a", tmp_path)
+        async with session(node, clean=True, present=False) as sub:
+            await sub.subscribe("t", qos)
+            for number in range(300):
+                node.publish_nowait("t", b"%d" % number, qos=qos, retained=number % 7 == 3)
+                if number % 5 == 0:
+                    await asyncio.sleep(0)
+            seen = [int((await sub.publish())[2]) for _ in range(300)]
+            assert seen == list(range(300))
+            assert await sub.rest() == []
+        await node.stop()
+
+    asyncio.run(scenario())

@@ -1,0 +1,212 @@
+"""In which order a turn does its work, when receivers run, and what is left for the next turn."""
+
+import asyncio
+import itertools
+import os
+import time
+import tracemalloc
+from random import Random
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from flockmq_broker.mesh.events import Restored
+from flockmq_broker.mesh.limits import CREDIT_BYTES, MESSAGE_BYTES_MAX
+from flockmq_broker.mesh.state_machine import Mesh
+from flockmq_broker.mesh.wire.control import Hello, encode_control
+from flockmq_broker.mesh.wire.frame import encode_credit, encode_frame
+from flockmq_broker.node.turn import FEW_MESSAGES, TURNS_MIN, Turn, TurnSchedule
+from flockmq_broker.server.limits import LINK_AHEAD_BYTES
+from flockmq_broker.server.links.fault_switch import FaultSwitch
+from flockmq_broker.server.links.manager import Links
+from tests.broker.node.virtual import run
+
+pytestmark = pytest.mark.interpreted
+
+
+class Pipe:
+    """A link whose socket accepts everything at once, so that it never reports that there is room again."""
+
+    unsent_bytes = 0
+    ahead_bytes = LINK_AHEAD_BYTES
+
+    def __init__(self):
+        self.turns = []
+
+    def send(self, frames):
+        self.turns.append(sum(map(len, frames)))
+
+
+def turn_of(mesh, pipe, broker=None, commit=lambda *_: True):
+    schedule = TurnSchedule()
+    links = Links("a", mesh, FaultSwitch(), Random(1), None, schedule.request)
+    links._links["h"] = SimpleNamespace(pipe=pipe)
+    commits = SimpleNamespace(
+        commit=commit, turn=1, acknowledged=1, problem="", is_unsafe=False, unfinished_turn=0
+    )
+    publisher = SimpleNamespace(listeners=0, deliver=lambda _: None, has_published=False)
+    return Turn("a", schedule, mesh, links, broker or Mock(), publisher, commits, Mock())
+
+
+def test_remaining_frames_are_sent_in_the_next_turn():
+    async def sent():
+        pipe, now_ns = Pipe(), time.monotonic_ns()
+        mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1_700_000_000_000)
+        mesh.link_up("h", now_ns)
+        mesh.receive("h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True))]), now_ns)
+        mesh.receive("h", encode_frame([encode_credit(CREDIT_BYTES)]), now_ns)
+        turn = turn_of(mesh, pipe)
+        for topic in ("left", "right"):
+            mesh.publish(topic, Random(1).randbytes(MESSAGE_BYTES_MAX), now_ns)
+        turn._schedule.request()
+        for _ in range(20):
+            await asyncio.sleep(0)
+        turn.close()
+        return pipe.turns
+
+    turns = run(sent())
+    assert sum(turns) > 2 * MESSAGE_BYTES_MAX
+    assert max(turns) < 2 * LINK_AHEAD_BYTES, "other links must get their turn in between"
+
+
+class Clients(Mock):
+    """The broker. With `answers`, each turn sends its clients a message."""
+
+    answers = False
+    site = ""
+
+    def __init__(self, **options):
+        super().__init__(**options)
+        self.counters = SimpleNamespace(messages_out=0)
+
+    def flush(self, _):
+        self.counters.messages_out += self.answers
+
+
+def order(monkeypatch, published=(1,), *, neighbour=False, answers=False, early=0):
+    """Return what happens in the last turn of several, with so many messages each."""
+    happened = []
+    monkeypatch.setattr(os, "sched_yield", lambda: happened.append("others run"))
+
+    class NotedPipe(Pipe):
+        def send(self, frames):
+            happened.append("sent")
+
+    async def scenario():
+        now_ns = time.monotonic_ns()
+        mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1_700_000_000_000)
+        if neighbour:
+            mesh.link_up("h", now_ns)
+            mesh.receive("h", encode_frame([encode_control(Hello(1, "h", 1, 0, 1, True))]), now_ns)
+            mesh.receive("h", encode_frame([encode_credit(CREDIT_BYTES)]), now_ns)
+        clients = Clients()
+        turn = turn_of(mesh, NotedPipe(), clients)
+        turn.subscribe(lambda _: happened.append("delivered here"))
+        for count in published:
+            happened.clear()
+            for _ in range(count):
+                mesh.publish("left", b"1", now_ns)
+            clients.answers = answers
+            clients.counters.messages_out += early
+            turn.flush()
+        turn.close()
+
+    run(scenario())
+    return happened
+
+
+def test_who_was_sent_a_message_runs_before_this_device_goes_on(monkeypatch):
+    assert order(monkeypatch, neighbour=True) == ["sent", "others run", "delivered here"]
+    assert order(monkeypatch, answers=True) == ["others run", "delivered here"]
+    before_the_end = order(monkeypatch, neighbour=True, early=1)
+    assert before_the_end == ["others run", "sent", "others run", "delivered here"]
+
+
+def test_others_get_no_processor_if_they_were_sent_nothing_or_messages_come_in_crowds(monkeypatch):
+    assert order(monkeypatch) == ["delivered here"]
+    crowded = order(monkeypatch, (FEW_MESSAGES + 1, 1), neighbour=True, answers=True, early=1)
+    assert crowded == ["sent", "delivered here"]
+
+
+def test_time_of_other_programs_makes_no_pauses(monkeypatch):
+    """While others run, this device's clock goes on, but not its processor time."""
+
+    async def pauses(used_ns):
+        elapsed, used = itertools.count(0, 1_000_000), itertools.count(0, used_ns)
+        monkeypatch.setattr(time, "monotonic_ns", lambda: next(elapsed))
+        monkeypatch.setattr(time, "thread_time_ns", lambda: next(used))
+        mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
+        turn = turn_of(mesh, Pipe())
+        for _ in range(TURNS_MIN):
+            turn.flush()
+        turn.close()
+        return turn._schedule.pauses
+
+    assert not run(pauses(1_000))
+    assert run(pauses(1_000_000))
+
+
+def test_subscriber_with_prefixes_gets_only_its_topics():
+    async def scenario():
+        mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
+        turn, some, everything = turn_of(mesh, Pipe(), Clients()), [], []
+        turn.subscribe(lambda batch: some.append([each.topic for each in batch]), ("a/", "b/"))
+        for number, topics in enumerate((["c/1"], ["c/2", "b/1", "a/1"], ["c/3"], ["c/4", "a/2"])):
+            if number == 2:
+                turn.subscribe(lambda batch: everything.extend(each.topic for each in batch))
+            for topic in topics:
+                mesh.publish(topic, b"1", 0)
+            turn.flush()
+        turn.close()
+        return some, everything
+
+    assert run(scenario()) == ([["b/1", "a/1"], ["a/2"]], ["c/3", "c/4", "a/2"])
+
+
+def test_failed_sync_is_reported_to_clients_in_a_turn_with_two_commits():
+    async def result():
+        mesh = Mesh("a", Random(1), now_ns=time.monotonic_ns(), wall_ms=1_700_000_000_000)
+        mesh.raise_incarnation_above(mesh.incarnation)
+        broker, commit = Mock(), Mock(side_effect=[False, True])
+        turn = turn_of(mesh, Pipe(), broker, commit)
+        turn.flush()
+        turn.close()
+        assert commit.call_count == 2
+        return broker.flush.call_args.args[0]
+
+    assert not run(result()).committed
+
+
+def restored_state(bundles, messages):
+    """Return what a store restores for a device whose messages no neighbour has."""
+    mesh = Mesh("a", Random(1), now_ns=0, wall_ms=1_700_000_000_000)
+    for number in range(bundles):
+        for message in range(messages):
+            mesh.publish(f"plant/{message}", b"%d" % number, 0, qos=1)
+        mesh.finish_bundles(0)
+    return Restored(2, own=mesh.take_changes().own, first_boot=False)
+
+
+@pytest.mark.slow
+def test_boot_does_not_decode_all_stored_bundles_at_once():
+    async def scenario():
+        now_ns = time.monotonic_ns()
+        mesh = Mesh("a", Random(1), now_ns=now_ns, wall_ms=1, restored=restored_state(40, 500))
+        turn, received = turn_of(mesh, Pipe()), []
+        turn.subscribe(
+            lambda batch: received.append((len(batch), tracemalloc.get_traced_memory()[0]))
+        )
+        tracemalloc.start()
+        turn._schedule.request()
+        while len(received) < 40:
+            await asyncio.sleep(0)
+        turn.close()
+        tracemalloc.stop()
+        return received
+
+    received = run(scenario())
+    assert {count for count, _ in received} == {500}
+    assert max(used_bytes for _, used_bytes in received) < 2_000_000, (
+        "all bundles decoded take 5 MB"
+    )

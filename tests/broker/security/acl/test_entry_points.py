@@ -1,0 +1,73 @@
+"""Every cell of the table in docs/security.md, tried at every door of a device."""
+
+import pytest
+
+from flockmq_broker.mqtt.properties import with_length
+from flockmq_broker.mqtt.user_properties.alert import Mark
+from flockmq_broker.security.acl.rights import RIGHTS, Client, Right
+from flockmq_broker.topics.contract import TABLE, classify
+from tests.broker.security.acl.entry_points import WAYS, Doors
+from tests.broker.security.identity.nodes import run
+
+SITE = "flock/v1/town"
+OWN = (
+    "heartbeat/a", "status/a", "obstacle/a/x", "count/a/x", "hourly/a/x", "task/a/x", "model-status/a/x",
+    "resources/a", "sensor/a/x", "inference/a/x", "link/a/b", "lesson/a/x", "bridge/a/x", "picture/a/x",
+)  # fmt: skip
+NEEDED = {
+    "home/lamp": Right.OTHER,
+    f"{SITE}/sensor/A/x": Right.OTHER,  # no name of a device
+    "local/lamp": Right.LOCAL,
+    **{f"{SITE}/{topic}": Right.OWN for topic in OWN},
+    **{f"{SITE}/{topic.replace('/a', '/b', 1)}": None for topic in OWN},
+    f"{SITE}/call/b/door/a/1": Right.CALLS,
+    f"{SITE}/reply/b/a/1": Right.CALLS,
+    f"{SITE}/chunk/b/a/1": Right.CALLS,
+    f"{SITE}/call/a/door/b/1": None,
+    f"{SITE}/call/b/elsewhere/a/1": None,
+    f"{SITE}/alert/gas/b/x": Right.ALERTS,
+    f"{SITE}/outdone/model/x": Right.ALERTS,
+    f"{SITE}/model/x": Right.SIGNED,  # the device here checks no signatures
+    f"{SITE}/setting/x": Right.SIGNED,
+    f"{SITE}/device-setting/b/x": Right.SIGNED,
+    f"{SITE}/certificate/b": Right.SIGNED,
+    f"{SITE}/revocation/town": Right.SIGNED,
+    f"{SITE}/fleet-key/town": Right.SIGNED,
+    f"{SITE}/wanted/a": None,
+    "flock/v1/clients": None,
+    "mesh/v1/a/b": None,
+    "mesh/v1/a": None,
+    "$SYS/broker/uptime": None,
+    "$SYS/broker/connection/x/state": None,
+}
+"""The right that a client of device `a` needs for a topic; None: no client may publish there."""
+MARK = with_length(Mark("gas-7", "a", "b", "x", "on", 0).encoded())
+
+
+def test_every_class_of_topics_is_tried():
+    assert {classify(topic).name for topic in NEEDED} == {row.name for row in TABLE}
+
+
+@pytest.mark.parametrize(
+    "way",
+    [pytest.param(w, marks=[] if w.user == "eve" else pytest.mark.slow) for w in WAYS],
+    ids=str,
+)
+def test_client_has_the_same_rights_at_every_door(tmp_path, quick_hashes, way):
+    doors = Doors(tmp_path, secured=way.kind is not Client.ALONE)
+    rights = RIGHTS[way.kind]
+    allowed = {topic for topic, needed in NEEDED.items() if needed in rights}
+
+    async def story():
+        async with doors.open():
+            assert await doors.publish(way, NEEDED) == allowed
+            assert await doors.publish_on_page(way, NEEDED) == allowed
+            assert await doors.leave_wills(way, NEEDED) == allowed
+            # Whoever may write alerts may also send what belongs to one.
+            expected = {"home/lamp"} if Right.ALERTS in rights else set()
+            assert await doors.publish(way, ["home/lamp"], MARK) == expected
+            assert await doors.leave_wills(way, ["home/lamp"], MARK) == expected
+            others = {Right.READ, Right.INFER, Right.MANAGE}
+            assert await doors.rights_on_page(way) == others & rights
+
+    run(story())

@@ -1,0 +1,72 @@
+"""Starts the broker for the conformance tests: one device with a real node and store, used only through sockets.
+
+CONFORMANCE_BROKER=mosquitto or =amqtt runs the tests against that broker instead.
+"""
+
+import asyncio
+import os
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from types import SimpleNamespace
+
+from amqtt.broker import Broker
+
+from flockmq_broker.node.node import Node
+from flockmq_broker.storage.store.commits import Durability
+from flockmq_broker.storage.store.state_store import Store
+from tests.broker.bridge.brokers import foreign, free_port
+
+
+@asynccontextmanager
+async def _flockmq(state: Path) -> AsyncIterator[tuple[int, int]]:
+    store = Store(state)
+    node = Node("self", store, port=0, websocket_port=0, durability=Durability.PROCESS)
+    await node.start()
+    try:
+        yield node.port, node.websocket_port
+    finally:
+        await node.stop()
+
+
+@asynccontextmanager
+async def _mosquitto(state: Path) -> AsyncIterator[tuple[int, int]]:
+    websocket = free_port()
+    listener = f"listener {websocket} 127.0.0.1\nprotocol websockets\n"
+    async with foreign("mosquitto", state, listener) as broker:
+        yield broker.port, websocket
+
+
+@asynccontextmanager
+async def _amqtt(state: Path) -> AsyncIterator[tuple[int, int]]:
+    listeners = {
+        "default": {"type": "tcp", "bind": "127.0.0.1:0"},
+        "websocket": {"type": "ws", "bind": "127.0.0.1:0"},
+    }
+    broker = Broker(
+        {
+            "listeners": listeners,
+            "plugins": {"amqtt.plugins.authentication.AnonymousAuthPlugin": {}},
+        }
+    )
+    await broker.start()
+    ports = [
+        next(iter(broker._servers[name].instance.sockets)).getsockname()[1] for name in listeners
+    ]
+    try:
+        yield ports[0], ports[1]
+    finally:
+        with suppress(Exception):
+            await asyncio.wait_for(broker.shutdown(), 10)
+
+
+_KINDS = {"flockmq": _flockmq, "mosquitto": _mosquitto, "amqtt": _amqtt}
+
+
+@asynccontextmanager
+async def serving() -> AsyncIterator[SimpleNamespace]:
+    kind = _KINDS[os.environ.get("CONFORMANCE_BROKER", "flockmq")]
+    with tempfile.TemporaryDirectory() as directory:
+        async with kind(Path(directory)) as (port, websocket_port):
+            yield SimpleNamespace(broker=SimpleNamespace(port=port, websocket_port=websocket_port))

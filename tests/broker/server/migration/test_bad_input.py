@@ -1,0 +1,146 @@
+"""What a faulty device sends about sessions does no harm, and what was stored opens."""
+
+import asyncio
+from itertools import pairwise
+
+import msgspec
+import pytest
+
+from bench.common.archives import unpack
+from flockmq_broker.mqtt import packets
+from flockmq_broker.server.migration.checkpoints import Mark, Marks
+from flockmq_broker.server.migration.host import NotMoved
+from flockmq_broker.server.migration.wire import (
+    Cut,
+    Open,
+    Opened,
+    Page,
+    Progress,
+    Read,
+    Report,
+    Standing,
+)
+from flockmq_broker.storage.delivery_log.entry import Entry
+from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC, MOVING_PART
+from tests.broker.server.migration.site import HERE, Refusal, numbers, story
+from tests.support.paths import DATA
+
+STORED = DATA / "moving/state.tar.gz"
+
+
+@story
+async def test_malformed_messages_are_ignored(site):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    head, encode = MOVING_PART + b"number\1\0\0\0\1", msgspec.msgpack.encode
+    for payload in (
+        MOVING_PART,
+        MOVING_PART + b"number\1\0\5\0\2",
+        head + b"\xc1",
+        head + b"\x91" * 5000,
+        head + encode([False, [99]]),
+        head + encode([False, [4, 1, {"a": 1}]]),
+        head + encode([True, None]),
+        b'{"sessions":',
+        b'{"sessions":[[1,2,-3,1]]}',
+        b'{"sessions":[[1,2,3,9]]}',
+        b'{"sessions":[[1,2,3,0]],"asks":true}',
+    ):
+        site["b"]._moving._host.send(payload)
+    await asyncio.sleep(0.1)
+    assert await client.connect("b")
+
+
+@story
+async def test_clients_can_neither_write_nor_read_messages_about_sessions(site):
+    await site.boot("ab")
+    other = await site.subscribed("b", topic_filter="#", name="other", address=HERE)
+    await (await site.subscribed("a")).leave()
+    name = site["a"]._moving.holder.sessions["c"].name
+    ended = msgspec.json.encode({"sessions": [[name.key, name.line, name.epoch + 1, 3]]})
+    other.send(packets.encode_publish(CLIENTS_TOPIC, ended, 1, packet_id=1))
+    await asyncio.sleep(1)
+    assert (site.holders(), other.got) == (["a"], [])
+
+
+@story
+async def test_device_gets_no_session_under_another_name_and_no_loan_of_another(site):
+    await site.boot("abc")
+    await site.subscribed("a")
+    await site.subscribed("a", name="local", address=HERE)
+    name = site["a"]._moving.holder.sessions["c"].name
+    call, call_of_c = site["b"]._moving._channel.call, site["c"]._moving._channel.call
+    for session, key in (("local", name.key), ("c", name.key + 1)):
+        assert await call("a", Open(session, key, name.line, None), Opened | None) is None
+    opened = await call("a", Open("c", name.key, name.line, None), Opened)
+    report = Report(
+        [Progress("c", 1, 1, 1, Standing(1, 1, None, 1), wants_exact=False, vector=1)], []
+    )
+    for asker, request in (
+        (call_of_c, Cut(opened.loan, {})),
+        (call, Read(opened.loan)),
+        (call, report),
+    ):
+        with pytest.raises(NotMoved, match="a says"):
+            await asker("a", request, object)
+
+
+@story
+async def test_fetch_that_is_given_up_lets_the_session_go_on(site):
+    await site.boot("ab")
+    await site.subscribed("a")
+    name, call = site["a"]._moving.holder.sessions["c"].name, site["b"]._moving._channel.call
+    opened = await call("a", Open("c", name.key, name.line, None), Opened)
+    await call("a", Cut(opened.loan, {}), object)
+    assert site["a"].clients.sessions["c"].loans == 1
+    await asyncio.sleep(32)
+    assert (site["a"].clients.sessions["c"].loans, site["a"].clients.filters.count) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        Page([Entry(0, 0, b"", "local/x", b"", 1, "a", 1)], is_last=True),
+        Page([Entry(0, 0, b"", "t/#", b"", 1, "a", 1)], is_last=True),
+        Page([Entry(0, 0, b"", "t", b"", 3, "a", 1)], is_last=True),
+        Page([Entry(0, 0, b"", "t", b"", 1, "", 70_000)], is_last=True),
+        Opened(1, {"mesh/#": 1}, {}),
+        Opened(1, {"a#": 1}, {}),
+    ],
+)
+@story
+async def test_session_with_invalid_messages_or_filters_is_not_taken(site, answer):
+    await site.boot("ab")
+    client = await site.subscribed("a")
+    await client.leave()
+    channel = site["a"]._moving._channel
+    serve, kind = channel._serve, Read if isinstance(answer, Page) else Open
+    channel._serve = lambda sender, request: (
+        asyncio.sleep(0, answer) if isinstance(request, kind) else serve(sender, request)
+    )
+    with pytest.raises(Refusal):
+        await client.connect("b")
+    assert site.holders() == ["a"]
+    assert [kind for kind, _ in site["b"].clients.log.readers] == ["copy"]
+
+
+@pytest.mark.parametrize("device", "ab")
+@story
+async def test_stored_session_and_copy_open(site, device):
+    """Both devices were stopped while the client had not answered two of three messages."""
+    unpack(STORED.read_bytes(), site.folder)
+    await site.boot(device + "c", 2)
+    client = site.client()
+    assert await client.connect("c")
+    await asyncio.sleep(0.1)
+    assert client.got == numbers(1, 3)
+    assert [packet[3] for packet in client.packets] == [2, 3]
+
+
+def test_marks_of_a_long_backlog_are_few_and_close():
+    marks = Marks()
+    for number in range(1, 100_001, 10):
+        marks.add(Mark(number, {}, 0.0))
+    kept = [mark.number for mark in marks.all]
+    assert len(kept) < 400
+    assert max(b - a for a, b in pairwise(kept)) < 100_000 / 16

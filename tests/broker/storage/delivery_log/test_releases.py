@@ -1,0 +1,50 @@
+"""Backlogs over an upgrade and the way back, with kills: what CHANGELOG.md says of the delivery log."""
+
+import pytest
+
+from flockmq_broker.server.limits import Limits
+from tests.broker.node import faithful
+from tests.broker.node.faithful import Faithful
+from tests.support.program import broker
+from tests.support.releases import COMMITS, environment, old_broker
+from tests.support.waiting import until
+
+FULL = Limits().queue_messages_max
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "release", [pytest.param(r, marks=[pytest.mark.long] * (r == "0.2.0")) for r in COMMITS]
+)
+async def test_long_backlog_opens_whole_and_the_log_waits_for_the_next_upgrade(
+    tmp_path, monkeypatch, release
+):
+    monkeypatch.setattr(faithful, "WINDOW", 500)
+    env, state = environment(release, tmp_path / release), tmp_path / "state"
+    long = FULL if release == "0.1.0" else FULL + 500  # that release keeps no more
+    away, pub = Faithful("away"), Faithful("pub")
+
+    async def publish(port, count):
+        await pub.connect(port)
+        await pub.publish(count, 1)
+        await until(lambda: pub.settled, "the acknowledgements")
+        await pub.disconnect()
+
+    async def receive(port, count):
+        await away.connect(port)
+        await until(lambda: len(set(away.received)) >= count, "the backlog")
+        await away.disconnect()
+        assert list(dict.fromkeys(away.received)) == [b"%d" % number for number in range(count)]
+
+    with old_broker(env, state) as (process, port):
+        await away.connect(port, ("t", 1))
+        await away.disconnect()
+        await publish(port, long)
+        process.kill()
+    with broker("--name", "old", "--state", state) as (process, port):
+        await publish(port, 100)
+    with old_broker(env, state) as (process, port):
+        await receive(port, long)
+        process.kill()
+    with broker("--name", "old", "--state", state) as (process, port):
+        await receive(port, long + 100)

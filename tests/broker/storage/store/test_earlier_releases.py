@@ -1,0 +1,82 @@
+"""Earlier releases read the state of a device that was killed."""
+
+import json
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+from flockmq_broker.mesh.events import Changes, OwnBundle
+from flockmq_broker.mesh.retained.retained_map import Entry
+from flockmq_broker.mqtt.client_packets import NEVER_S
+from flockmq_broker.storage.delivery_log import entry as log_entry
+from flockmq_broker.storage.delivery_log.store_interface import LogChanges
+from flockmq_broker.storage.store.session_journal import SessionChanges
+from flockmq_broker.storage.store.state_store import Store
+from tests.support.releases import COMMITS, environment
+
+READ = """
+import json, pathlib, sys
+from broker.store import Store
+store = Store(pathlib.Path(sys.argv[1]))
+restored = store.boot()
+values = {topic: entry.payload.decode() for topic, entry in restored.retained.items()}
+sessions = {each.client_id: each.filters for each in store.sessions}
+print(json.dumps([restored.first_boot, values, sessions]))
+"""
+CLOCK = 1_800_000_000_000 << 16
+
+
+def kill_after_a_commit(directory):
+    """Store changes that the delivery log and MQTT 5 clients cause, without a checkpoint."""
+    changes = Changes()
+    changes.retain("plain", Entry(0, CLOCK, "a", b"1", 1))
+    changes.retain("mqtt5", Entry(0, CLOCK, "a", b"2", 1, b"\x01\x01"))
+    sessions = [
+        ("open", ("phone",)),
+        ("expires", ("phone", 60, 0)),
+        ("subscribe", ("phone", "home/#", 1)),
+        ("open", ("gone",)),
+        ("expires", ("gone", 60, 0)),
+        ("forget", ("gone",)),
+        ("open", ("gone",)),
+    ]
+    with closing(Store(directory)) as store:
+        store.boot()
+        for number, own in enumerate(([], [OwnBundle(5, (1, 1), b"head", b"body")]), 1):
+            logged = log_entry.Entry(number, 0, b"\1", "t", b"body", 1, "a", CLOCK)
+            log = LogChanges([log_entry.encode_entries([logged])])
+            store.commit(Changes(own=own), SessionChanges(False, False, [], log))
+        store.commit(changes, SessionChanges(whole=False, binding=True, changes=sessions))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", COMMITS)
+def test_earlier_release_has_everything_after_a_kill(tmp_path, release):
+    env = environment(release, tmp_path / release)
+    kill_after_a_commit(tmp_path / "state")
+    for _ in range(2):
+        done = subprocess.run(
+            [sys.executable, "-P", "-c", READ, str(tmp_path / "state")],
+            env=env, capture_output=True, text=True, check=False,
+        )  # fmt: skip
+        assert done.returncode == 0, done.stderr
+        assert json.loads(done.stdout) == [
+            False,
+            {"plain": "1", "mqtt5": "2"},
+            {"phone": {"home/#": 1}, "gone": {}},
+        ]
+        with closing(Store(tmp_path / "state")) as store:
+            store.boot()  # and a kill before the first commit
+
+
+def test_this_release_has_properties_and_expiries_as_well(tmp_path):
+    kill_after_a_commit(tmp_path)
+    with closing(Store(tmp_path)) as store:
+        retained, sessions = store.boot().retained, list(store.sessions)
+    assert {topic: entry.properties for topic, entry in retained.items()} == {
+        "plain": b"",
+        "mqtt5": b"\x01\x01",
+    }
+    assert {each.client_id: each.expiry_s for each in sessions} == {"phone": 60, "gone": NEVER_S}

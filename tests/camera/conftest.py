@@ -1,5 +1,0 @@
-"""Shared by the tests of cameras: a simulated Edge TPU."""
-
-from tests.infer.stub_tpu import library, tpu
-
-__all__ = ["library", "tpu"]

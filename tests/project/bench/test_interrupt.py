@@ -1,0 +1,47 @@
+"""An interrupted benchmark leaves no process and no directory behind."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.agent.inference.engine.processes import children, wait_until
+from tests.support.waiting import DEADLINE_S
+
+
+def processes_in(directory):
+    """Return the running processes that name a directory in their command line or environment."""
+    found = []
+    for entry in Path("/proc").iterdir():
+        if entry.name.isdecimal():
+            try:
+                data = (entry / "cmdline").read_bytes() + (entry / "environ").read_bytes()
+                state = (entry / "stat").read_text().rpartition(") ")[2][0]
+            except OSError:
+                continue
+            if os.fsencode(directory) in data and state != "Z":
+                found.append(int(entry.name))
+    return found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_signal_ends_all_processes_of_a_benchmark(tmp_path, number):
+    benchmark = subprocess.Popen(
+        [sys.executable, "-m", "bench", "idle", "--quick"],
+        env={**os.environ, "TMPDIR": str(tmp_path)},
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+    )
+    try:
+        wait_until(lambda: len(children(benchmark.pid)) >= 2, "two processes")
+        benchmark.send_signal(number)
+        assert benchmark.wait(DEADLINE_S) == 130
+    finally:
+        benchmark.kill()
+        benchmark.wait()
+    assert processes_in(tmp_path) == []
+    assert list(tmp_path.iterdir()) == []

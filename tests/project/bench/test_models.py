@@ -1,0 +1,61 @@
+"""`models`, run very small: its result, that versions reach every device, and that nothing is lost."""
+
+import asyncio
+
+import pytest
+
+from bench.benchmarks import models
+from bench.models.tflite_file import DENSE, LARGEST, Moved, convolutions, dense
+from flockmq_agent.inference.engine.runtimes.tflite import find_runtime
+
+
+def measured(*stories):
+    found = asyncio.run(models.run(quick=True, only=list(stories))).json()
+    assert found["problems"] == []
+    return found
+
+
+@pytest.mark.slow
+def test_version_reaches_every_device_without_loss():
+    found = measured("rollout")
+    assert set(found["ratios"]) == {
+        "all_swapped_s",
+        "publisher_copies",
+        "obstacle_p99_over_quiet",
+        "obstacle_p99_more_ms",
+    }
+    busy = found["systems"]["during a rollout"]
+    assert busy["obstacles"] > 0
+    assert busy["obstacle_p99_ms"] > 0
+    assert busy["inferences_failed"] == 0
+    assert 1 <= found["ratios"]["publisher_copies"] <= 3
+
+
+@pytest.mark.long
+def test_chain_forwards_content_and_killed_device_resumes():
+    found = measured("chain", "killed")
+    assert found["ratios"]["chain_over_hop"] > 0
+    assert found["ratios"]["chunks_fetched_twice"] <= 1
+    assert found["systems"]["killed at half"]["chunks_sent_twice"] >= 0
+
+
+@pytest.mark.long
+def test_retrained_layer_makes_a_small_delta():
+    found = measured("delta")
+    shares = {name: row["delta_over_full"] for name, row in found["systems"].items()}
+    assert shares[f"{LARGEST}, 0.3 steps"] < shares[f"{LARGEST}, 1 steps"]
+    assert found["ratios"]["delta_over_full"] == shares[f"{LARGEST}, 1 steps"] < 0.1
+    assert shares[f"{DENSE}, 1 steps"] < 1
+
+
+@pytest.mark.long
+def test_only_the_retrained_layer_changes():
+    base, moved = convolutions(1), convolutions(1, Moved(LARGEST, 1.0))
+    assert len(base) == len(moved)
+    changed = sum(one != other for one, other in zip(base, moved, strict=True))
+    assert 0.5 * 512 * 256 * 9 < changed < 512 * 256 * 9
+
+
+def test_dense_network_has_the_requested_shape():
+    backend = find_runtime().load(dense(7, 5, 1), 1)
+    assert (backend.input.shape, backend.output.shape) == ((1, 7), (1, 5))

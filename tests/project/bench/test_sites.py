@@ -1,0 +1,37 @@
+"""`sites` with few devices: the simulated city works as a whole, and each figure can be measured."""
+
+import asyncio
+
+import pytest
+
+from bench.benchmarks import sites
+from bench.city.askers import sent_bytes
+from bench.city.city import CityPlan
+from bench.city.simulated import simulate
+from bench.common.targets import TARGETS
+from tests.broker.bridge.brokers import needs_mosquitto
+
+
+@pytest.mark.long
+def test_junctions_hear_the_next_ones_in_other_sites():
+    measured = simulate(CityPlan(4, 2, (0,), side=3), 8, 3)
+    assert len(measured.asking) == 5
+    assert len(measured.far_ms) == 6 * 3  # the one in the corner has two neighbours elsewhere
+    assert max(measured.near_ms) < 100 < max(measured.far_ms) + 60
+    assert max(measured.far_ms) < 150
+    apart = simulate(CityPlan(4, 2, (0,), joined=False, side=3), 8, 3)
+    assert not apart.far_ms
+    assert measured.received_by(measured.quiet) < 1.1 * apart.received_by(measured.quiet)
+
+
+@pytest.mark.long
+def test_site_sends_everything_once_however_many_want_it():
+    assert sent_bytes(10, 60) < 1.1 * sent_bytes(1, 60)
+
+
+@needs_mosquitto
+@pytest.mark.long
+def test_each_figure_is_measured():
+    found = asyncio.run(sites.run(quick=True)).json()
+    assert set(found["ratios"]) == set(TARGETS["sites"])
+    assert found["ratios"]["model_bytes"] < 1.5

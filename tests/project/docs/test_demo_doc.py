@@ -1,0 +1,91 @@
+"""Every command of docs/demo.md is run, as it stands there but for ports and running times."""
+
+import re
+import shlex
+import shutil
+import subprocess
+
+import pytest
+
+from flockmq_agent.apps.demo.plan import TLS_PORTS_ON
+from tests.support.paths import ROOT
+from tests.support.ports import free_ports
+from tests.support.program import PROGRAM, started
+
+PAGE = (ROOT / "docs" / "demo.md").read_text()
+FIRST_PORT = 18_831
+
+pytestmark = [
+    pytest.mark.skipif(shutil.which("mosquitto_sub") is None, reason="no mosquitto-clients"),
+]
+
+
+def test_every_command_is_run():
+    blocks = re.findall(r"^```\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
+    shown = [line for text in blocks for line in text.splitlines()]
+    assert sorted(shown) == sorted([*LOOKING, FIND, *PROVING, *SERVING])
+
+
+FIND = 'cd "$(ls -dt /tmp/flockmq-demo-*/identity-viewer | head -n 1)"'
+LOOKING = [
+    "mosquitto_sub -p 18831 -t 'flock/v1/+/obstacle/#' -v",
+    "mosquitto_sub -p 18834 -t 'home/#' -v",
+    "mosquitto_pub -p 18831 -t home/lamp -m on -q 1",
+    "mosquitto_sub -p 18931 --cafile ca.pem --cert own.pem --key own.key -t 'flock/v1/+/status/+' -v",
+]
+PROVING = ["flockmq demo --headless --seconds 30 --json"]
+SERVING = [
+    "flockmq broker --port 1883 --name kitchen",
+    "flockmq broker --port 1884 --name cellar --neighbour kitchen=127.0.0.1:1883",
+    "mosquitto_sub -p 1884 -t 'home/#' -v",
+    "mosquitto_pub -p 1883 -t home/lamp -m on -q 1",
+]
+
+
+def words(command, ports):
+    """A command's words, with the page's ports replaced."""
+    for old, new in ports.items():
+        command = command.replace(str(old), str(new))
+    found = shlex.split(command)
+    if found[0] == "flockmq":
+        return [*PROGRAM, *found[1:]]
+    return found
+
+
+def first_line(arguments):
+    with started(arguments) as process:
+        return process.stdout.readline()
+
+
+@pytest.mark.slow
+def test_looking_inside_the_demo(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    base = free_ports(5, beside=TLS_PORTS_ON)
+    ports = {FIRST_PORT + number: base + number for number in (*range(5), TLS_PORTS_ON)}
+    demo = [*words(PROVING[0], {30: 600}), "--calm", "--speed", "1", "--port", str(base)]
+    with started(demo) as process:
+        assert any("5 devices are connected" in line for line in process.stdout)
+        line = first_line(words(LOOKING[0], ports))
+        assert re.match(r"flock/v1/city/obstacle/j-\d-\d/veh\d+ \{\"kind\":\"vehicle\"", line)
+        with started(words(LOOKING[1], ports)) as subscriber:
+            publisher = [*words(LOOKING[2], ports), "-r"]
+            subprocess.run(publisher, check=True)
+            assert subscriber.stdout.readline() == "home/lamp on\n"
+        (viewer,) = tmp_path.glob("flockmq-demo-*/identity-viewer")
+        monkeypatch.chdir(viewer)
+        assert first_line(words(LOOKING[3], ports)).startswith("flock/v1/city/status/j-")
+        for inline in re.findall(r"`(flockmq (?:world|sub|status|doctor)[^`]*)`", PAGE):
+            limit = " -C 1" if " sub " in inline else ""
+            shown = subprocess.check_output(words(inline + limit, ports), text=True)
+            assert shown.strip()
+
+
+def test_two_brokers_are_one():
+    base = free_ports(2)
+    ports = {1883: base, 1884: base + 1}
+    with started(words(SERVING[0], ports)) as kitchen, started(words(SERVING[1], ports)) as cellar:
+        assert "kitchen serves MQTT" in kitchen.stdout.readline()
+        assert "cellar serves MQTT" in cellar.stdout.readline()
+        publisher = [*words(SERVING[3], ports), "-r"]
+        subprocess.run(publisher, check=True)
+        assert first_line(words(SERVING[2], ports)) == "home/lamp on\n"

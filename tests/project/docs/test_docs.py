@@ -1,0 +1,64 @@
+"""Files, folders and headings that the Markdown pages refer to exist."""
+
+import re
+from functools import cache
+
+import pytest
+
+from tests.support.paths import ROOT
+
+PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tools/*.md")])
+FOLDERS = {path.name for path in ROOT.iterdir() if path.is_dir() and path.name[0] != "."}
+
+PATH_IN_CODE = re.compile(r"`([\w.-]+/[\w./-]*)`")
+MODULE = re.compile(r"`(\w+\.py)`")
+LINK = re.compile(r"\]\((?!\w+:)([^)#\s]*)#?([^)\s]*)\)")
+
+NOT_FILES = {"deploy/compose/j-0-0.toml", "my_sensor.py", "sim/scenarios/rule_NN.py"}
+"""Created by the reader, and a placeholder."""
+
+
+def anchors(page):
+    """The names by which a page's headings are linked."""
+    headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@cache
+def module_files():
+    return {path.name for folder in FOLDERS for path in (ROOT / folder).rglob("*.py")}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_files_that_a_page_names_exist(page):
+    text = page.read_text()
+    paths = {name for name in PATH_IN_CODE.findall(text) if name.partition("/")[0] in FOLDERS}
+    missing = {name for name in paths if not (ROOT / name).exists()}
+    missing |= set(MODULE.findall(text)) - module_files()
+    assert not missing - NOT_FILES
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_links_of_a_page_lead_somewhere(page):
+    for name, anchor in LINK.findall(page.read_text()):
+        target = page.parent / name if name else page
+        assert target.is_file(), name
+        assert not anchor or anchor in anchors(target), f"{name}#{anchor}"
+
+
+def test_manual_is_short_and_the_readme_leads_to_each_page():
+    """Words as `wc -w` counts them: with code, and the bars of tables. The reference is generated."""
+    readme = ROOT / "README.md"
+    pages = [page for page in ROOT.glob("docs/*.md") if page.name != "reference.md"]
+    assert len([readme, *pages]) <= 18
+    assert (
+        sum(len(page.read_text().split()) for page in (readme, ROOT / "topics.md", *pages))
+        <= 25_000
+    )
+    listed = readme.read_text().partition("## Documentation")[2]
+    assert [page.name for page in pages if f"(docs/{page.name})" not in listed] == []
+
+
+@pytest.mark.parametrize("page", sorted(ROOT.glob("docs/*.md")), ids=lambda page: page.name)
+def test_remarks_about_earlier_releases_are_left_to_the_changelog(page):
+    assert not re.findall(r"[Rr]eleases?\s+0\.\d", page.read_text())

@@ -1,0 +1,78 @@
+"""docs/together.md: its two devices start, and its program uses their model."""
+
+import asyncio
+import math
+import re
+from contextlib import AsyncExitStack
+
+import msgspec
+import pytest
+
+from flockmq_agent.contract.errors import NoAnswer
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.device import Device
+from tests.agent.inference.models.follow import good, payload
+from tests.agent.inference.offload.fleet import helpers, offered
+from tests.support.paths import ROOT
+
+DOCS = ROOT / "docs"
+PAGE = (DOCS / "together.md").read_text()
+HELPER, ADDED = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
+CALLER = (DOCS / "models.md").read_text().partition("## Features in Python")[2].split("```")[
+    1
+].removeprefix("toml") + ADDED
+TRITON, PLAIN = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+
+
+def device(folder, text, near=None):
+    """Return a device of the page with free ports, linked to the one whose node is `near`."""
+    path = folder / "device.toml"
+    if near:
+        text = text.replace("1884", "0").replace('"127.0.0.1"', f'"127.0.0.1:{near.port}"')
+    else:
+        text += "port = 0\n[broker]\nport = 0\n"
+    path.write_text(text)
+    config = load(path)
+    return Device(msgspec.structs.replace(config, state=str(folder / config.device)))
+
+
+def test_devices_share_a_model_with_each_other_and_with_a_program(tmp_path):
+    draft = good(tmp_path / "models")
+    printed = []
+
+    async def story():
+        async with AsyncExitStack() as stack:
+            helper = await stack.enter_async_context(device(tmp_path, HELPER))
+            text = CALLER.replace(
+                '"occupancy"\n', f'"occupancy"\ndirectory = "{tmp_path}/models"\n'
+            )
+            caller = await stack.enter_async_context(device(tmp_path, text, helper.node))
+            await caller.publish_model(payload(draft, 1, site="home"))
+            await offered(caller, draft.variants[0].content.sha256, helper.node.device)
+            assert helpers(helper, "occupancy") == set()
+            answer = await caller.infer("occupancy", [[0.1, 0.5, 0.2, 0.9]])
+            assert answer.device == "gateway"
+            with pytest.raises(NoAnswer, match="takes a tensor of shape"):
+                await caller.infer("occupancy", [0.1, 0.5])
+            with pytest.raises(NoAnswer, match="NaN"):
+                await caller.infer("occupancy", [[math.nan] * 4])
+            with pytest.raises(NoAnswer, match=" other"):
+                await caller.infer("other", [0.1, 0.5])
+            program = PLAIN.replace("8080", str(helper._parts.get("http").port))
+            await asyncio.to_thread(
+                exec, program, {"print": lambda *values: printed.extend(values)}
+            )
+
+        return answer.output
+
+    expected = asyncio.run(story())
+    output, parameters = printed
+    assert output == expected.ravel().tolist()
+    assert (parameters["device"], parameters["kind"]) == ("gateway", "full")
+
+
+def test_program_with_tritonclient_names_the_same_tensors_as_the_other():
+    compile(TRITON, "together.md", "exec")
+    for name in ("input", "output", "occupancy", "127.0.0.1:8080"):
+        assert name in TRITON
+        assert name in PLAIN

@@ -1,0 +1,194 @@
+"""`deploy/pi/install` with a small wheel; `tests/release/docker/test_pi_install.py` installs flockmq itself."""
+
+import os
+import shlex
+import shutil
+import subprocess
+
+import pytest
+
+from tests.release.deploy.machine import INSTALL, Machine, make_source, make_wheel
+
+UNIT = "/etc/systemd/system/flockmq.service"
+RULES = "/etc/udev/rules.d/60-flockmq-edgetpu.rules"
+GET_COMPILER = "apt-get install -y -qq --no-install-recommends gcc python3-dev"
+WRITE_CONFIG = "runuser -u flockmq -- sh -c 'echo 1 >/var/lib/flockmq/device.toml'"
+
+
+@pytest.fixture
+def machine(tmp_path):
+    machine = Machine(tmp_path)
+    if os.geteuid() or machine.shell("true").returncode:
+        pytest.skip("needs root, unshare, overlay mounts and python3-venv")
+    return machine
+
+
+def done(result):
+    """Return what a successful command printed."""
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+def failed(result):
+    assert result.returncode != 0, result.stdout
+    return result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(shutil.which("shellcheck") is None, reason="needs shellcheck: apt install")
+def test_installer_passes_shellcheck():
+    found = subprocess.run(["shellcheck", INSTALL], capture_output=True, text=True, check=False)
+    assert found.stdout == ""
+
+
+@pytest.mark.slow
+def test_upgrade_keeps_the_state_and_removal_leaves_nothing(machine, tmp_path):
+    done(machine.shell("groupadd apex"))  # that of a PCIe Coral
+    before = machine.files()
+    told = done(machine.install(make_wheel(tmp_path, "1")))
+    assert "apex" in done(machine.shell("id -nG flockmq"))
+    assert "flockmq 1" in told  # doctor
+    assert "flockmq fleet enroll CODE" in told
+    assert "systemctl restart flockmq" not in machine.calls()
+    done(machine.shell(WRITE_CONFIG))
+    machine.set_service("active")
+    state = done(machine.shell("ls -lRn --time-style=full-iso /var/lib/flockmq"))
+
+    told = done(machine.install(make_wheel(tmp_path, "2")))
+    assert "flockmq 2 doctor --config /var/lib/flockmq/device.toml" in told
+    assert "flockmq enroll" not in told
+    assert "systemctl restart flockmq" in machine.calls()
+    assert done(machine.shell("ls -lRn --time-style=full-iso /var/lib/flockmq")) == state
+    assert done(machine.shell("grep include-system /opt/flockmq/pyvenv.cfg")).endswith("true\n")
+    assert done(machine.shell(f"cat {UNIT} {RULES}"))
+
+    machine.calls()
+    own = "/opt/flockmq/share/flockmq/install"
+    assert "left: /var/lib/flockmq," in done(machine.shell(f"{own} --remove"))
+    assert machine.calls()[0] == "systemctl disable --now flockmq"
+    kept = machine.files() - before
+    assert "0 /var/lib/flockmq/device.toml" in kept
+    assert all("/var/lib/flockmq" in line for line in kept)
+    assert "left: /var/lib/flockmq," in done(machine.install("--remove", typed="n\n"))
+    assert machine.files() - before == kept
+    assert "deleting /var/lib/flockmq" in done(machine.install("--remove", typed="y\n"))
+    assert machine.files() == before
+
+
+@pytest.mark.long
+def test_interrupted_run_can_be_repeated_and_failed_upgrade_changes_nothing(machine, tmp_path):
+    before = machine.files()
+    wheel = make_wheel(tmp_path, "1")
+    for moment in ("sync ", "systemctl daemon-reload"):
+        machine.kill(moment)
+        assert machine.install(wheel).returncode
+    machine.kill()
+    done(machine.install(wheel))
+    assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq"))
+
+    assert "nowhere.whl" in failed(machine.install("nowhere.whl"))
+    assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq"))
+
+    machine.kill("systemctl daemon-reload")
+    assert machine.install("--remove", "--yes").returncode
+    machine.kill()
+    done(machine.install("--remove", "--yes"))
+    assert machine.files() == before
+
+
+@pytest.mark.long
+def test_upgrade_that_would_end_a_running_device_changes_nothing(machine, tmp_path):
+    done(machine.install(make_wheel(tmp_path, "1")))
+    broken = make_wheel(tmp_path, "2", refuses="doctor")
+    told = failed(machine.install(broken))
+    assert "nothing was changed:\nflockmq 2 doctor\n" in told
+    assert "stop the device" not in told
+
+    done(machine.shell(WRITE_CONFIG))
+    machine.set_service("active")
+    machine.calls()
+    stricter = make_wheel(tmp_path, "3", refuses="--config")
+    told = failed(machine.install(stricter))
+    assert "nothing was changed:\nflockmq 3 doctor --config" in told
+    assert "stop the device first: sudo systemctl stop flockmq" in told
+    assert "systemctl restart flockmq" not in machine.calls()
+    assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq; ! ls /opt/flockmq.next"))
+    machine.set_service("inactive")  # then nothing runs that it could end
+    assert "the device does not run" in done(machine.install(stricter))
+
+
+@pytest.mark.slow
+def test_previous_version_returns_if_the_new_one_does_not_start(machine, tmp_path):
+    done(machine.install(make_wheel(tmp_path, "1")))
+    machine.set_service("active")
+    told = failed(machine.install(make_wheel(tmp_path, "2", refuses="run")))
+    assert "does not start, so the previous one runs again" in told
+    assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq"))
+
+
+@pytest.mark.long
+def test_installer_says_if_the_previous_version_does_not_start_either(machine, tmp_path):
+    done(machine.install(make_wheel(tmp_path, "1", refuses="run")))
+    machine.set_service("activating")  # systemd starts it again and again
+    told = failed(machine.install(make_wheel(tmp_path, "2", refuses="run")))
+    assert "neither the new version nor the previous one starts" in told
+    assert "flockmq 1" in done(machine.shell("/opt/flockmq/bin/flockmq"))
+    machine.calls()
+    done(machine.install(make_wheel(tmp_path, "3")))
+    assert "systemctl restart flockmq" in machine.calls()
+
+
+def test_files_of_others_stay(machine, tmp_path):
+    done(machine.shell(f"mkdir /opt/flockmq /opt/flockmq.previous; echo theirs >{UNIT}"))
+    before = machine.files()
+    told = failed(machine.install(make_wheel(tmp_path, "1")))
+    assert f"leaves them alone: /opt/flockmq /opt/flockmq.previous {UNIT}" in told
+    assert "has made nothing here" in done(machine.install("--remove", "--yes"))
+    assert machine.files() == before
+    assert machine.calls() == []
+
+
+def test_unsuitable_machine_is_explained_before_anything_changes(machine, tmp_path):
+    wheel = make_wheel(tmp_path, "1")
+    before = machine.files()
+    (tmp_path / "bin" / "getconf").write_text("#!/bin/sh\necho 32\n")
+    (tmp_path / "bin" / "getconf").chmod(0o755)
+    assert "use 64-bit Raspberry Pi OS" in failed(machine.install(wheel))
+    assert "unknown option --upgrade" in failed(machine.install("--upgrade"))
+    assert machine.files() == before
+
+
+def install_source(machine, source, free_mb):
+    """Run the installer with this much free memory, where Python's headers are missing."""
+    (machine.folder / "meminfo").write_text(f"MemAvailable: {free_mb * 1024} kB\n")
+    (machine.folder / "headers").mkdir(exist_ok=True)
+    return machine.shell(
+        f"""mount --bind {machine.folder}/meminfo /proc/meminfo
+        headers=$(/usr/bin/python3 -Ic 'import sysconfig; print(sysconfig.get_path("include"))')
+        [ ! -e "$headers" ] || mount --bind {machine.folder}/headers "$headers"
+        {shlex.join([str(INSTALL), str(source)])}"""
+    )
+
+
+@pytest.mark.long
+def test_source_becomes_machine_code_where_that_is_possible(machine, tmp_path):
+    plain, compiled = make_wheel(tmp_path, "1"), make_wheel(tmp_path, "2")
+    source = make_source(tmp_path / "source", plain, compiled)
+    told = done(install_source(machine, source, free_mb=849))
+    assert "installing plain Python: machine code takes 850 MB of free memory" in told
+    assert "flockmq 1 doctor" in told
+    assert GET_COMPILER not in machine.calls()
+
+    assert "flockmq 2 doctor" in done(install_source(machine, source, free_mb=850))
+    assert GET_COMPILER in machine.calls()
+
+    machine.fail(GET_COMPILER)
+    told = done(install_source(machine, source, free_mb=850))
+    assert "installing plain Python: apt-get cannot install a compiler" in told
+    assert "flockmq 1 doctor" in told
+
+    machine.fail()
+    compiled.unlink()
+    told = done(install_source(machine, source, free_mb=850))
+    assert "this failed, so it installs plain Python" in told
+    assert "flockmq 1 doctor" in told

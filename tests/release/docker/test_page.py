@@ -1,0 +1,162 @@
+"""docker-compose.yml, its configuration and docs/docker.md agree with the demo. Needs no container engine."""
+
+import ast
+import os
+import re
+import shutil
+import stat
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+import yaml
+
+from flockmq_agent.apps.demo.plan import DEVICES, LINKS, SITE
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.inference.models.packages.package_folder import PackageFolder
+from flockmq_broker.security.authority.certificate_authority import Authority
+from flockmq_broker.security.identity.limits import DAY_MS
+from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.trust import Trust
+from tests.support.paths import ROOT
+
+DEPLOY = ROOT / "deploy" / "compose"
+SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text())["services"]
+PAGE = (ROOT / "docs" / "docker.md").read_text()
+
+
+def blocks(language):
+    return re.findall(rf"^```{language}\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)
+
+
+def test_devices_and_links_are_those_of_the_demo():
+    configs = {path.stem: load(path) for path in DEPLOY.glob("*.toml")}
+    usual = {name for name, service in SERVICES.items() if "profiles" not in service}
+    assert set(configs) == set(DEVICES) == usual - {"operator", "identities", "authority"}
+    dialled = {(name, n.name) for name, config in configs.items() for n in config.neighbour}
+    assert dialled == {(a, b) for a, b in LINKS} | {(b, a) for a, b in LINKS}
+    for name, config in configs.items():
+        assert (config.device, config.site) == (name, SITE)
+        assert all(n.host == n.name and n.port == config.tls.port for n in config.neighbour)
+        assert config.sensor.options["junction"] == name
+
+
+@pytest.mark.parametrize("device", DEVICES)
+def test_each_container_has_its_own_configuration_and_volume(device):
+    state = load(DEPLOY / f"{device}.toml").state
+    assert SERVICES[device]["volumes"] == [
+        f"./deploy/compose/{device}.toml:/etc/flockmq/device.toml:ro",
+        f"{device}:{state}",
+    ]
+
+
+@pytest.mark.parametrize("device", DEVICES)
+def test_each_device_has_its_identity_on_its_own_volume(device):
+    config = load(DEPLOY / f"{device}.toml")
+    assert config.tls.identity == f"{config.state}/identity"
+    assert not config.broker.plain_listen
+    assert f"{device}:/members/{device}" in SERVICES["identities"]["volumes"]
+    mounted = [name for name, one in SERVICES.items() if "ca:/ca" in one.get("volumes", ())]
+    assert mounted == ["identities", "authority"]
+
+
+@pytest.fixture
+def made(tmp_path):
+    """Return a function that runs identities.sh and returns the certificate of each member."""
+    members = tmp_path / "members"
+    for name in ("operator", *DEVICES[:2]):
+        (members / name).mkdir(parents=True)
+    environment = os.environ | {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "CA": str(tmp_path / "ca"),
+        "MEMBERS": str(members),
+        "OWNER": str(os.getuid()),
+    }
+
+    def run():
+        command = ["sh", str(DEPLOY / "identities.sh")]
+        subprocess.run(command, check=True, env=environment, capture_output=True, timeout=60)
+        return {
+            folder.name: (folder / "identity" / "own.pem").read_bytes()
+            for folder in members.iterdir()
+        }
+
+    return run
+
+
+@pytest.mark.slow
+def test_missing_identities_are_issued_and_others_kept(tmp_path, made):
+    first = made()
+    members = tmp_path / "members"
+    assert stat.S_IMODE((members / DEVICES[0] / "identity" / "own.key").stat().st_mode) == 0o600
+    shutil.rmtree(members / DEVICES[1] / "identity")
+    second = made()
+    assert {name for name in first if second[name] != first[name]} == {DEVICES[1]}
+    clock = Moment(time.time_ns() // 1_000_000, synchronised=True)
+    for name in second:
+        found = Trust(members / name / "identity", lambda: clock).identity
+        assert found == ("city", name, "operator" if name == "operator" else "device")
+
+
+@pytest.mark.slow
+def test_operator_certificate_is_renewed_only_when_due(tmp_path, made, call):
+    """Operators have no grace period, and the authority's record has room for a limited number of certificates."""
+    ca = ("--directory", tmp_path / "ca")
+    assert call("ca", "init", "city", *ca).code == 0
+    folder = tmp_path / "members" / "operator" / "identity"
+    before_ms = time.time_ns() // 1_000_000 - 6 * DAY_MS
+    with Authority.at(tmp_path / "ca", before_ms, confirmed=True) as authority:
+        authority.equip(folder, "operator", Role.OPERATOR, before_ms, days=10)
+    first = (folder / "own.pem").read_bytes()
+    second = made()["operator"]
+    assert second != first
+    assert made()["operator"] == second
+
+
+@pytest.mark.slow
+def test_revoked_operator_does_not_stop_the_script(tmp_path, made, call):
+    first = made()
+    assert call("ca", "revoke", "operator", "--directory", tmp_path / "ca").code == 0
+    assert made() == first
+
+
+def test_only_grafana_publishes_a_port_on_loopback():
+    ports = {name: service["ports"] for name, service in SERVICES.items() if "ports" in service}
+    assert ports == {"grafana": ["127.0.0.1:3000:3000"]}
+
+
+def test_images_of_others_are_pinned_and_their_files_exist():
+    others = {name: one for name, one in SERVICES.items() if "profiles" in one}
+    assert set(others) == {"prometheus", "grafana", "mosquitto"}
+    for service in others.values():
+        assert re.fullmatch(r"[\w/-]+:v?\d+\.\d+\.\d+", service["image"])
+        files = [volume.partition(":")[0] for volume in service["volumes"] if volume[0] == "."]
+        assert files
+        assert all((ROOT / name).is_file() for name in files)
+
+
+def test_operator_publishes_the_first_shipped_model():
+    operator = SERVICES["operator"]
+    package, *options = operator["command"]
+    assert options == ["--first"], "a restarted fleet keeps its model version"
+    shipped = [f"{p.draft.name}-{p.draft.version}" for p in PackageFolder().packages]
+    assert package == shipped[0]
+    assert operator["entrypoint"][:3] == ["flockmq", "model", "publish"]
+
+
+def test_all_documented_commands_are_tested():
+    commands = [line for block in blocks("sh") for line in block.splitlines()]
+    assert len(commands) > 10
+    source = ast.parse((Path(__file__).parent / "test_compose.py").read_text())
+    run = {node.value for node in ast.walk(source) if isinstance(node, ast.Constant)}
+    assert [command for command in commands if command not in run] == []
+
+
+def test_documented_configuration_of_a_sixth_device_is_valid(tmp_path):
+    (toml,) = blocks("toml")
+    (tmp_path / "device.toml").write_text(toml)
+    config = load(tmp_path / "device.toml")
+    assert config.device not in SERVICES
+    assert {n.name for n in config.neighbour} <= set(SERVICES)

@@ -1,0 +1,233 @@
+"""Programs, files and command lines made for each release work as they did.
+
+`tests/data/release-0.1.0` and its neighbours hold what these releases offered and wrote, and never change:
+
+- `names.txt`: names for programs, with the parameters of what programs call. `=`: may be left out, `*`: by name only.
+- `options.txt`: arguments and options of each command.
+- `device.toml`: every key; of 0.3.0 those that are new.
+- `folders.tar.gz`, of 0.1.0 and 0.3.0: a fleet's authority, a device and an operator of it, and the device's state
+  after `kill -9`. That of 0.1.0 also has users and a packed model.
+
+The wire format has tests of its own, in `tests/broker/mesh/test_golden.py`.
+"""
+
+import importlib
+import inspect
+import re
+from contextlib import closing
+from importlib.util import find_spec
+
+import pytest
+import typer.main
+
+from bench.common.archives import unpack
+from flockmq_agent.cli.program import program
+from flockmq_agent.core.config.device_config import load
+from flockmq_agent.core.signed_documents.history import ManifestHistory
+from flockmq_agent.fleet.history.database import HistoryFile
+from flockmq_agent.inference.models.packages.package import read_package
+from flockmq_agent.inference.models.transfer.content_store import ContentStore
+from flockmq_broker.mqtt.client_packets import NEVER_S
+from flockmq_broker.security.authority.certificate_authority import Authority
+from flockmq_broker.security.identity.member import Moment, Role
+from flockmq_broker.security.trust import Trust
+from flockmq_broker.security.users.passwords import matches
+from flockmq_broker.security.users.users_file import read_users
+from flockmq_broker.storage.store.state_store import Store
+from tests.support.paths import DATA
+
+RELEASE = DATA / "release-0.1.0"
+MADE_MS = 1_797_765_900_000
+"""When the folders of the release were made: December 2026, in Unix time."""
+
+each_release = pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0"])
+
+
+def lines(release, name):
+    return (DATA / f"release-{release}" / name).read_text().splitlines()
+
+
+# Names.
+
+
+def found(name):
+    """Return the module, or the object in a module, that a dotted name refers to."""
+    module, _, rest = name.rpartition(".")
+    if not module:
+        return importlib.import_module(name)
+    try:
+        return getattr(importlib.import_module(module), rest)
+    except ModuleNotFoundError:
+        return getattr(found(module), rest)
+
+
+def takes(function, parameters, *, method):
+    """Return whether a function accepts all these parameters, and also only the required ones."""
+    signature = inspect.signature(function)
+    for given in (parameters, [each for each in parameters if not each.endswith("=")]):
+        by_name = [each.strip("*=") for each in given if each.startswith("*")]
+        by_place = [each.strip("=") for each in given if not each.startswith("*")]
+        try:
+            bound = signature.bind(*[None] * method, *by_place, **dict.fromkeys(by_name))
+        except TypeError:
+            return False
+        if any(bound.arguments.get(each) != each for each in by_place):
+            return False
+    return True
+
+
+@each_release
+def test_names_and_parameters_of_the_release_still_work(release):
+    broken = []
+    for line in lines(release, "names.txt"):
+        if line.startswith("agent.sensors.opencv.") and find_spec("cv2") is None:
+            continue  # needs the extra `camera`
+        name, called, parameters = re.fullmatch(r"([\w.]+)(\((.*)\))?", line).groups()
+        try:
+            here = found(name)
+        except AttributeError:
+            broken.append(f"{line}: does not exist any more")
+            continue
+        owner = found(name.rpartition(".")[0])
+        method = inspect.isclass(owner) and inspect.isfunction(
+            inspect.getattr_static(owner, name.rpartition(".")[2])
+        )
+        if called and not takes(here, parameters.split(), method=method):
+            broken.append(f"{line}: now takes {inspect.signature(here)} now")
+    assert not broken, "\n".join(broken)
+
+
+# Command lines.
+
+
+@each_release
+def test_commands_and_options_of_the_release_still_work(release):
+    whole = typer.main.get_command(program())
+    for line in lines(release, "options.txt"):
+        path, _, options = line.partition(":")
+        command = whole
+        for word in path.split():
+            command = command.commands[word]
+        here = {
+            name for option in command.params for name in (*option.opts, *option.secondary_opts)
+        }
+        assert set(options.split()) <= here, path
+        needed = {option.opts[0] for option in command.params if option.required}
+        assert needed <= set(options.split()), path
+
+
+def test_device_toml_of_the_release_has_the_same_meaning():
+    config = load(RELEASE / "device.toml")
+    (hub,), (bridge,), (neighbour,) = config.hub, config.bridge, config.neighbour
+    assert config.state == str(RELEASE / "state" / "lot-1")
+    assert (neighbour.name, neighbour.host, neighbour.port) == ("lot-2", "192.0.2.7", 8883)
+    assert (hub.host, hub.port, hub.encrypted) == ("192.0.2.20", 1883, False)
+    assert (bridge.name, bridge.port, bridge.encrypted) == ("plant", 1883, False)
+    assert hub.key_file == str(RELEASE / "hub.key")
+    assert config.sensor.options == {"junction": "j-1-1", "speed": 1.0}
+
+
+def test_device_toml_of_release_0_2_0_has_the_same_meaning():
+    config = load(DATA / "release-0.2.0" / "device.toml")
+    (hub,), (bridge,) = config.hub, config.bridge
+    assert (hub.encrypted, hub.integrity, hub.peers) == (True, "tag", ("lot-9",))
+    assert (bridge.encrypted, bridge.sites, bridge.outward[0].qos) == (True, False, 1)
+    assert (config.share.models, config.ask.stages) == (("forecaster",), ("see",))
+    assert (config.ask.decide_at, config.ask.privacy.epsilon_per_day) == ("light", 1000)
+    assert (config.http.grpc_port, config.home_assistant.prefix) == (8001, "homeassistant")
+
+
+def test_device_toml_of_release_0_3_0_has_the_same_meaning():
+    config = load(DATA / "release-0.3.0" / "device.toml")
+    gas, still, is_open, cold = config.rule
+    (bridge,), (hourly,) = config.bridge, config.hourly
+    assert [sensor.name for sensor in config.sensor] == ["door", "lot"]
+    assert (bridge.sites, bridge.mbit_s, config.tls.steady_kbit_s) == (True, 0.5, 64)
+    assert (gas.above, gas.until, gas.for_s, gas.pause_s, gas.publish[0].off) == (
+        10_000, 8_000, 2, 30, "OFF",
+    )  # fmt: skip
+    assert (still.silent_s, is_open.equals, cold.below) == (60, True, -2.5)
+    assert (hourly.count, hourly.each, hourly.epsilon, hourly.times) == (
+        "sensor/+/door/lines.entry.in", True, 0.5, 20,
+    )  # fmt: skip
+    assert (config.history.days, config.learn.share) == (30, True)
+
+
+# Folders.
+
+
+@pytest.fixture
+def folders(tmp_path):
+    unpack((RELEASE / "folders.tar.gz").read_bytes(), tmp_path)
+    return tmp_path
+
+
+def test_state_of_a_killed_device_is_restored(folders):
+    with closing(Store(folders / "state-lot-1")) as store:
+        restored = store.boot()
+        (session,) = store.sessions
+    assert restored.incarnation > 2901354
+    assert restored.passed == {("lot-1", 1): (2901354, 1), ("lot-1", 5): (2901354, 2)}
+    assert len(restored.own) == 14
+    home = {t: e.payload for t, e in restored.retained.items() if t.startswith("home/")}
+    assert home == {"home/lamp": b"off", "home/door": b"open", "home/gone": b""}
+    assert "flock/v1/town/model/occupancy" in restored.proofs
+    assert (session.client_id, session.filters) == ("reader", {"home/#": 1, "town/+/lamp": 1})
+    waiting = b"on shut open x  1 2 off off 3".split(b" ")
+    assert [message.payload for message in session.messages] == waiting
+
+
+def test_authority_and_identities_of_the_release_still_work(folders):
+    with Authority.at(folders / "ca", MADE_MS) as authority:
+        assert authority.fleet == "town"
+        assert [each.name for each in authority.members(MADE_MS)] == ["desk", "lot-1"]
+        authority.equip(folders / "lot-2", "lot-2", Role.DEVICE, MADE_MS)
+        authority.revoke("lot-2", MADE_MS)
+        revoked = authority.revocation_list(MADE_MS)
+    for name, role in (("lot-1", Role.DEVICE), ("desk", Role.OPERATOR)):
+        trust = Trust(folders / f"identity-{name}", lambda: Moment(MADE_MS, synchronised=True))
+        assert (trust.identity.name, trust.identity.role) == (name, role)
+        assert trust.adopt_revocations(revoked)
+
+
+def test_program_with_its_own_listener_can_refuse_plain_links(folders):
+    trust = Trust(folders / "identity-lot-1", lambda: Moment(MADE_MS, synchronised=True))
+    assert "without TLS" in str(trust.refuse_plain_link("192.0.2.1"))
+    assert trust.statistics().refused == {"a link without TLS": 1}
+
+
+@pytest.mark.slow
+def test_passwords_of_the_release_are_accepted(folders):
+    (anna,) = read_users(folders / "users").values()
+    assert (anna.name, anna.role) == ("anna", Role.VIEWER)
+    assert matches(b"window seat", anna.stored)
+
+
+def test_packed_models_and_manifest_history_of_the_release_are_read(folders):
+    package = read_package(folders / "models" / "occupancy-1")
+    (digest,) = package.files
+    state = folders / "state-lot-1"
+    assert package.read_content(digest) == ContentStore(state / "models").read(digest)
+    memory = ManifestHistory(state / "manifests.json", lambda _: False)
+    assert memory.floor("occupancy").counter == 1
+    assert memory.good("occupancy")
+
+
+def test_state_of_release_0_3_0_is_restored(tmp_path):
+    unpack((DATA / "release-0.3.0" / "folders.tar.gz").read_bytes(), tmp_path)
+    state = tmp_path / "state-lot-1"
+    with closing(Store(state)) as store:
+        restored = store.boot()
+        (session,) = store.sessions
+    retained = restored.retained
+    assert (retained["home/lamp"].payload, retained["home/lamp"].properties) == (
+        b"on", b"&\0\4room\0\4hall",
+    )  # fmt: skip
+    assert retained["home/picture"].payload == b"x" * 300_000
+    assert b'"value":5' in retained["flock/v1/home/setting/speed"].payload
+    assert (session.client_id, session.filters, session.expiry_s) == (
+        "reader", {"home/#": 1}, NEVER_S,
+    )  # fmt: skip
+    assert [message.payload[-4:] for message in session.messages] == [b"llon", b"open", b"xxxx"]
+    with closing(HistoryFile.open(state / "history.sqlite", 24, 1 << 20)) as history:
+        assert "sensor/lot-1/junction/phase" in history.paths
