@@ -7,7 +7,7 @@ import pytest
 
 import flockmq
 from tests.support.paths import ROOT
-from tests.support.releases import COMMITS, ROOT
+from tests.support.releases import COMMITS
 
 PAGE = (ROOT / "docs" / "python.md").read_text()
 EXAMPLE = r"```python\n([^`]*)```\n\n```text\n(.*?)```"
