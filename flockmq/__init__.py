@@ -152,10 +152,10 @@ _MODULES: Final = {
     "flockmq_agent.core.program_api.messages": ("Message", "MessageStream", "QoS", "Will"),
     "flockmq.node": ("Node",),
 }
-"""Where each name is defined."""
+"""The public names, grouped by the module that defines them."""
 
 
-if not TYPE_CHECKING:  # a checker would accept any name
+if not TYPE_CHECKING:  # with __getattr__, a type checker would accept any name
 
     def __getattr__(name: str) -> Any:
         """Import a public name. A program that only needs `Node` does not load numpy."""

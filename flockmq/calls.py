@@ -1,4 +1,4 @@
-"""Calls between devices, for a program's `Node` or `Device`."""
+"""Remote procedure calls between devices, for a program's `Node` or `Device`."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ __all__ = ["Calls"]
 
 
 class Calls(broker_calls.Calls):
-    """The calls of one node or device, outgoing and incoming. A program may have several.
+    """Makes and serves remote calls for one node or device. A program may create several instances.
 
     Args:
         node: A `Node` or a `Device`.
-        site: The site in the topics, equal on all devices that call each other; by default that of the node.
+        site: The site in the topics, which must be equal on all devices that call each other. The default is the node's
+            site.
     """
 
     def __init__(self, node: Node | Device | broker_node.Node, site: str = "") -> None:

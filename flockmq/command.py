@@ -6,12 +6,12 @@ from typing import Final
 __all__ = ["main"]
 
 OBJECTS_MAX: Final = 100_000
-"""New objects between two searches for garbage. The imports of a command make fewer, and no garbage. A device sets its
-own value (`tune_gc`)."""
+"""Garbage collection threshold, in new objects. A command's imports create fewer objects than this, and no garbage. A
+device sets its own threshold (`tune_gc`)."""
 
 
 def main() -> None:
-    """Run the command. Not looking for garbage during imports and at the end saves 30 ms (measured)."""
+    """Run the command. Skipping garbage collection during imports and at exit saves 30 ms (measured)."""
     gc.set_threshold(OBJECTS_MAX)
     from flockmq_agent.cli.start import main as run  # noqa: PLC0415 - its imports take most of the time
 

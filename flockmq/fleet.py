@@ -1,4 +1,4 @@
-"""The fleet for scripts and notebooks: no asyncio, and no configuration."""
+"""Blocking API for scripts and notebooks (`flockmq.connect`), which needs neither asyncio nor a configuration."""
 
 from __future__ import annotations
 
@@ -46,22 +46,22 @@ def connect(
     plain_listen: bool = False,
     timeout: float = 10.0,
 ) -> Fleet:
-    """Link this program to a device, and return the fleet as that device knows it.
+    """Link this program to a device, and return that device's view of the fleet.
 
-    The link has a thread of its own. So this works where an event loop runs already, as in Jupyter, and whatever the
-    program does meanwhile.
+    The link runs in its own thread. It therefore works where an event loop is already running, as in Jupyter, and stays
+    up while the program is busy.
 
     Args:
         address: The device's host or `host:port`.
-        identity: Folder with a certificate of this program's own, from `flockmq fleet enroll` or `flockmq fleet issue`.
-            Fleets with identities need one.
-        name: Its id in the mesh; by default that of the certificate, else a random one.
+        identity: Folder with this program's own certificate, from `flockmq fleet enroll` or `flockmq fleet issue`.
+            Required in fleets with identities.
+        name: The program's id in the mesh. The default is the certificate's name, or else a random id.
         plain_listen: Allow an unencrypted link to another machine. For closed networks only.
-        timeout: Seconds that the device may take.
+        timeout: Seconds to wait for the device.
 
     Raises:
-        NoDevice: No device answers there, or it refuses the link.
-        ConfigError: An argument cannot be used.
+        NoDevice: No device answers at the address, or the device refuses the link.
+        ConfigError: An argument is invalid.
     """
     check_text(address, 'the address, such as "127.0.0.1:1883",')
     timeout_s = timeout_ms(timeout) / 1000
@@ -77,14 +77,14 @@ def connect(
 
 
 class Fleet:
-    """The fleet as a script or notebook sees it. `connect` returns it.
+    """A blocking connection to the fleet, for scripts and notebooks. `connect` returns it.
 
-    Use it as `with`, or call `close`. The end of the program closes it, too. Its methods may be called in any thread,
-    and return when they are done.
+    Use it as `with`, or call `close`. It is also closed when the program exits. Its methods may be called from any
+    thread, and block until they are done.
 
     Args:
-        thread: Runs the node.
-        member: The program's node, and what it knows.
+        thread: The thread that runs the node.
+        member: The program's node and its view of the fleet.
     """
 
     device: str
@@ -104,9 +104,9 @@ class Fleet:
         self.close()
 
     def close(self) -> None:
-        """Close the link, once the device has what was published. Harmless if repeated.
+        """Close the link once the device has received everything that was published. Idempotent.
 
-        If the device is away and has not, that is logged as a warning after 5 seconds.
+        If the device has not confirmed receipt after 5 seconds, a warning is logged and the link is closed anyway.
         """
         self._close()
 
@@ -116,7 +116,7 @@ class Fleet:
         return NewestReadings(self.snapshot())
 
     def snapshot(self) -> Snapshot:
-        """Return all that is known of the fleet now."""
+        """Return a snapshot of the fleet's current state."""
         return self._thread.run(self._member.snapshot())
 
     def publish(self, topic: str, payload: Payload, *, qos: QoS = 0, retain: bool = False) -> None:
@@ -130,17 +130,17 @@ class Fleet:
 
         Args:
             topic_filter: The filter.
-            timeout: End when nothing has arrived for so many seconds; None: wait for ever.
+            timeout: End the stream after this many seconds without a message; None waits for ever.
         """
         stream = self._thread.run(self._member.messages(topic_filter))
         return BlockingStream(self, self._thread, stream, timeout)
 
     def changes(self, *kinds: ChangeKind, timeout: float | None = None) -> BlockingStream[Change]:
-        """Return what is known of the fleet now, and then each change; see `Device.changes`.
+        """Return the current state of the fleet, then each change to it; see `Device.changes`.
 
         Args:
-            kinds: Which changes; without any, all of them.
-            timeout: End when nothing has changed for so many seconds; None: wait for ever.
+            kinds: The kinds of change to return. The default is all kinds.
+            timeout: End the stream after this many seconds without a change; None waits for ever.
         """
         stream = self._thread.run(self._member.changes(kinds))
         return BlockingStream(self, self._thread, stream, timeout)
@@ -152,21 +152,21 @@ class Fleet:
         return self._thread.run(self._member.calls.call(device, service, payload, timeout=timeout))
 
     def infer(self, model: str, values: ArrayLike, *, timeout: float = 10.0) -> Answered:
-        """Run a model of the fleet wherever it is answered soonest; see `Device.infer`."""
+        """Run a shared model on whichever device is expected to answer soonest; see `Device.infer`."""
         return self._thread.run(self._member.infer(model, values, timeout_ms(timeout)))
 
 
 class BlockingStream(Generic[T_co]):
-    """Messages or changes for a script: read them with `for`. `Fleet.messages` and `Fleet.changes` return it.
+    """A blocking iterator of messages or changes, returned by `Fleet.messages` and `Fleet.changes`.
 
-    It ends at its timeout, when it is closed, when its `with` block ends, when the fleet is closed, or when the program
-    drops it. After Ctrl-C it can be read on.
+    Read it with `for`. The stream ends at its timeout, when it is closed, when its `with` block ends, when the fleet is
+    closed, or when the program drops its last reference. Reading can resume after Ctrl-C.
 
     Args:
-        fleet: Keeps the link while the stream is read.
-        thread: Runs the node.
-        stream: What to read there.
-        timeout: End when nothing has arrived for so many seconds; None: wait for ever.
+        fleet: Keeps the link alive while the stream is read.
+        thread: The thread that runs the node.
+        stream: The async stream to read in that thread.
+        timeout: End the stream after this many seconds without an item; None waits for ever.
     """
 
     def __init__(
@@ -189,13 +189,13 @@ class BlockingStream(Generic[T_co]):
 
     def __next__(self) -> T_co:
         try:
-            found = self._thread.run(self._next())
+            item = self._thread.run(self._next())
         except ConfigError:  # the fleet is closed
-            found = None
-        if found is None:
+            item = None
+        if item is None:
             self.close()
             raise StopIteration
-        return found
+        return item
 
     def close(self) -> None:
         """End the stream."""
@@ -212,7 +212,8 @@ class BlockingStream(Generic[T_co]):
 def _close(thread: LoopThread, member: Member) -> None:
     if (
         thread.is_current
-    ):  # Python has dropped the fleet there, and the thread cannot wait for itself
+        # The fleet was garbage-collected in the loop's own thread, which cannot join itself.
+    ):
         Thread(target=_close, args=(thread, member), name="flockmq").start()
         return
     try:

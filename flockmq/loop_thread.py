@@ -20,10 +20,10 @@ _CLOSED: Final = "this connection is closed; call flockmq.connect again"
 
 
 class LoopThread:
-    """Runs coroutines for other threads, whatever these do meanwhile.
+    """Runs coroutines on a background event loop on behalf of other threads.
 
     Args:
-        name: Of the thread.
+        name: The name of the thread.
     """
 
     def __init__(self, name: str) -> None:
@@ -35,14 +35,14 @@ class LoopThread:
 
     @property
     def is_current(self) -> bool:
-        """Whether this is asked in the thread itself."""
+        """Whether the caller is running in the loop's thread."""
         return current_thread() is self._thread
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the thread, and return its result here. Ctrl-C cancels it.
+        """Run a coroutine in the loop's thread, and block until it returns. Ctrl-C cancels the coroutine.
 
         Raises:
-            ConfigError: The thread has ended, perhaps meanwhile.
+            ConfigError: The thread was closed before or during the call.
         """
         with self._lock:
             if self._is_closed:
@@ -57,13 +57,13 @@ class LoopThread:
             future.cancel()
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Call back in the thread, if it has not ended."""
+        """Schedule a callback in the loop's thread, unless the thread has been closed."""
         with self._lock:
             if not self._is_closed:
                 self._loop.call_soon_threadsafe(callback)
 
     def close(self) -> None:
-        """End the thread, and what it still runs for others. Harmless if repeated."""
+        """Cancel all running coroutines and end the thread. Idempotent."""
         with self._lock:
             if self._is_closed:
                 return

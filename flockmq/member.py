@@ -1,6 +1,6 @@
-"""What `flockmq.connect` runs: a node that links to one device, and knows the fleet from there.
+"""The client behind `flockmq.connect`: a node that links to one device and builds a world from its messages.
 
-It publishes no status and no heartbeat, so no other device reports it as lost when its program has ended.
+The node publishes no status and no heartbeat, so no other device reports it as lost when its program has ended.
 """
 
 from __future__ import annotations
@@ -49,37 +49,37 @@ __all__ = ["Member", "join"]
 
 logger = logging.getLogger(__name__)
 
-LOOK_S: Final = 0.01
+POLL_S: Final = 0.01
 VALUES_S: Final = 2.0
-"""How long `connect` waits for the retained values; in a busy fleet they never stand still. Guess."""
+"""Maximum time that `connect` waits for retained values, which never stop changing in a busy fleet. An estimate."""
 CONFIRM_S: Final = 1.0
-"""How often a device is asked whether it has what was published; as often as it reports that anyway."""
+"""Interval between checks that the device has received what was published. The device reports this equally often."""
 LEAVE_S: Final = 5.0
-"""How long a program that ends waits for its device, which may be starting again. Guess."""
-AGAIN_S: Final = 0.2
-"""Pause before a device is asked again that has not answered: it may be starting."""
+"""How long an exiting program waits for its device, which may be restarting. An estimate."""
+RETRY_S: Final = 0.2
+"""Delay before retrying a device that has not answered and may still be starting."""
 
 
 class Member:
-    """A program's node, and what it knows of the fleet.
+    """A program's node and its view of the fleet.
 
     Args:
         node: The node.
-        site: Its site.
+        site: The node's site.
     """
 
     def __init__(self, node: Node, site: str) -> None:
         self.node = node
         self.has_failed = False
-        """Whether the program ends by an exception, so that it is not done with its jobs."""
+        """Whether the program is exiting with an exception, in which case its work queue jobs are not done."""
         self._inner = inner = cast("broker_node.Node", node)
         self._confirming: asyncio.TimerHandle | None = None
-        """Set until it is known that the device has all that was published."""
+        """Timer of the next check; set until the device is known to have received everything that was published."""
         self.world = World(site, node.device)
         self.calls = Calls(inner, site)
         self._changes = WorldChanges(self.world, inner.subscribe)
         self._here = LocalDevice(inner, site)
-        inner.subscribe(self._take)
+        inner.subscribe(self._apply_batch)
         inner.keep_no_copies()
 
     @cached_property
@@ -94,7 +94,7 @@ class Member:
         return SharedModels(PublishedModels(self._here), runner)
 
     def learn(self, report: dict[str, Any]) -> None:
-        """Take over what another device knows and the mesh does not repeat, from its report on WORLD_TOPIC."""
+        """Seed the world from a device's report on WORLD_TOPIC, which has values that the mesh does not resend."""
         now_ns = time.monotonic_ns()
         for topic, fields in _values(report):
             made_ns = now_ns - int(fields.pop("age_ms", 0)) * 1_000_000
@@ -105,7 +105,7 @@ class Member:
         self._changes.notify()
 
     async def snapshot(self) -> Snapshot:
-        """Return what is known now."""
+        """Return a snapshot of the current world."""
         self.world.expire_until(time.monotonic_ns())
         return self.world.snapshot()
 
@@ -128,14 +128,14 @@ class Member:
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 
     async def stop(self) -> None:
-        """Stop the node once the device has what was published, since the node's state ends with it."""
+        """Stop the node, first waiting until the device has all published messages: the node's state is temporary."""
         self._changes.close()
-        due_s = time.monotonic() + LEAVE_S
+        deadline_s = time.monotonic() + LEAVE_S
         while self._confirming is not None and not self._inner.is_passed_on():
-            if time.monotonic() > due_s:
+            if time.monotonic() > deadline_s:
                 logger.warning("the device does not answer; the last messages may be lost")
                 break
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         if self._confirming is not None:
             self._confirming.cancel()
         await self.node.__aexit__(self.has_failed)
@@ -145,18 +145,18 @@ class Member:
         if not self._inner.is_passed_on():
             self._confirming = asyncio.get_running_loop().call_later(CONFIRM_S, self._confirm)
 
-    def _take(self, batch: list[Delivered]) -> None:
+    def _apply_batch(self, batch: list[Delivered]) -> None:
         self.world.apply_batch(batch, time.monotonic_ns())
 
 
 async def join(
     address: str, *, name: str, identity: str | Path | None, plain: bool, timeout_s: float
 ) -> Member:
-    """Link to the device at an address, and return once all that it knows is known here.
+    """Link to the device at an address, and return once its view of the fleet has been copied.
 
     Raises:
         ConfigError: The address, the name or the identity cannot be used.
-        NoDevice: No device answers there, or it refuses the link.
+        NoDevice: No device answers at the address, or the device refuses the link.
     """
     trust = None if identity is None else Trust(expanded(identity), system_moment)
     try:
@@ -164,8 +164,8 @@ async def join(
     except AddressInvalid as error:
         raise ConfigError(f"{error}; for example, write 192.0.2.7") from None
     own = name or (f"program-{os.urandom(4).hex()}" if trust is None else trust.identity.name)
-    due_s = time.monotonic() + timeout_s
-    report = await _report(host, port, trust, due_s)
+    deadline_s = time.monotonic() + timeout_s
+    report = await _fetch_world_report(host, port, trust, deadline_s)
     site, neighbour = report["site"], Neighbour(report["device"], host, port)
     node = Node(
         own,
@@ -180,7 +180,7 @@ async def join(
     member = Member(node, site)
     try:
         await node.start()
-        await _wait_for(cast("broker_node.Node", node), neighbour, due_s)
+        await _wait_for(cast("broker_node.Node", node), neighbour, deadline_s)
     except BaseException:
         await node.stop()
         raise
@@ -188,55 +188,57 @@ async def join(
     return member
 
 
-async def _wait_for(node: broker_node.Node, neighbour: Neighbour, due_s: float) -> None:
-    """Return once there is a link to a neighbour, and its retained values are here."""
+async def _wait_for(node: broker_node.Node, neighbour: Neighbour, deadline_s: float) -> None:
+    """Wait until the link to a neighbour is up and its retained values have arrived."""
     while node.joining or not node.has_neighbours():
-        if time.monotonic() > due_s:
+        if time.monotonic() > deadline_s:
             why = node.links.failures().get(neighbour.name, "it does not answer in time")
             where = f"{neighbour.name} on {neighbour.host}:{neighbour.port}"
             raise NoDevice(
                 f"no link to {where}: {why}; if its fleet has identities, pass identity="
             )
-        await asyncio.sleep(LOOK_S)
-    due_s = time.monotonic() + VALUES_S
+        await asyncio.sleep(POLL_S)
+    deadline_s = time.monotonic() + VALUES_S
     while not node.has_values_of(neighbour.name):
-        if time.monotonic() > due_s:
+        if time.monotonic() > deadline_s:
             return
-        await asyncio.sleep(5 * LOOK_S)
+        await asyncio.sleep(5 * POLL_S)
 
 
-async def _report(host: str, port: int, trust: Trust | None, due_s: float) -> dict[str, Any]:
-    """Return what the device at an address knows of the fleet.
+async def _fetch_world_report(
+    host: str, port: int, trust: Trust | None, deadline_s: float
+) -> dict[str, Any]:
+    """Fetch the world report of the device at an address.
 
     Raises:
         NoDevice: No device answers there in time.
     """
     while True:
-        left_s = due_s - time.monotonic()
+        left_s = deadline_s - time.monotonic()
         client = DeviceClient(
             host,
             port,
             identifier=f"{COMMANDS_PREFIX}{os.urandom(8).hex()}",
             mqtt5=False,
-            timeout=max(left_s, AGAIN_S),
+            timeout=max(left_s, RETRY_S),
             tls=None if trust is None else FleetTls(trust),
             username=None,
             password=None,
         )
         try:
-            async with asyncio.timeout(max(left_s, AGAIN_S)), client:
+            async with asyncio.timeout(max(left_s, RETRY_S)), client:
                 await client.subscribe(WORLD_TOPIC)
                 report: dict[str, Any] = orjson.loads((await anext(client)).payload)
                 return report
         except (ConnectionEnded, TimeoutError) as error:
-            if time.monotonic() + AGAIN_S > due_s:
-                why = str(error) or "what listens there is no device of flockmq"
+            if time.monotonic() + RETRY_S > deadline_s:
+                why = str(error) or "the program that listens there is not a flockmq device"
                 raise NoDevice(f"no device answers on {host}:{port}: {why}") from None
-        await asyncio.sleep(AGAIN_S)
+        await asyncio.sleep(RETRY_S)
 
 
 def _values(report: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the topic and fields of each reading, and of what each device has published about itself."""
+    """Yield the topic and fields of each reading and each `Resources` message in a world report."""
     site = report["site"]
     for device, known in report["devices"].items():
         if "resources" in known:

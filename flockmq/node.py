@@ -51,23 +51,25 @@ if TYPE_CHECKING:
 __all__ = ["Node"]
 
 _PROGRAM: Final = "@program"
-"""Under this name the program's will is held. A client with this id has another one (`AdmittedClient.session_name`)."""
-_SILENCE_S: Final = 10
-"""Neighbours publish the will when the node has been away for one and a half times as long: it may restart. Guess."""
+"""The session name under which the program's will is held. An MQTT client with this id gets a different session name
+(`AdmittedClient.session_name`)."""
+_WILL_KEEP_ALIVE_S: Final = 10
+"""Keep-alive of the will: neighbours publish it once the node has been unreachable for 1.5 times this long, which
+leaves time for a restart. An estimate."""
 _WILL_BYTES_MAX: Final = 16 * 1024
-"""Payload of the will. Neighbours keep no copy of much longer ones (`wills/replicas.py`), so nobody would publish
-them."""
+"""Maximum payload of the will. Neighbours do not replicate much longer wills (`wills/replicas.py`), so nobody would
+publish them."""
 
 
-_OFFERED: Final = frozenset(
+_PUBLIC_NAMES: Final = frozenset(
     ("device", "dial", "link_port", "linked", "messages", "port", "publish", "retained_value", "start", "stop")
 )  # fmt: skip
-"""What programs need. The other names are for flockmq itself, and work as they did in earlier releases."""
+"""The attributes that `dir()` lists for programs. The others are internal, but work as in earlier releases."""
 
 if TYPE_CHECKING:
 
     class _Base:
-        """What editors and type checkers see of the broker's node, so that they offer only what programs need."""
+        """Stands in for the broker's node in editors and type checkers, so that they offer only the public API."""
 
         device: str
 
@@ -80,7 +82,7 @@ if TYPE_CHECKING:
             """The port that neighbours dial: the one for TLS, if there is an identity."""
 
         def retained_value(self, topic: str) -> bytes | None:
-            """Return a retained payload, empty if it was deleted, None if there never was one."""
+            """Return a topic's retained payload; empty if it was deleted, None if there never was one."""
 
 else:
     _Base = broker_node.Node
@@ -92,21 +94,21 @@ class Node(_Base, Startable):
     Use it as `async with`, or call `start` and `stop`.
 
     Args:
-        name: Its id in the mesh: 1 to 32 of a-z, 0-9 and -. No two devices may share one.
+        name: The node's id in the mesh: 1 to 32 of a-z, 0-9 and -. No two devices may share an id.
         host: Address that the broker listens on for plain MQTT.
-        port: TCP port for it; 0 picks a free one.
+        port: TCP port for plain MQTT; 0 picks a free one.
         state: State folder. Without one, nothing survives a restart.
         neighbours: The devices to link to.
         identity: Folder with this device's certificate, from `flockmq fleet enroll` or `flockmq fleet issue`. With it,
             all links use mutual TLS.
-        tls_host: Address for links and remote clients by TLS; needs `identity`.
-        tls_port: TCP port for them; 0 picks a free one.
-        site: The site in flockmq's own topics; by default the one that its certificate names, else `home`.
+        tls_host: Address that the broker listens on for TLS links and remote clients; needs `identity`.
+        tls_port: TCP port for TLS; 0 picks a free one.
+        site: The site in flockmq's own topics. The default is the site in the certificate, or else `home`.
         plain_listen: Allow unencrypted connections with other machines. For closed networks only.
         will: Published if the program dies, or leaves `async with` by an exception; not after `stop`.
 
     Attributes:
-        device: Its name.
+        device: The node's name.
         port: The port for plain MQTT.
         link_port: The port that neighbours dial: the one for TLS, if there is an identity.
 
@@ -116,7 +118,7 @@ class Node(_Base, Startable):
     """
 
     _DURABILITY: ClassVar[Durability] = Durability.POWER
-    """With a state folder. A temporary one need not survive a power cut."""
+    """Durability when a state folder is given. A temporary folder need not survive a power cut."""
     _SEED: ClassVar[int | None] = None
 
     def __init__(
@@ -139,8 +141,8 @@ class Node(_Base, Startable):
         check_text(host, "host")
         check_port(port)
         check_port(tls_port)
-        neighbours = _listed(neighbours, name)
-        self._will = None if will is None else _checked(will)
+        neighbours = _checked_neighbours(neighbours, name)
+        self._will = None if will is None else _checked_will(will)
         node = self._node = cast("broker_node.Node", self)
         dialled = [] if identity is not None else [each.host for each in neighbours]
         for address in (host, *dialled):
@@ -181,22 +183,22 @@ class Node(_Base, Startable):
         self._streams = Streams(node)
         self._link_watch = LinkWatch(node)
         own_site = node.border.site or site or "home"
-        node.show_current(partial(_introduction, name, own_site))
-        Calls(node, own_site)  # tells callers that there is no such service
+        node.show_current(partial(_minimal_world_report, name, own_site))
+        Calls(node, own_site)  # answers calls to unknown services with an error
         self._stopping: asyncio.Task[None] | None = None
-        """Stops the node; None before `stop`."""
+        """The task that stops the node; None until `stop` is called."""
         self._held_will: HeldWill | None = None
         """The will, once the node has started."""
 
     def __dir__(self) -> list[str]:
-        return [each for each in super().__dir__() if each.startswith("_") or each in _OFFERED]
+        return [each for each in super().__dir__() if each.startswith("_") or each in _PUBLIC_NAMES]
 
     async def start(self) -> None:
-        """Open the listeners and dial the neighbours. Harmless if repeated.
+        """Open the listeners and dial the neighbours. Idempotent.
 
         Raises:
-            ConfigError: It was stopped.
-            PortInUse: Another program has one of the ports.
+            ConfigError: The node has been stopped.
+            PortInUse: Another program uses one of the ports.
             CannotListen: An address cannot be used for another reason.
         """
         if self._stopping is not None:
@@ -207,17 +209,18 @@ class Node(_Base, Startable):
             await broker_node.Node.start(self._node)
             self._is_started = True
             wills = self._node.clients.wills
-            wills.client_returned(_PROGRAM, same_session=False)  # it left one if it was killed
+            # A previous run that was killed has left its will behind.
+            wills.client_returned(_PROGRAM, same_session=False)
             if self._will is not None:
-                self._held_will = wills.hold(_PROGRAM, self.device, self._will, _SILENCE_S)
+                self._held_will = wills.hold(_PROGRAM, self.device, self._will, _WILL_KEEP_ALIVE_S)
         if self._credentials is not None:
             self._renewal = start_task(self._credentials.run(), f"{self.device} credentials")
 
     async def stop(self) -> None:
-        """Close all connections and streams. Everything published before is stored. Harmless if repeated."""
+        """Close all connections and streams. Everything published before is stored. Idempotent."""
         if self._stopping is None:
             self._stopping = asyncio.create_task(self._stop())
-        await asyncio.shield(self._stopping)  # every caller waits for the end
+        await asyncio.shield(self._stopping)  # every caller waits for the shutdown
 
     async def __aexit__(self, *error: object) -> None:
         if any(error):
@@ -242,22 +245,22 @@ class Node(_Base, Startable):
         """Keep a link to this neighbour up from now on.
 
         Raises:
-            ConfigError: It is no valid `Neighbour`, or the node was stopped.
+            ConfigError: `neighbour` is not a valid `Neighbour`, or the node was stopped.
         """
         check_neighbour(neighbour, self.device, "dial was given")
         if self._node.has_stopped:
-            raise ConfigError(f"{self.device} was stopped, so it dials nobody")
+            raise ConfigError(f"{self.device} was stopped, so it cannot dial a neighbour")
         broker_node.Node.dial(self._node, neighbour)
 
     async def linked(self, neighbour: str, *, timeout: float | None = None) -> None:
-        """Return once there is a link to a neighbour, whichever side has dialled.
+        """Wait until there is a link to a neighbour, whichever side has dialled.
 
         Args:
-            neighbour: Its name.
-            timeout: How many seconds to wait; None: for ever.
+            neighbour: The neighbour's name.
+            timeout: Seconds to wait; None waits for ever.
 
         Raises:
-            TimeoutError: There is no link in time. The text says why.
+            TimeoutError: The link did not come up in time. The message says why.
             ConfigError: The name is invalid, or the node was stopped.
         """
         if not self._is_started and self._stopping is None:
@@ -277,27 +280,28 @@ class Node(_Base, Startable):
     ) -> int:
         """Publish a message, and return once it is stored.
 
-        With a `state` folder it then survives a power cut. Waits while a neighbour that reads is far behind, so a
-        program that awaits each publish is never refused for that. Calls are not stored: they are on their way then,
-        and are lost if this process ends.
+        With a `state` folder, the message then survives a power cut. The method waits while a neighbour is still
+        reading but far behind (back pressure), so a program that awaits each publish is never refused for that reason.
+        Calls between devices are not stored: they are only in transit when the method returns, and are lost if this
+        process ends.
 
         Args:
             topic: A topic name.
             payload: Bytes and text are sent as they are, and anything else as JSON: dictionaries, lists, numbers.
-            qos: 0, 1 or 2. flockmq's own topics always use theirs.
-            retain: Whether later subscribers get it, too.
-            timeout: How many seconds to try to deliver a call.
-            retained: The same as `retain`, from earlier releases.
-            deadline_ms: The same as `timeout` in milliseconds, from earlier releases.
+            qos: 0, 1 or 2. flockmq's own topics always use their fixed QoS.
+            retain: Whether later subscribers also receive the message.
+            timeout: Seconds to keep trying to deliver a call.
+            retained: An alias of `retain`, for compatibility with earlier releases.
+            deadline_ms: `timeout` in milliseconds, for compatibility with earlier releases.
 
         Returns:
-            The message's hybrid clock.
+            The message's hybrid logical clock.
 
         Raises:
             TooLong: The message is too long for its topic.
             Refused: Another limit is reached; try again later.
-            NotBelieved: No device would accept it: it is a manifest that no operator has signed, or another device's
-                status.
+            NotBelieved: No device would trust the message: it is a manifest that no operator has signed, or another
+                device's status.
             StoreFailed: The disk could not be written.
             ValueError: The topic name or the QoS is invalid, or the payload contains NaN or infinity.
             TypeError: The payload is None, or cannot be written as JSON.
@@ -317,31 +321,34 @@ class Node(_Base, Startable):
     def messages(self, topic_filter: str, *, session: str = "") -> MessageStream:
         """Return the messages that match an MQTT topic filter: retained values first, then each as it arrives.
 
-        With `$share/{name}/{filter}` the program becomes a member of a work queue: each message goes to one member. It
-        is done at the end of its `async with` block. Without one it is done when the program asks for the next message,
-        closes the stream or stops the node. If the program fails before, or drops the stream, another member gets it.
+        With `$share/{name}/{filter}` the program joins a work queue, in which each message goes to one member. A
+        message counts as done at the end of its `async with` block. Without such a block, it counts as done when the
+        program asks for the next message, closes the stream or stops the node. If the program fails before then, or
+        drops the stream, another member receives the message.
 
         Args:
             topic_filter: An MQTT topic filter, or a work queue.
-            session: A name, to keep a place in the work queue for this program: the queue then collects messages also
-                while the program does not run, for up to a week. It needs a state folder.
+            session: A name that makes the work queue membership persistent: the queue then also collects messages while
+                the program is not running, for up to a week. Needs a state folder.
 
         Raises:
-            ValueError: It is not a valid topic filter, or the session has no valid name or is not for a work queue.
+            ValueError: The topic filter or the session name is invalid, or a session is given without a work queue.
             Refused: There are too many subscriptions.
         """
         return self._streams.messages(topic_filter, session)
 
 
-def _introduction(device: str, site: str, topic_filter: str) -> list[tuple[str, bytes, int]]:
-    """Return what `flockmq.connect` asks a device for. A node knows nothing of the others."""
+def _minimal_world_report(
+    device: str, site: str, topic_filter: str
+) -> list[tuple[str, bytes, int]]:
+    """Return the world report that `flockmq.connect` requests. A plain node has no world, so it lists no devices."""
     if topic_filter != WORLD_TOPIC:
         return []
     return [(WORLD_TOPIC, orjson.dumps({"device": device, "site": site, "devices": {}}), 1)]
 
 
-def _checked(will: Will) -> mqtt.Will:
-    """Return a will as the broker holds it.
+def _checked_will(will: Will) -> mqtt.Will:
+    """Validate a will, and convert it to the broker's type.
 
     Raises:
         ValueError: The topic or the QoS is invalid, or the payload is too long.
@@ -371,13 +378,13 @@ def _temporary_folder() -> tempfile.TemporaryDirectory[str]:
         ) from None
 
 
-def _listed(neighbours: object, device: str) -> list[Neighbour]:
-    """Return the neighbours of a device as a list, or raise ConfigError."""
+def _checked_neighbours(neighbours: object, device: str) -> list[Neighbour]:
+    """Validate a device's neighbours and return them as a list, or raise ConfigError."""
     if isinstance(neighbours, Neighbour | str) or not isinstance(neighbours, Iterable):
         raise ConfigError(
             f"neighbours is {neighbours!r}; write a list: [flockmq.Neighbour(name, host, port)]"
         )
-    found = list(neighbours)
-    for each in found:
+    listed = list(neighbours)
+    for each in listed:
         check_neighbour(each, device, "neighbours has")
-    return found
+    return listed

@@ -1,1 +1,1 @@
-"""Simulates fleets of real meshes in one process, on virtual time, with random faults and independent checkers."""
+"""Deterministic simulator: runs real meshes in one process on virtual time, with random faults and checkers."""

@@ -142,7 +142,7 @@ def _options() -> tuple[Options, argparse.Namespace]:
         help="publishes per second; default 30, or 10 for large fleets",
     )
     parser.add_argument(
-        "--plain", action="store_true", help="publish only kept messages of 100 bytes"
+        "--plain", action="store_true", help="publish only reliable messages of 100 bytes"
     )
     parser.add_argument("--plant", default="", help="inject a known bug: " + ", ".join(PLANTS))
     parser.add_argument("--json", action="store_true")

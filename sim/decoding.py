@@ -14,17 +14,17 @@ if TYPE_CHECKING:
 
 __all__ = ["shared_decoding"]
 
-KEPT: Final = 256
-"""Decoded bundles to keep. Most copies of a bundle arrive soon after the first."""
+CACHE_SIZE: Final = 256
+"""Size of the cache of decoded bundles. Most copies of a bundle arrive soon after the first."""
 
 
 @contextmanager
 def shared_decoding() -> Iterator[None]:
-    """Run with decoders that remember what they returned for the same bytes."""
+    """Memoise the bundle decoders within the context."""
     decoders: list[tuple[Any, str]] = [(frame, "decode_header"), (intake, "decode_body")]
     originals = [getattr(module, name) for module, name in decoders]
     for (module, name), original in zip(decoders, originals, strict=True):
-        setattr(module, name, lru_cache(KEPT)(original))
+        setattr(module, name, lru_cache(CACHE_SIZE)(original))
     try:
         yield
     finally:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 __all__ = ["NEVER_NS", "Device"]
 
 Received = tuple[str, int, str, bytes, bool]
-"""origin, clock, topic, payload, and whether it was history"""
+"""(origin, clock, topic, payload, whether it was replayed history)."""
 NEVER_NS: Final = 1 << 62
 
 

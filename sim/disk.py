@@ -1,4 +1,4 @@
-"""A model of the store: what survives a killed process, and what survives a power cut.
+"""A model of the store's durability: which writes survive a killed process, and which survive a power cut.
 
 A commit survives the process. A checkpoint makes everything committed before it survive a power cut. A boot is a
 checkpoint too, because an incarnation must never be used twice.
@@ -84,11 +84,11 @@ class Disk:
 
     def __init__(self, first_incarnation: int = 1) -> None:
         self.full = False
-        """Whether commits fail. The driver keeps their changes, and commits them with the next ones that it can."""
+        """Whether commits fail. Their changes are kept in memory, and stored with the next commit that succeeds."""
         self._first_boot = True
         self._content = _Content(first_incarnation - INCARNATION_STEP)
         self._unstored = Changes()
-        self._uncertain: list[Changes] = []
+        self._unsynced: list[Changes] = []
         self._synced = self._content.copy()
 
     def commit(self, changes: Changes) -> None:
@@ -98,21 +98,21 @@ class Disk:
             return
         changes, self._unstored = self._unstored, Changes()
         self._content.apply(changes)
-        self._uncertain.append(changes)
+        self._unsynced.append(changes)
 
     def checkpoint(self) -> None:
         """Sync, so that everything committed survives a power cut."""
-        for changes in self._uncertain:
+        for changes in self._unsynced:
             self._synced.apply(changes)
-        self._uncertain.clear()
+        self._unsynced.clear()
 
     def cut_power(self) -> None:
         """Lose what was committed since the last checkpoint."""
         self._content = self._synced.copy()
-        self._uncertain.clear()
+        self._unsynced.clear()
 
     def settle(self) -> None:
-        """Look like the disk of a device that has taken part for longer than tombstones are kept."""
+        """Make the disk look like that of a device that has been in the fleet for longer than tombstones are kept."""
         self._content.known_since = self._synced.known_since = 0
 
     def boot(self) -> Restored:
@@ -125,7 +125,7 @@ class Disk:
         content = self._content
         content.incarnation += 0 if self.full else INCARNATION_STEP
         self._synced = content.copy()
-        self._uncertain.clear()
+        self._unsynced.clear()
         own = [content.own[key] for key in sorted(content.own)]
         return Restored(
             content.incarnation + self.full,

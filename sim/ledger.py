@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["Ledger", "Published"]
 
 SERIAL_BYTES_MAX: Final = 20
-"""More than any serial number has; payloads are up to 200,000 bytes long."""
+"""Length of the payload prefix that is searched for the serial number. Payloads are up to 200,000 bytes long."""
 
 
 @dataclass(slots=True)
@@ -44,12 +44,12 @@ class Published:
     """The destination of a unicast message; empty for all others."""
     acknowledged: bool = False
     forgotten: bool = False
-    """Whether its origin has lost the disk, or the part of it, that held the message."""
+    """Whether the origin has lost the stored message, with its disk or in a power cut."""
     places: list[tuple[int, Position]] = field(default_factory=list)
     """The (lane, position) pairs under which its origin stored it. There are more after its incarnation was raised."""
 
     def expired(self, now_ns: int) -> bool:
-        """Return whether it may have expired on some device."""
+        """Return whether the message may have expired on some device."""
         return self.lifetime_ms > 0 and now_ns >= self.at_ns + self.lifetime_ms * 1_000_000
 
 
@@ -60,11 +60,11 @@ class Ledger(Watcher):
         self.messages: list[Published] = []
         self._deletions: dict[tuple[str, str, int], Published] = {}
         """By origin, topic and stamp; with stamp 0 the newest deletion of the topic."""
-        self._uncertain: dict[str, list[Published]] = {}
+        self._unsynced: dict[str, list[Published]] = {}
         self._begun: dict[tuple[str, int], list[tuple[Piece, Position]]] = {}
-        """By origin and lane: the pieces that are stored of a large message, and their positions."""
+        """By origin and lane: the pieces of a large message that are stored so far, with their positions."""
         self._event: Deliver | None = None
-        self._found: list[Published | None] = []
+        self._event_records: list[Published | None] = []
 
     @property
     def next_serial(self) -> int:
@@ -84,15 +84,15 @@ class Ledger(Watcher):
         serial = message.payload[:SERIAL_BYTES_MAX].partition(b" ")[0]
         if not serial.isdigit() or not 0 < int(serial) <= len(self.messages):
             return None
-        found = self.messages[int(serial) - 1]
-        return found if (found.origin, found.topic) == (origin, message.topic) else None
+        record = self.messages[int(serial) - 1]
+        return record if (record.origin, record.topic) == (origin, message.topic) else None
 
     def find_all(self, event: Deliver) -> list[Published | None]:
         """Return the records of an event's messages. They are looked up once, since all checkers ask for them."""
         if event is not self._event:
             self._event = event
-            self._found = [self.find(event.origin, row) for row in event.messages]
-        return self._found
+            self._event_records = [self.find(event.origin, row) for row in event.messages]
+        return self._event_records
 
     def published(self, now_ns: int, message: Published) -> None:
         """Record a published message."""
@@ -127,20 +127,20 @@ class Ledger(Watcher):
                 if message is not None:
                     message.acknowledged = True
                     message.places += places
-                    self._uncertain.setdefault(device, []).append(message)
+                    self._unsynced.setdefault(device, []).append(message)
 
     def checkpointed(self, device: str) -> None:
-        """A power cut no longer loses what was committed."""
-        self._uncertain.pop(device, None)
+        """Mark the device's commits so far as surviving a power cut."""
+        self._unsynced.pop(device, None)
 
     def booted(self, now_ns: int, device: str) -> None:
-        """A boot syncs the disk."""
-        self._uncertain.pop(device, None)
+        """Treat a boot as a checkpoint, because it syncs the disk."""
+        self._unsynced.pop(device, None)
 
     def died(self, now_ns: int, device: str, how: Death) -> None:
         """Mark the messages that were lost with the disk."""
         if how is Death.POWER:
-            for message in self._uncertain.pop(device, []):
+            for message in self._unsynced.pop(device, []):
                 message.forgotten = True
         elif how is Death.DISK:
             for message in self.messages:

@@ -29,8 +29,8 @@ Edge = tuple[str, str]
 REDIAL_MS: Final = 100
 """The pause before dialling again. Real devices back off, which would only make simulations longer."""
 EVENTS_MAX: Final = 20_000
-"""The maximum number of events in a virtual second, plus the next constant for each device. More means that the devices
-exchange messages endlessly. Guess."""
+"""The maximum number of events in a virtual second is EVENTS_MAX plus EVENTS_PER_DEVICE_MAX for each device. More
+events indicate a livelock. Both values are estimates, not measured."""
 EVENTS_PER_DEVICE_MAX: Final = 2_000
 
 
@@ -38,10 +38,10 @@ class Links(VirtualTime, abc.ABC):
     """The links of one simulation.
 
     Args:
-        devices: By name.
+        devices: The devices, by name.
         edges: The links, which start with `connect`.
         seed: The seed for all random numbers.
-        conditions: For all paths without conditions of their own.
+        conditions: The default conditions of all paths.
         grain_ms: Arrival times are rounded up to multiples of this; 0 for exact times.
     """
 
@@ -78,7 +78,7 @@ class Links(VirtualTime, abc.ABC):
         if self.devices[name].mesh is mesh:
             self.turn(name)
 
-    # Conditions of all paths that have none of their own.
+    # Default conditions of all paths.
 
     @property
     def loss(self) -> float:
@@ -97,7 +97,7 @@ class Links(VirtualTime, abc.ABC):
         return [edge for edge in sorted(self._sessions) if self._is_up(edge)]
 
     def connect(self, edge: Edge) -> None:
-        """Start a session if both devices run and have none."""
+        """Start a session if both devices are running and have no session with each other."""
         a, b = edge
         if self._is_up(edge) or not (self.devices[a].mesh and self.devices[b].mesh):
             return
@@ -206,10 +206,10 @@ class Links(VirtualTime, abc.ABC):
     # Frames.
 
     def _send(self, path: Path, mesh: Mesh) -> None:
-        room = path.conditions.capacity_bytes - path.in_flight_bytes
-        if room <= 0:
-            room, path.starved = 0, True
-        frames = mesh.frames_to_send(path.target, room, self.now_ns)
+        free_bytes = path.conditions.capacity_bytes - path.in_flight_bytes
+        if free_bytes <= 0:
+            free_bytes, path.starved = 0, True
+        frames = mesh.frames_to_send(path.target, free_bytes, self.now_ns)
         if not frames:
             return
         conditions = path.conditions

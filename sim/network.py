@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 __all__ = ["WALL_MS", "Network"]
 
 WALL_MS: Final = 1_800_000_000_000
-"""The time at the start, in milliseconds since 1970. All devices know that it has passed."""
+"""The wall time at the start, in milliseconds since 1970. All devices know it as a lower bound of the time."""
 CHECKPOINT_MS: Final = 5_000
-"""As in the store."""
+"""Interval between checkpoints, as in the real store."""
 
 
 class Network(Links):
@@ -115,7 +115,7 @@ class Network(Links):
         return max(WALL_MS + self.now_ns // MS + device.wall_skew_ms, 0)
 
     def set_wall_clock(self, name: str, *, skew_ms: int, synchronised: bool) -> None:
-        """Set how wrong a device's wall clock is."""
+        """Set the offset of a device's wall clock."""
         device = self.devices[name]
         device.wall_skew_ms, device.synchronised = skew_ms, synchronised
         if device.mesh is not None:

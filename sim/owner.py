@@ -1,10 +1,10 @@
-"""An owner of three sites, to whom everything happens in a random order, on virtual time.
+"""Randomised fault test of three sites that are connected through a backbone broker, on virtual time.
 
-Gateways stop, pause, are killed and start again; paths to the broker break; the broker is away, and comes back with
-what it had, with what it had saved earlier, or empty; sites are split. Meanwhile devices publish, and clients come and
-go. Then all is repaired, and after SETTLED_MS each device must know exactly the present state of the sites that it
-wants to know. No device may ever get an older state after a newer one, nor a reading twice, except until the gateways
-of both parts of a split site know of each other.
+Gateways stop, pause, are killed and restart; paths to the broker break; the broker goes down, and returns with its
+latest state, an older backup, or nothing; sites are partitioned. Meanwhile devices publish, and subscriptions change.
+Then all faults are repaired, and after SETTLED_MS each device must know exactly the current state of the sites that it
+subscribes to. No device may ever receive an older state after a newer one. Nor may it receive a reading twice, except
+until the gateways on both sides of a healed partition know of each other.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ __all__ = ["SITES", "Owner"]
 SITES: Final = ("east", "north", "south")
 FAULTS_MS: Final = 60_000
 SETTLED_MS: Final = 15_000
-"""What docs/sites.md promises: a broken path is noticed within 10 s, and another gateway takes over within 5 s."""
+"""The recovery time that docs/sites.md promises: 10 s to notice a broken path, and 5 s for a gateway failover."""
 DELAYS_MS: Final = (1, 30, 300)
-"""To the broker: beside it, over the internet, and over a satellite."""
+"""One-way delays to the broker: on the same network, over the internet, and over a satellite."""
 JOINED_MS: Final = 3_000
-"""After a split: until one of two gateways has handed over."""
+"""Time after a partition heals until one of the two active gateways has handed over."""
 TOPICS: Final = 6
 
 
 class Owner:
-    """Three sites with two gateways each, and what goes wrong in them.
+    """Injects random faults into three sites with two gateways each, and checks the result.
 
     Args:
-        seed: Decides all of it.
+        seed: The seed for all random choices.
     """
 
     def __init__(self, seed: int) -> None:
@@ -46,21 +46,21 @@ class Owner:
         self.broker = Backbone(self.clock, self.clock.random.choice(DELAYS_MS))
         self.violations: list[str] = []
         self.log: list[str] = []
-        """What has happened, for people."""
+        """A readable log of everything that has happened."""
         self._random = self.clock.random
         self._saved: Mapping[str, bytes] = {}
         self._serial = count(1)
         self._heard: dict[str, set[bytes]] = {}
-        """Readings by device."""
+        """The readings that each device has received."""
         self._newest: dict[tuple[str, str], int] = {}
-        """By device and topic: the number of the newest state."""
+        """By device and topic: the serial number of the newest state received."""
         self._parts: dict[str, Site] = {}
-        """Separated parts of sites."""
+        """By site name: the side that a partition has split off."""
         self._joined_ns = 0
-        """When a split ended last."""
+        """When a partition last healed."""
         self.sites = {name: Site(self.clock, name) for name in SITES}
         for name, site in self.sites.items():
-            site.hears = self._hear
+            site.hears = self._check_received
             for number in (1, 2):
                 Member(site, f"{name}-{number}", self.broker)
             others = [f"flock/v1/{each}/#" for each in SITES if each != name]
@@ -68,12 +68,12 @@ class Owner:
             site.want(f"{name}-4", others[0])
 
     def run(self) -> list[str]:
-        """Let everything happen, and return what is wrong afterwards."""
+        """Run the faults, repair them, and return the violations."""
         self.clock.run(10_000)
         until_ns = self.clock.now_ns + FAULTS_MS * 1_000_000
         while self.clock.now_ns < until_ns:
             self.clock.run(self._random.choice([0, 10, 50, 200, 1_000, 5_000]))
-            self._random.choice(_HAPPENS)(self, self.sites[self._random.choice(SITES)])
+            self._random.choice(_ACTIONS)(self, self.sites[self._random.choice(SITES)])
         self._repair()
         self.clock.run(SETTLED_MS)
         self._compare()
@@ -82,12 +82,12 @@ class Owner:
     def _note(self, text: str) -> None:
         self.log.append(f"{self.clock.now_ns // 1_000_000 - 1_000_000:>7} ms  {text}")
 
-    # What happens.
+    # Random actions.
 
     def _publish(self, site: Site) -> None:
         side = self._parts.get(site.name, site) if self._random.random() < 0.5 else site
         number = next(self._serial)
-        device = "a" if side is site else "b"  # each device is in one part
+        device = "a" if side is site else "b"  # each device is on one side of a partition
         about = f"{device}-{self._random.randrange(TOPICS)}"
         kind = self._random.choice(("status", "obstacle", "sensor"))
         self._note(f"{site.name}: {kind} of {about} is {number}")
@@ -100,7 +100,7 @@ class Owner:
             event = b'{"version":%d,"state":"%s","ttl_ms":3600000}' % (number, state)
             side.report(f"flock/v1/{site.name}/obstacle/{about}/leak", event)
 
-    def _change_wishes(self, site: Site) -> None:
+    def _change_interests(self, site: Site) -> None:
         other = self._random.choice([each for each in SITES if each != site.name])
         filters = ("status/#", "+/a-1/#", "obstacle/+/leak", "#", "sensor/a-1/+")
         chosen = self._random.sample(filters, self._random.randrange(3))
@@ -167,20 +167,20 @@ class Owner:
                 member.find_path()
                 self._start(member)
 
-    # What must hold.
+    # Invariants.
 
-    def _hear(self, device: str, message: Message) -> None:
+    def _check_received(self, device: str, message: Message) -> None:
         kind, number = message.topic.split("/")[3], 0
         if kind == "sensor":
             heard = self._heard.setdefault(device, set())
             is_joining = self.clock.now_ns - self._joined_ns < JOINED_MS * 1_000_000
             if message.payload in heard and not is_joining:
-                self._wrong(f"{device} gets {message.topic} {message.payload!r} twice")
+                self._violated(f"{device} gets {message.topic} {message.payload!r} twice")
             heard.add(message.payload)
         elif kind == "obstacle":
             number = version_of(message.payload)
         if number < self._newest.get((device, message.topic), 0):
-            self._wrong(f"{device} gets an old value of {message.topic}")
+            self._violated(f"{device} gets an old value of {message.topic}")
         self._newest[device, message.topic] = number
 
     def _compare(self) -> None:
@@ -195,18 +195,18 @@ class Owner:
                 }
                 known = site.received.get(device, {})
                 for topic in sorted(_present(right).items() ^ _present(known).items()):
-                    self._wrong(
+                    self._violated(
                         f"{device} has {known.get(topic[0])!r}, not {right.get(topic[0])!r}"
                     )
 
-    def _wrong(self, text: str) -> None:
+    def _violated(self, text: str) -> None:
         self.violations.append(text)
         self._note(f"WRONG: {text}")
 
 
-_HAPPENS: Final = (
+_ACTIONS: Final = (
     *(Owner._publish,) * 12,
-    *(Owner._change_wishes,) * 3,
+    *(Owner._change_interests,) * 3,
     *(Owner._end_gateway,) * 2,
     Owner._cut,
     Owner._pause,
@@ -217,7 +217,7 @@ _HAPPENS: Final = (
 
 
 def _present(values: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return what is there: no readings, and nothing that has gone."""
+    """Return only statuses and present obstacles, without readings and deletions."""
     return {
         topic: payload
         for topic, payload in values.items()

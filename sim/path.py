@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["Conditions", "Path"]
 
 CAPACITY_BYTES: Final = 1 << 20
-"""A healthy path: two Linux socket buffers at their default maximum. Guess."""
+"""Capacity of a healthy path, estimated as two Linux socket buffers at their default maximum."""
 
 
 @dataclass(slots=True)
@@ -71,7 +71,7 @@ class Path:
         """(arrival time, frame), in order."""
         self.in_flight_bytes = 0
         self.sent_bytes = self.sent_frames = 0
-        """Since the beginning."""
+        """Totals since the start of the simulation."""
         self.session = 0
         self.up = False
         """Whether the source considers the link up."""
@@ -81,7 +81,7 @@ class Path:
         self.trickle_ns = 0
         """The pause after each frame, until `trickle_until_ns`."""
         self.starved = False
-        """Whether the source found no room, and waits for it."""
+        """Whether the source found the path full, and waits for capacity."""
         self.head_due = False
         """Whether the arrival of the queue's head is scheduled."""
 

@@ -1,4 +1,4 @@
-"""Which devices can reach each other now."""
+"""Reachability: finds the connected component of a device."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ def connected_devices(network: Network, name: str) -> list[str]:
     for a, b in network.up:
         neighbours.setdefault(a, []).append(b)
         neighbours.setdefault(b, []).append(a)
-    found = [name]
+    component = [name]
     seen = {name}
-    for each in found:
+    for each in component:
         for other in neighbours.get(each, []):
             if other not in seen:
                 seen.add(other)
-                found.append(other)
-    return found
+                component.append(other)
+    return component

@@ -1,7 +1,7 @@
-"""What scenarios use: networks whose devices have met, and expectations that are recorded when they fail.
+"""The fixture for scenarios: warmed-up networks, and expectations whose failures are recorded.
 
-A scenario is a function `run(scene)` that builds networks, causes events and states what must hold. Its module also
-has a `BUG` with which the scenario must fail, which shows that it tests something.
+A scenario is a function `run(scene)` that builds networks, causes events and states what must hold. Its module also has
+a `BUG` with which the scenario must fail, which shows that it tests something.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Scene:
         self._networks: list[Network] = []
 
     def network(self, names: Iterable[str], edges: Iterable[Edge], **options: Any) -> Network:
-        """Return a network whose devices have met. The options are those of `Network`."""
+        """Return a network whose devices have already synced. The options are those of `Network`."""
         network = Network(names, edges, self.seed, **options)
         network.run(WARM_UP_MS)
         self._networks.append(network)

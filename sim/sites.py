@@ -1,7 +1,7 @@
-"""Simulates sites that meet at a broker, on virtual time: real gateways (`agent/flockmq_agent/fleet/sites/gateway/protocol.py`), simulated mesh.
+"""Simulates sites connected by a backbone broker: real gateways (`agent/flockmq_agent/fleet/sites/gateway/protocol.py`) on a simplified mesh.
 
-Within a site, a message takes MESH_MS, and retained values are the same everywhere. A broken path to the broker is
-noticed after SILENT_MS, as by the pings of a real connection.
+Time is virtual. Within a site, a message takes MESH_MS, and retained values are the same everywhere. A broken path to
+the broker is noticed after SILENT_MS, as with the pings of a real connection.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 __all__ = ["BROKER_MS", "Backbone", "Clock", "Member", "Site", "Timing", "version_of"]
 
 BROKER_MS: Final = 30
-"""One way to the broker."""
+"""One-way delay to the broker."""
 MESH_MS: Final = 20
 TICK_MS: Final = 100
 SILENT_MS: Final = 7_000
@@ -46,22 +46,22 @@ PACKET_BYTES: Final = 100
 
 
 class Timing(Protocol):
-    """Virtual time, as broker and gateways use it."""
+    """The interface of virtual time that the broker and the gateways use."""
 
     @property
     def now_ns(self) -> int:
-        """The time."""
+        """The current virtual time."""
 
     @property
     def random(self) -> Random:
         """The source of randomness."""
 
     def after(self, ms: float, action: Callable[[], None]) -> None:
-        """Call something later."""
+        """Schedule an action after `ms` virtual milliseconds."""
 
 
 class Clock:
-    """Virtual time, and what happens in it."""
+    """A virtual clock with a queue of scheduled actions."""
 
     def __init__(self, seed: int) -> None:
         self.now_ns = 1_000_000 * MS
@@ -70,12 +70,12 @@ class Clock:
         self._serial = count()
 
     def after(self, ms: float, action: Callable[[], None]) -> None:
-        """Call something later."""
+        """Schedule an action after `ms` virtual milliseconds."""
         due_ns = self.now_ns + int(ms * MS)
         heapq.heappush(self._events, (due_ns, next(self._serial), action))
 
     def run_until(self, condition: Callable[[], bool], limit_ms: int) -> float | None:
-        """Let time pass until a condition holds. Return how long that took in ms; None if it took longer."""
+        """Advance time until `condition` holds. Return the elapsed milliseconds, or None after `limit_ms`."""
         start_ns = self.now_ns
         while not condition():
             due_ns, _, action = heapq.heappop(self._events)
@@ -87,16 +87,16 @@ class Clock:
         return (self.now_ns - start_ns) / MS
 
     def run(self, ms: int) -> None:
-        """Let time pass."""
+        """Advance virtual time by `ms` milliseconds."""
         self.run_until(lambda: False, ms)
 
 
 class Backbone:
-    """A broker with retained values.
+    """A simulated backbone broker with retained values.
 
     Args:
-        clock: The time.
-        delay_ms: One way to it.
+        clock: The virtual clock.
+        delay_ms: One-way delay to the broker.
     """
 
     def __init__(self, clock: Timing, delay_ms: float = BROKER_MS) -> None:
@@ -107,7 +107,7 @@ class Backbone:
         self.received_bytes = 0
         self._members: dict[Member, None] = {}
         self._filters: dict[str, dict[tuple[str, Member], Callable[[str], object]]] = {}
-        """By the site that they name, which may be `+`."""
+        """The subscriptions, indexed by the site level of their filter, which may be `+`."""
 
     def connect(self, member: Member) -> None:
         """Start a session."""
@@ -126,7 +126,10 @@ class Backbone:
         self.is_up = True
 
     def replace(self, retained: Mapping[str, bytes] | None = None, *, is_up: bool = True) -> None:
-        """Start another broker at the same address, now or later. It is empty, or has what was saved earlier."""
+        """Replace the broker with an empty one, or one restored from `retained`.
+
+        With `is_up` false, it starts later.
+        """
         self.is_up = is_up
         members = list(self._members)
         self._members.clear()
@@ -153,7 +156,7 @@ class Backbone:
             self._filters.get(each.split("/")[2], {}).pop((each, member), None)
 
     def publish(self, member: Member, message: Message, *, retained: bool) -> None:
-        """Pass a message on."""
+        """Forward a message to all matching subscribers, and retain it if requested."""
         if member not in self._members:
             return
         topic = message.topic
@@ -175,7 +178,7 @@ class Backbone:
 
 
 class Site:
-    """A mesh: what its devices know of it."""
+    """A simplified mesh of one site: the state that all its devices share."""
 
     def __init__(self, clock: Timing, name: str) -> None:
         self.clock = clock
@@ -183,23 +186,23 @@ class Site:
         self.state: dict[str, bytes] = {}
         """Retained values by topic, deleted ones with an empty payload."""
         self.clocks: dict[str, int] = {}
-        """When each of them was written."""
+        """The write time of each retained value."""
         self.obstacles: dict[str, bytes] = {}
-        """The newest event of each by topic, also of those that have gone."""
+        """The newest event of each obstacle by topic, including obstacles that have disappeared."""
         self.wishes: dict[str, Wanted] = {}
         self.received: dict[str, dict[str, bytes]] = {}
-        """What each device has got of other sites."""
+        """By device: the values that it has received from remote sites."""
         self.latest: dict[str, Latest] = {}
-        """By device: how it orders that."""
+        """By device: the filter that drops outdated messages from remote sites."""
         self.members: dict[str, Member] = {}
         self.away: set[str] = set()
-        """Devices that a split has separated."""
+        """Devices on the other side of a partition."""
         self.revoked: set[str] = set()
         self.hears: Callable[[str, Message], None] = lambda _, __: None
-        """Called with a device, and what is new to it of another site."""
+        """Called with a device and each new message that the device receives from a remote site."""
 
     def split(self, *devices: str) -> Site:
-        """Separate devices from the others, and return their part of the mesh."""
+        """Partition the site, and return the side that holds `devices`."""
         part = Site(self.clock, self.name)
         self.away, part.away = set(devices), {*self.members, *self.wishes} - set(devices)
         part.state, part.received, part.hears = dict(self.state), self.received, self.hears
@@ -214,7 +217,7 @@ class Site:
         return part
 
     def join(self, part: Site) -> None:
-        """End a split."""
+        """Heal a partition, and merge the state of the other side."""
         for member in part.members.values():
             member.site = self
         self.members.update(part.members)
@@ -239,12 +242,12 @@ class Site:
         self.pass_on(topic, event)
 
     def pass_on(self, topic: str, payload: bytes, clock: int = 0) -> None:
-        """Let all gateways of this site hear a message, which may be a reading."""
+        """Deliver a message, such as a reading, to all gateways of this site."""
         for member in self.members.values():
             self.clock.after(MESH_MS, partial(member.on_mesh, topic, payload, clock))
 
     def want(self, device: str, *filters: str) -> None:
-        """Let a device want something else. It forgets the state that it does not want any more."""
+        """Replace a device's subscription interests, and drop its received state that no longer matches."""
         before = self.wishes.get(device, Wanted((), "0"))
         self.wishes[device] = Wanted(filters, f"{int(before.since) + 1}")
         if device in self.latest:
@@ -259,10 +262,10 @@ class Member:
     """A gateway, with its connection and its view of the mesh (`SiteView`).
 
     Args:
-        site: Its site.
-        name: Its device.
-        broker: Where the sites meet.
-        bytes_s_max: How much it may tell other sites in a second.
+        site: The gateway's site.
+        name: The gateway's device name.
+        broker: The backbone broker.
+        bytes_s_max: Maximum export rate to other sites, in bytes per second.
     """
 
     tick_ms = TICK_MS
@@ -278,9 +281,9 @@ class Member:
         self._clock, self._broker = site.clock, broker
         self._is_connected = False
         self._waiting: list[Callable[[], None]] | None = None
-        """What happens after a pause; None: the device runs."""
+        """Actions deferred until the end of a pause; None while the device runs."""
         self.sent_bytes = self.received_bytes = 0
-        """To and from the broker, headers included."""
+        """Traffic to and from the broker, headers included."""
         site.members[name] = self
         self.gateway = Gateway(
             name,
@@ -293,7 +296,7 @@ class Member:
         self._clock.after(self._clock.random.uniform(0, self.tick_ms), self._tick)
         self._clock.after(broker.delay_ms, self._dial)
 
-    # What the gateway reads.
+    # The `SiteView` that the gateway reads.
 
     def current(self, topic_filter: str) -> list[Message]:
         """See `SiteView`."""
@@ -326,7 +329,7 @@ class Member:
     # Faults.
 
     def stop(self) -> None:
-        """Stop as a program does."""
+        """Shut down cleanly."""
         self._do(self.gateway.leave())
         self.is_alive = self._is_connected = False
         self._clock.after(self._broker.delay_ms, lambda: self._broker.disconnect(self))
@@ -342,13 +345,13 @@ class Member:
             self._waiting = []
 
     def resume(self) -> None:
-        """Go on, with what has arrived meanwhile first."""
+        """Resume, and first handle everything that arrived during the pause."""
         waiting, self._waiting = self._waiting or [], None
         for action in waiting:
             action()
 
     def _waits(self, action: Callable[[], None]) -> bool:
-        """Return whether something has to wait for the end of a pause."""
+        """Defer an action if the device is paused. Return whether it was deferred."""
         if self._waiting is not None:
             self._waiting.append(action)
         return self._waiting is not None
@@ -366,7 +369,7 @@ class Member:
         self._clock.after(SILENT_MS, self._notice_silence)
 
     def find_path(self) -> None:
-        """Let packets reach the broker again. What was sent meanwhile is lost, with the connection."""
+        """Restore the path to the broker. The old connection is lost, with everything sent meanwhile."""
         if not self.has_path:
             self._notice_silence()
             self.has_path = True
@@ -377,7 +380,7 @@ class Member:
             self.lose_connection()
 
     def lose_connection(self) -> None:
-        """Take note of a closed connection, and dial again."""
+        """Handle a closed connection, and dial again."""
         if self.is_alive and self._is_connected:
             self._is_connected = False
             self.gateway.disconnected(self._clock.now_ns)
@@ -404,7 +407,7 @@ class Member:
             self._clock.after(self.tick_ms, self._tick)
 
     def on_backbone(self, message: Message) -> None:
-        """Take a message of the broker."""
+        """Handle a message from the broker."""
         if self._waits(partial(self.on_backbone, message)) or self._is_behind():
             return
         if self.is_alive and self._is_connected and self.has_path:
@@ -413,13 +416,13 @@ class Member:
             self._act()
 
     def on_mesh(self, topic: str, payload: bytes, clock: int = 0) -> None:
-        """Take a message of the mesh."""
+        """Handle a message from the mesh."""
         if self.is_alive and not self._waits(partial(self.on_mesh, topic, payload, clock)):
             self.gateway.on_mesh(topic, payload, self._clock.now_ns, clock)
             self._act()
 
     def on_claim(self, sender: str, payload: bytes) -> None:
-        """Take a claim of another gateway."""
+        """Handle a claim from another gateway."""
         if self.is_alive and not self._waits(partial(self.on_claim, sender, payload)):
             self.gateway.on_claim(sender, payload, self._clock.now_ns)
             self._act()
@@ -448,7 +451,7 @@ class Member:
                 self.sent_bytes += _wire_bytes(message)
                 after(broker.delay_ms, lambda: broker.publish(self, message, retained=retained))
             case Synchronise():
-                # The broker answers behind what it has sent before.
+                # The broker's answer follows everything that it has sent before.
                 after(broker.delay_ms, lambda: after(broker.delay_ms, self._synchronised))
 
     def _claim(self, payload: bytes) -> None:
@@ -457,7 +460,7 @@ class Member:
             self._clock.after(MESH_MS, partial(other.on_claim, self.name, payload))
 
     def _hand(self, device: str, messages: list[Message]) -> None:
-        """Pass messages to a device that wants them, and call `_handed` when it has confirmed them."""
+        """Deliver messages to a subscribing device, and call `_handed` when it has confirmed them."""
         arrived = device not in self.site.away
         if arrived:
             received = self.site.received.setdefault(device, {})

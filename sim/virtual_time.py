@@ -38,7 +38,7 @@ class VirtualTime:
         self._timeline = blake2b(digest_size=16)
 
     def at(self, at_ns: int, action: Callable[[Any], None], argument: Any = None) -> None:
-        """Schedule an action for a time; for now if that is past."""
+        """Schedule an action at `at_ns`, or at once if that time has passed."""
         self._serial += 1
         heapq.heappush(self._heap, (max(at_ns, self.now_ns), self._serial, action, argument))
 
@@ -73,7 +73,7 @@ class VirtualTime:
         self.note_bytes(text.encode())
 
     def note_bytes(self, data: bytes) -> None:
-        """Add bytes to the timeline; faster."""
+        """Add bytes to the timeline, which is faster than `note`."""
         self._timeline.update(b"%d %s\n" % (self.now_ns, data))
 
     def timeline(self) -> str:

@@ -33,7 +33,7 @@ class Watcher:
         """A device stored the changes of a turn."""
 
     def checkpointed(self, device: str) -> None:
-        """What a device has stored so far survives a power cut."""
+        """A device synced its disk, so its commits so far survive a power cut."""
 
     def delivered(self, now_ns: int, device: str, event: Deliver) -> None:
         """A device delivered messages to its subscribers."""

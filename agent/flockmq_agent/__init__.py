@@ -1,1 +1,1 @@
-"""What a device knows and decides: messages, the world, inference."""
+"""The agent that runs on each device: typed messages, the world (a CRDT reducer), sensors and inference."""

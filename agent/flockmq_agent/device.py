@@ -1,10 +1,11 @@
-"""One device: a node, the world, and the list of its parts.
+"""`Device`: assembles a node, the world and the list of parts into one running device.
 
-The node delivers messages in batches, first to the world and then to the parts. Everything else is a part
-(`parts/base.py`).
+The node delivers messages in batches, first to the world and then to the parts. Every other feature is a part
+(`parts/base.py`). This module decides which parts a device has and in which order they start; the node starts first and
+stops last.
 
-Decides which parts a device has, and their order: the node starts first and stops last. On failure: a part that cannot
-be created is a mistake in device.toml, and there is no device. `parts/supervisor.py` deals with one that fails later.
+If a part cannot be constructed, device.toml has an error and no device is created. `parts/supervisor.py` handles later
+failures.
 """
 
 from __future__ import annotations
@@ -65,56 +66,56 @@ logger = get_logger(__name__)
 ForPrograms = TypeVar("ForPrograms", bound="Streams | LinkWatch | WorldChanges")
 
 
-class _Listed(NamedTuple):
-    """A part that devices may have."""
+class _PartSpec(NamedTuple):
+    """A row of `PARTS`: a part's name, its class, and the condition under which a device has it."""
 
     name: str
-    where: str
-    """Module and class. It is only imported if it is needed: numpy alone takes 12 MB."""
+    import_path: str
+    """`module:Class`. The module is imported only if the part is needed: numpy alone takes 12 MB."""
     is_needed: Callable[[Home], object] = lambda _: True
 
 
-def _shares(home: Home) -> bool:
+def _uses_offloading(home: Home) -> bool:
     return home.config.share is not None or home.config.ask is not None
 
 
 # fmt: off
 PARTS: Final = (
-    _Listed("network", "fleet.network:DeviceNetwork"),
-    _Listed("periodic", "fleet.telemetry:PeriodicPublisher"),
-    _Listed("reports", "fleet.status:DeviceReports"),
-    _Listed("former home assistant", "actions.home_assistant.topics:FormerTopics"),
-    _Listed("home assistant", "actions.home_assistant:HomeAssistant", lambda home: home.config.home_assistant),
-    _Listed("observer", "fleet.observer:Observing", lambda home: home.observer is not None),
-    _Listed("history", "fleet.history:DeviceHistory", lambda home: home.config.history or home.config.http),
-    _Listed("settings", "fleet.settings:DeviceSettings"),
-    _Listed("inference", "inference:DeviceInference", lambda home: home.config.model or _shares(home)),
-    _Listed("learning", "inference.learning:DeviceLearning"),
-    _Listed("sites", "fleet.sites:DeviceSites"),
-    _Listed("rules", "actions.rules:DeviceRules", lambda home: home.config.rule),
-    _Listed("hourly", "fleet.hourly_counts:HourlyCounts", lambda home: home.config.hourly),
-    _Listed("pictures", "sensors.images:DevicePictures", lambda home: pictures_of(home.sensors)),
-    _Listed("http", "http:DeviceHttp", lambda home: home.config.http),
-    _Listed("open inference", "http.kserve:DeviceOpenInference", lambda home: home.config.http and _shares(home)),
-    _Listed("sensors", "sensors:DeviceSensors", lambda home: home.sensors),
+    _PartSpec("network", "fleet.network:DeviceNetwork"),
+    _PartSpec("periodic", "fleet.telemetry:PeriodicPublisher"),
+    _PartSpec("reports", "fleet.status:DeviceReports"),
+    _PartSpec("former home assistant", "actions.home_assistant.topics:FormerTopics"),
+    _PartSpec("home assistant", "actions.home_assistant:HomeAssistant", lambda home: home.config.home_assistant),
+    _PartSpec("observer", "fleet.observer:Observing", lambda home: home.observer is not None),
+    _PartSpec("history", "fleet.history:DeviceHistory", lambda home: home.config.history or home.config.http),
+    _PartSpec("settings", "fleet.settings:DeviceSettings"),
+    _PartSpec("inference", "inference:DeviceInference", lambda home: home.config.model or _shares(home)),
+    _PartSpec("learning", "inference.learning:DeviceLearning"),
+    _PartSpec("sites", "fleet.sites:DeviceSites"),
+    _PartSpec("rules", "actions.rules:DeviceRules", lambda home: home.config.rule),
+    _PartSpec("hourly", "fleet.hourly_counts:HourlyCounts", lambda home: home.config.hourly),
+    _PartSpec("pictures", "sensors.images:DevicePictures", lambda home: pictures_of(home.sensors)),
+    _PartSpec("http", "http:DeviceHttp", lambda home: home.config.http),
+    _PartSpec("open inference", "http.kserve:DeviceOpenInference", lambda home: home.config.http and _shares(home)),
+    _PartSpec("sensors", "sensors:DeviceSensors", lambda home: home.sensors),
 )
-"""In the order of their start. A part may use those above it."""
+"""All parts in start order. A part may use the parts above it."""
 # fmt: on
 
 
 class Device(Startable):
-    """A device of the fleet: what `flockmq run` runs.
+    """A device of the fleet, as run by `flockmq run`.
 
     Use it as `async with`, or call `start` and `stop`.
 
     Args:
-        config: The path of a device.toml, or the same tables as a dictionary; also what `load_config` returns.
-        observer: Is notified of events; for drills and measurements.
-        sensor: A sensor of this program, beside those that `config` names.
+        config: The path of a device.toml, the same tables as a dictionary, or the result of `load_config`.
+        observer: Receives the device's events, for fault injection and measurements.
+        sensor: A sensor provided by this program, in addition to the sensors that `config` names.
 
     Attributes:
-        node: Its broker and links, for flockmq itself and programs of earlier releases.
-        world: What it knows of the fleet. `world.snapshot()` returns a `Snapshot`.
+        node: The device's broker and links. Meant for flockmq itself and for programs written for earlier releases.
+        world: The device's view of the fleet. `world.snapshot()` returns a `Snapshot`.
 
     Raises:
         AgentError: The configured sensor, features or models cannot be used.
@@ -135,7 +136,7 @@ class Device(Startable):
         self._starting = asyncio.Lock()
         self._is_started = False
         self._stopping: asyncio.Task[None] | None = None
-        """Stops the device; None before `stop`."""
+        """The task that stops the device; None until `stop` is called."""
         sensors = make_sensors(config, sensor)
         self.world = World(config.site, config.device)
         store = Store(
@@ -159,20 +160,20 @@ class Device(Startable):
         self._parts = parts = Parts(self.world)
         here, calls = LocalDevice(node, config.site), Calls(node, config.site)
         self._home = Home(config, node, self.world, here, calls, tls, sensors, observer, parts)
-        for name, where, is_needed in PARTS:
+        for name, import_path, is_needed in PARTS:
             if is_needed(self._home):
-                folder, _, kind = where.partition(":")
+                folder, _, kind = import_path.partition(":")
                 part = getattr(import_module(f"flockmq_agent.{folder}.part"), kind)
                 parts.add(name, part(self._home))
         node.subscribe(parts.deliver)
         node.show_current(self._current_values)
 
     async def start(self) -> None:
-        """Open the broker, dial the neighbours, start sensor and model. Harmless if repeated.
+        """Open the broker, dial the neighbours, and start the sensors and the model. Idempotent.
 
         Raises:
-            ConfigError: It was stopped.
-            PortInUse: Another program has the broker's port.
+            ConfigError: The device has been stopped.
+            PortInUse: Another program uses the broker's port.
             CannotListen: An address cannot be used for another reason.
         """
         if self._stopping is not None:
@@ -184,10 +185,10 @@ class Device(Startable):
                 self._is_started = True
 
     async def stop(self) -> None:
-        """Publish that the device goes down, and close everything. Harmless if repeated."""
+        """Publish the status `down`, and close everything. Idempotent."""
         if self._stopping is None:
             self._stopping = asyncio.create_task(self._stop())
-        await asyncio.shield(self._stopping)  # every caller waits for the end
+        await asyncio.shield(self._stopping)  # every caller waits for the shutdown
 
     async def __aexit__(self, *error: object) -> None:
         if any(error):
@@ -254,11 +255,11 @@ class Device(Startable):
         return NewestReadings(self.world.snapshot())
 
     def changes(self, *kinds: ChangeKind) -> ChangeStream:
-        """Return what the device knows of the fleet now, and then each change, as `Change`s.
+        """Return a stream of `Change`s: first the current state of the fleet, then each change to it.
 
         Args:
-            kinds: `reading`, `obstacle`, `result`, `alert`, `status`, `model`, `count`, `task` or `setting`; without
-                any, all of them.
+            kinds: `reading`, `obstacle`, `result`, `alert`, `status`, `model`, `count`, `task` or `setting`. The
+                default is all kinds.
 
         Raises:
             ValueError: There is no such kind.
@@ -273,16 +274,16 @@ class Device(Startable):
         timeout: float = 1.0,
         deadline_ms: float | None = None,
     ) -> Answered:
-        """Run a model of the fleet wherever it is answered soonest.
+        """Run a shared model on whichever device is expected to answer soonest.
 
         Args:
             model: The name of a model that this device or another one shares.
-            values: Its input.
-            timeout: How many seconds the answer may take. Right after the start, allow 10: others are not known yet.
-            deadline_ms: The same in milliseconds, from earlier releases.
+            values: The model's input.
+            timeout: Seconds to wait for the answer. Right after the start, allow 10: other devices are not known yet.
+            deadline_ms: `timeout` in milliseconds, for compatibility with earlier releases.
 
         Returns:
-            Its `output`, an array, and the `device` that ran it.
+            The model's `output`, an array, and the `device` that ran the model.
 
         Raises:
             AgentError: There is no answer, or device.toml has neither [ask] nor [share].
@@ -294,15 +295,15 @@ class Device(Startable):
         return await shared.models.infer(model, values, deadline_ms=allowed_ms)
 
     async def teach(self, label: str, *, seconds: float = 5.0, by: str = "") -> int:
-        """Say what the last seconds showed; the device recognises it from the next reading on.
+        """Label the readings of the last few seconds. The device recognises the label from the next reading on.
 
         Args:
-            label: What it was.
-            seconds: How far back it began, 60 at most.
-            by: Who says so.
+            label: The label to learn.
+            seconds: How far back the labelled period begins, 60 at most.
+            by: Who provides the label.
 
         Returns:
-            How many examples it has learnt from.
+            The number of examples that the device has learnt from.
 
         Raises:
             NotTaught: The model had no reading in that time, the label is invalid, or the disk is full.
@@ -313,50 +314,50 @@ class Device(Startable):
         return (await self._learner.teach(label, seconds, by)).examples
 
     def setting(self, name: str, default: Any = None) -> Any:
-        """Return what an operator has set for all devices with `flockmq setting`.
+        """Return the value of a fleet-wide setting, which operators set with `flockmq setting`.
 
         Args:
-            name: The setting.
-            default: Is returned if nobody has set it.
+            name: The setting's name.
+            default: The value to return if the setting is not set.
         """
         return self.world.settings.frozen().get(name, default)
 
     async def publish_model(self, payload: bytes) -> None:
-        """Publish a signed manifest: its version becomes the fleet's current one.
+        """Publish a signed manifest, which makes its model version the fleet's current version.
 
         Raises:
-            NotBelieved: It has no valid signature of an operator.
+            NotBelieved: The manifest has no valid signature of an operator.
         """
         site, model = self._config.site, self._config.model
         topic = "" if model is None else topic_names.model_topic(site=site, name=model.name)
         await self.node.publish(topic, payload)
 
-    # What only Python programs use is made when they do, which saves `flockmq run` 0.2 MB.
+    # Objects that only Python programs use are created lazily, which saves `flockmq run` 0.2 MB.
 
     @cached_property
     def _streams(self) -> Streams:
         from flockmq_agent.core.program_api.streams import Streams  # noqa: PLC0415 - see above
 
-        return self._until_stop(Streams(self.node))
+        return self._close_with_device(Streams(self.node))
 
     @cached_property
     def _link_watch(self) -> LinkWatch:
         from flockmq_agent.core.program_api.link_watch import LinkWatch  # noqa: PLC0415 - see above
 
-        return self._until_stop(LinkWatch(self.node))
+        return self._close_with_device(LinkWatch(self.node))
 
     @cached_property
     def _changes(self) -> WorldChanges:
         from flockmq_agent.world.changes import WorldChanges  # noqa: PLC0415 - see above
 
-        return self._until_stop(WorldChanges(self.world, self.node.subscribe))
+        return self._close_with_device(WorldChanges(self.world, self.node.subscribe))
 
-    def _until_stop(self, made: ForPrograms) -> ForPrograms:
+    def _close_with_device(self, resource: ForPrograms) -> ForPrograms:
         if self._stopping is None:
-            self._close_on_stop.append(made.close)
+            self._close_on_stop.append(resource.close)
         else:
-            made.close()
-        return made
+            resource.close()
+        return resource
 
     @property
     def _inference(self) -> DeviceInference | None:
@@ -369,10 +370,11 @@ class Device(Startable):
         return learning.learner
 
     def _current_values(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
-        """Return what a new subscriber gets besides retained values."""
+        """Return the messages that a new subscriber receives in addition to retained values."""
         self.world.expire_until(now_ns := time.monotonic_ns())
         return [
-            *self.world.newest(topic_filter),  # so Home Assistant knows a door after its restart
+            # Lets Home Assistant learn, for example, a door's state after it restarts.
+            *self.world.newest(topic_filter),
             *current_values(self.world.snapshot(), topic_filter, now_ns),
             *self._parts.current(topic_filter),
         ]

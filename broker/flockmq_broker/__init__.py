@@ -1,1 +1,1 @@
-"""The mesh: topics, links between devices, and the embedded broker. Knows nothing of agents."""
+"""The broker layer: the topic contract, the mesh, its links and the embedded MQTT broker. Independent of `agent`."""

@@ -16,7 +16,7 @@ from flockmq import Observation, Sighting
 
 
 class GasDetector:
-    """Makes up concentrations. Read your detector in `read_ppm` instead."""
+    """Simulates concentrations. Read your own detector in `read_ppm` instead."""
 
     ttl_ms = 30_000
     """How long other devices keep an alarm that is not reported again."""
@@ -46,6 +46,6 @@ class GasDetector:
 
 
 def make(device: str, options: Mapping[str, Any]) -> GasDetector:
-    """Return the sensor that `factory` in device.toml names. Python refuses an option that is no parameter."""
+    """Return the sensor that `factory` in device.toml names. An unknown option raises TypeError."""
     del device
     return GasDetector(**options)

@@ -1,4 +1,4 @@
-"""A LiDAR that publishes its scans, and what is near as an obstacle: `lidar robot-1 1883`."""
+"""A LiDAR that publishes its scans, and reports nearby objects as an obstacle: `lidar robot-1 1883`."""
 
 import asyncio
 import math
@@ -18,7 +18,7 @@ def read_scan() -> list[float]:
 
 
 class Lidar:
-    """The sensor. After an exception, as when its cable is loose, the device starts it again."""
+    """The sensor. After an exception, for example from a loose cable, the device restarts it."""
 
     ttl_ms = 2_000
 
@@ -28,7 +28,7 @@ class Lidar:
             scan = await asyncio.to_thread(read_scan)  # drivers block
             ranges_m = [
                 each if math.isfinite(each) else None for each in scan
-            ]  # as JSON can say it
+            ]  # JSON has no infinity
             nearest_m = min((each for each in ranges_m if each is not None), default=math.inf)
             near = (
                 (flockmq.Sighting("nearest", "thing", "", nearest_m),) if nearest_m < NEAR_M else ()

@@ -26,7 +26,7 @@ class OccupancyFeatures:
         self._values = (0.0, 0.0, 0.0, 0.0)
 
     def note(self, observation: Observation, world: Snapshot) -> None:
-        """Take in an observation and the world at that moment."""
+        """Compute the features from an observation and the world at that moment."""
         own = sum(observation.reading.standing) / PLACES
         heard = [
             sum(reading.message.standing) / PLACES

@@ -19,7 +19,7 @@ from flockmq import Observation, Snapshot
 from flockmq_agent.core.interfaces.backend import FloatArray
 
 MEAN, DEVIATION = (123.675, 116.28, 103.53), (58.395, 57.12, 57.375)
-"""Of red, green and blue in ImageNet. The page of your model says if it was trained with others."""
+"""Mean and deviation of red, green and blue in ImageNet. Check whether your model was trained with other values."""
 
 
 class PhotoFeatures:
@@ -32,13 +32,13 @@ class PhotoFeatures:
         self._path = self._directory
 
     def note(self, observation: Observation, world: Snapshot) -> bool:
-        """Take in an observation. Return whether it names a photo."""
+        """Record the photo that an observation names, and return whether it names one."""
         del world
         reading = observation.reading
         name = reading.get("photo") if isinstance(reading, Mapping) else None
         if not isinstance(name, str):
             return False
-        self._path = self._directory / Path(name).name  # never a file elsewhere
+        self._path = self._directory / Path(name).name  # never a file outside the folder
         return True
 
     def fill(self, into: FloatArray) -> None:

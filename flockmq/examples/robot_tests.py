@@ -11,7 +11,7 @@ TASKS = 100
 
 
 async def tasks_done(mishap: Callable[[LocalFleet], Awaitable[None]]) -> Counter[bytes]:
-    """Let three robots work while something happens, and return how often each task was done."""
+    """Let three robots work while `mishap` disturbs them, and return how often each task was done."""
     done: Counter[bytes] = Counter()
     async with LocalFleet("desk", "robot-a", "robot-b", "robot-c") as fleet:
         for name in ("robot-a", "robot-b", "robot-c"):
@@ -29,7 +29,7 @@ async def tasks_done(mishap: Callable[[LocalFleet], Awaitable[None]]) -> Counter
 
 
 def test_only_tasks_in_hand_are_repeated_if_robots_die() -> None:
-    """One stays dead, and one starts again."""
+    """One robot stays dead, and another restarts."""
 
     async def mishap(fleet: LocalFleet) -> None:
         await fleet.kill("robot-a")
@@ -41,7 +41,7 @@ def test_only_tasks_in_hand_are_repeated_if_robots_die() -> None:
 
 
 def test_no_task_is_lost_while_a_robot_is_out_of_reach() -> None:
-    """Both sides go on, so tasks may be done twice."""
+    """Both sides of the partition keep working, so tasks may be done twice."""
 
     async def mishap(fleet: LocalFleet) -> None:
         fleet.cut("robot-a")

@@ -14,7 +14,7 @@ import flockmq
 
 
 def application(device: flockmq.Device) -> web.Application:
-    """Return the routes."""
+    """Return the web application with its routes."""
     calls = flockmq.Calls(device)
 
     async def reading(request: web.Request) -> web.Response:
@@ -51,7 +51,7 @@ def application(device: flockmq.Device) -> web.Application:
 
 
 async def main(robot: str, robot_port: str, port: str) -> None:
-    """Serve this machine, with a device that links to one robot."""
+    """Serve HTTP on this machine, through a device that links to one robot."""
     near = {"name": robot, "host": "127.0.0.1", "port": int(robot_port)}
     async with flockmq.Device(
         {"device": "web", "broker": {"port": 0}, "neighbour": [near]}

@@ -1,4 +1,4 @@
-"""For tests of programs: a fleet in one process, whose devices can be killed and cut off, and virtual time.
+"""Test helpers for programs: an in-process fleet whose devices can be killed and cut off, and virtual time.
 
     async def story():
         async with LocalFleet("robot-a", "robot-b") as fleet:
@@ -9,7 +9,7 @@
 
     run(story())
 
-It needs no test framework, and works with any.
+The helpers need no test framework, and work with any.
 """
 
 from flockmq.testing.local_fleet import LocalFleet

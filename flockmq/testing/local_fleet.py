@@ -1,7 +1,7 @@
-"""A fleet in one process. Broker, mesh and store are the real ones; only the links are in memory (`network.py`).
+"""`LocalFleet`: a fleet in one process, with the real broker, mesh and store but in-memory links (`network.py`).
 
-A kill takes the device out of the network and copies its state folder, in one step of the event loop. The device is
-then stopped where nobody sees it, and the copy replaces the folder. So a restart finds what `kill -9` would have left.
+A kill removes the device from the network and copies its state folder, in one step of the event loop. The device is
+then stopped in isolation, and the copy replaces its folder. A restart therefore finds what `kill -9` would have left.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ if TYPE_CHECKING:
 __all__ = ["LocalFleet"]
 
 REDIAL_S: Final = 0.4
-"""How soon a link that has closed is made again: as by a real device (`flockmq_broker/server/links/dialler.py`)."""
+"""Interval at which closed links are redialled, as on a real device (`flockmq_broker/server/links/dialler.py`)."""
 COPIES_MAX: Final = 1_000
-"""Attempts to copy a state folder. A checkpoint, which changes it, takes as long as a few."""
+"""Maximum attempts to copy a state folder. A checkpoint, which changes the folder, lasts for only a few attempts."""
 
 
 class _Node(Node):
-    """Waits for no disk, and makes the same random choices in each run."""
+    """A node that does not sync the disk, and makes the same random choices in each run."""
 
     _DURABILITY = Durability.PROCESS
     _SEED = 1
@@ -57,7 +57,7 @@ class _Node(Node):
 
 @dataclass
 class _Member:
-    """A device of the fleet over all its lives."""
+    """A device of the fleet, across its restarts."""
 
     create: Callable[[], Node | Device]
     programs: list[Callable[[Any], Coroutine[Any, Any, object]]] = field(default_factory=list)
@@ -68,16 +68,17 @@ class _Member:
 class LocalFleet(Startable):
     """Nodes and devices in this process, linked with each other, for tests.
 
-    Use it as `async with`, which returns once they have agreed. `fleet["robot-a"]` is a `Node`. MQTT clients can
-    connect to its `port`. Each has a temporary state folder, which `restart` finds as `kill -9` leaves it.
+    Use it as `async with`, which returns once the nodes have converged (see `agreed`). `fleet["robot-a"]` is a `Node`,
+    and MQTT clients can connect to its `port`. Each node has a temporary state folder, which `restart` finds as `kill
+    -9` would leave it.
 
     Args:
-        names: Of the nodes that it begins with.
-        links: The pairs of devices that are neighbours, also of those that are added later; None: all.
+        names: The names of the initial nodes.
+        links: The pairs of devices that are neighbours, including devices that are added later; None links all pairs.
         site: The site of the nodes.
 
     Raises:
-        ConfigError: A name is invalid or there twice.
+        ConfigError: A name is invalid or occurs twice.
     """
 
     def __init__(
@@ -88,10 +89,10 @@ class LocalFleet(Startable):
         self._members: dict[str, _Member] = {}
         self._network = Network()
         self._folder: Path | None = None
-        """Has the state folders while the fleet runs."""
+        """The parent of all state folders while the fleet runs."""
         self._linking: asyncio.Task[None] | None = None
         self._failure: Exception | None = None
-        """The first exception of a program."""
+        """The first exception that a program raised."""
         for name in names:
             self._add_node(name, None)
 
@@ -102,7 +103,7 @@ class LocalFleet(Startable):
         return node
 
     async def start(self) -> None:
-        """Start the nodes, and return once they have agreed. Harmless if repeated."""
+        """Start the nodes, and return once they have converged. Idempotent."""
         if self._linking is not None:
             return
         self._folder = Path(tempfile.mkdtemp(prefix="flockmq-"))
@@ -126,10 +127,10 @@ class LocalFleet(Startable):
             raise self._failure
 
     async def add(self, name: str, *, will: Will | None = None) -> Node:
-        """Start one more node, and return it once all have agreed.
+        """Start one more node, and return it once the fleet has converged.
 
         Args:
-            name: Its id.
+            name: The node's id.
             will: See `Node`.
         """
         self._check_runs()
@@ -139,11 +140,11 @@ class LocalFleet(Startable):
     async def add_device(
         self, config: Config | Mapping[str, Any] | str | Path, *, sensor: Sensor | None = None
     ) -> Device:
-        """Start a whole device, and return it once all have agreed.
+        """Start a whole device, and return it once the fleet has converged.
 
         Args:
-            config: As for `Device`. The fleet chooses state folder and port, and leaves out all that reaches other
-                machines' brokers: identity, neighbours, discovery, hubs and bridges.
+            config: As for `Device`. The fleet chooses the state folder and port, and drops all settings that reach
+                other machines' brokers: identity, neighbours, discovery, hubs and bridges.
             sensor: As for `Device`.
         """
         from flockmq_agent.device import Device  # noqa: PLC0415 - it takes a while, and many tests need only nodes
@@ -158,19 +159,19 @@ class LocalFleet(Startable):
         return self.device(name)
 
     def device(self, name: str) -> Device:
-        """Return a device of `add_device`. After a restart it is another object, as a node is."""
+        """Return a device that was added with `add_device`. As with nodes, a restart creates a new object."""
         device = self._running(name)
         if isinstance(device, Node):
             raise ConfigError(f"{name} is a node; write fleet[{name!r}]")
         return device
 
     def run(self, name: str, program: Callable[[Any], Coroutine[Any, Any, object]]) -> None:
-        """Run a program on a node or device. It dies with it, and starts again with it.
+        """Run a program on a node or device. The program is killed and restarted together with it.
 
         Args:
-            name: The node or device.
-            program: An async function, which gets the `Node` or `Device`. If it raises an exception, so does the end of
-                the fleet's `async with` block.
+            name: The name of the node or device.
+            program: An async function that receives the `Node` or `Device`. An exception in it is re-raised at the end
+                of the fleet's `async with` block.
         """
         if asyncio.iscoroutine(given := cast("object", program)):
             given.close()
@@ -180,7 +181,7 @@ class LocalFleet(Startable):
         member.tasks.append(start_task(self._watch(program, running), f"a program on {name}"))
 
     async def kill(self, name: str) -> None:
-        """End a node or device and its programs as `kill -9` does. After `cut`, that is a power cut to the others."""
+        """End a node or device and its programs as `kill -9` does. After `cut`, others see this as a power cut."""
         running, member = self._running(name), self._members[name]
         state = self._state(name)
         left = state.with_suffix(".left")
@@ -193,9 +194,9 @@ class LocalFleet(Startable):
         left.rename(state)
 
     async def restart(self, name: str) -> None:
-        """Start a node or device again with its state and programs, and return once all have agreed.
+        """Restart a node or device with its state and programs, and return once the fleet has converged.
 
-        One that still runs is killed first.
+        If it is still running, it is killed first.
         """
         if self._member(name).running is not None:
             await self.kill(name)
@@ -203,7 +204,7 @@ class LocalFleet(Startable):
         await self.agreed()
 
     def cut(self, *names: str) -> None:
-        """Cut these off from all others, silently, as a lost radio does. They still reach each other."""
+        """Silently partition these devices from all others, as a lost radio does. They still reach each other."""
         if not names:
             raise TypeError("name the devices to cut off")
         for name in names:
@@ -212,21 +213,21 @@ class LocalFleet(Startable):
         parts.update(dict.fromkeys(names, max(parts.values(), default=0) + 1))
 
     async def heal(self) -> None:
-        """End all cuts, and return once all have agreed."""
+        """End all partitions, and return once the fleet has converged."""
         self._network.parts.clear()
         await self.agreed()
 
     async def agreed(self) -> None:
-        """Return once all that reach each other are linked, and have the same retained values.
+        """Wait for convergence: all devices that reach each other are linked and have the same retained values.
 
-        What was published before at QoS 1 or 2 has then arrived at each, and programs have had their turn.
+        By then, every earlier message at QoS 1 or 2 has arrived at each device, and programs have had a chance to run.
 
         Raises:
-            AssertionError: That has not happened within a minute.
+            AssertionError: The fleet has not converged within a minute.
         """
         self._check_runs()
         self._network.connect(self._pairs())
-        await asyncio.sleep(2 * LATENCY_S)  # turns end, and programs start
+        await asyncio.sleep(2 * LATENCY_S)  # let turns end and programs start
         goals = {name: node.progress() for name, node in self._network.nodes.items()}
 
         def has_agreed() -> bool:
@@ -265,7 +266,7 @@ class LocalFleet(Startable):
             await self._boot(name, member)
         except BaseException:
             if member.running is None:
-                del self._members[name]  # the test may correct it
+                del self._members[name]  # the test may correct the error and retry
             raise
         await self.agreed()
 
@@ -297,7 +298,7 @@ class LocalFleet(Startable):
             self._network.connect(self._pairs())
 
     def _pairs(self) -> list[tuple[str, str]]:
-        """Return the neighbours that run and reach each other."""
+        """Return the pairs of neighbours that are running and reach each other."""
         network = self._network
         pairs = combinations(self._members, 2) if self._links is None else self._links
         return [
@@ -357,7 +358,7 @@ def _groups(pairs: Iterable[tuple[str, str]]) -> list[set[str]]:
 
 
 def _has_all(own: Progress, other: Progress, earlier: Progress | None) -> bool:
-    """Return whether a device has the retained values of another one, and the messages which that had earlier."""
+    """Return whether a device has another device's retained values, and the messages that the other had `earlier`."""
     return own.retained == other.retained and all(
         own.positions.get(stream, START) >= position
         for stream, position in (earlier.positions.items() if earlier else ())
@@ -372,7 +373,10 @@ async def _cancel(tasks: list[asyncio.Task[None]]) -> None:
 
 
 def _copy_at_one_moment(folder: Path, to: Path) -> None:
-    """Copy a folder, and again if a thread of its device has changed it meanwhile. The event loop starts no other."""
+    """Copy a folder consistently, retrying if one of the device's threads changed it meanwhile.
+
+    The copy blocks the event loop, so the device starts no further writes.
+    """
     for _ in range(COPIES_MAX):
         with contextlib.suppress(FileNotFoundError, shutil.Error):
             before = _listing(folder)

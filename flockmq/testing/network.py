@@ -1,8 +1,8 @@
-"""Links between nodes of one process, in memory, which behave as TCP does when a network is cut or a process dies.
+"""In-memory links between the nodes of one process, which behave like TCP under partitions and crashes.
 
-During a cut nothing arrives, not even that the other end has closed. If the cut ends before the nodes give the link up,
-all that was sent arrives late. What a node has sent before it died still arrives, unless there is a cut,
-and then the link closes.
+During a partition nothing arrives, not even the news that the other end has closed. If the partition ends before the
+nodes give up the link, everything that was sent arrives late. Data that a node sent before it died still arrives,
+unless there is a partition, and then the link closes.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ if TYPE_CHECKING:
 __all__ = ["LATENCY_S", "Network"]
 
 LATENCY_S: Final = 0.001
-"""As in a wired network."""
+"""One-way latency, as in a wired network."""
 
 
 class Network:
-    """The nodes that run, and the links between them."""
+    """The running nodes, and the links between them."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {}
         self.parts: dict[str, int] = {}
-        """By device: the part of the network that it is in; 0 if it is missing."""
+        """By device: the number of its network partition; a device that is not listed is in partition 0."""
         self._ends: dict[tuple[str, str], _End] = {}
         """By device and neighbour: the device's end of their last link."""
 
     def reaches(self, one: str, other: str) -> bool:
-        """Return whether two devices are in the same part."""
+        """Return whether two devices are in the same partition."""
         return self.parts.get(one, 0) == self.parts.get(other, 0)
 
     def connect(self, pairs: Iterable[tuple[str, str]]) -> None:
-        """Pass on what a cut has held up, and link those of these pairs that run, reach each other and have no link."""
+        """Deliver what a partition has delayed, and link each pair that is running, reachable and unlinked."""
         for end in list(self._ends.values()):
             end.pass_on()
         for one, other in pairs:
@@ -53,7 +53,7 @@ class Network:
                 self.nodes[other].links.link_attached(one, far)
 
     def remove(self, name: str, *, is_silent: bool = False) -> None:
-        """Take a node out, as if its process had ended, or if `is_silent` its power: others see nothing more of it."""
+        """Remove a node as if its process had ended or, with `is_silent`, as if it had lost power without notice."""
         for (device, _), end in self._ends.items():
             if device == name:
                 end.die(is_silent=is_silent)
@@ -75,14 +75,14 @@ class _End:
         self._network, self._device, self._peer = network, device, peer
         self._links = network.nodes[device].links
         self._sent: deque[list[bytes] | None] = deque()
-        """What is on its way, in order; None: this end has closed."""
+        """The frames in flight, in order; None marks that this end has closed."""
         self._due = 0
-        """How many of these would have arrived without a cut."""
+        """The number of items in `_sent` that would have arrived without a partition."""
         self._held_bytes = 0
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes that a cut holds up."""
+        """The number of bytes that a partition is delaying."""
         return self._held_bytes if self.is_open else 0
 
     def send(self, frames: list[bytes]) -> None:
@@ -93,24 +93,24 @@ class _End:
             self._put(frames)
 
     def close(self) -> None:
-        """Close the link, and tell this end's node."""
+        """Close the link, and notify this end's node."""
         if self.is_open:
             self.hang_up()
             asyncio.get_running_loop().call_soon(self._links.link_detached, self._peer, self)
 
     def keep_rhythm(self, rhythm: Rhythm) -> bool:
-        """Return False: these links are never steady."""
+        """Return False: these links never use constant-rate padding."""
         del rhythm
         return False
 
     def hang_up(self) -> None:
-        """Send and receive nothing more. The far end learns of it after all that was sent."""
+        """Stop sending and receiving. The far end sees the close after everything that was sent before."""
         if self.is_open:
             self.is_open = False
             self._put(None)
 
     def die(self, *, is_silent: bool) -> None:
-        """Hang up, or only fall silent. What a cut holds up is lost."""
+        """Hang up or, with `is_silent`, only fall silent. Frames that a partition is delaying are lost."""
         if not self._network.reaches(self._device, self._peer):
             self._sent = deque(None if each is None else [] for each in self._sent)
         if is_silent:
@@ -118,7 +118,7 @@ class _End:
         self.hang_up()
 
     def pass_on(self) -> None:
-        """Give the far end what is due, unless the network is cut between them."""
+        """Deliver the frames that are due to the far end, unless a partition separates the ends."""
         far = self.far
         while self._due and self._network.reaches(self._device, self._peer):
             self._due -= 1
@@ -128,7 +128,7 @@ class _End:
                 self._links.request_flush()
 
     def receive(self, frames: list[bytes] | None) -> None:
-        """Take frames from the far end; None: it has closed."""
+        """Receive frames from the far end; None means that it has closed."""
         if frames is None:
             self.close()
         for frame in frames or ():

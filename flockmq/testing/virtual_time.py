@@ -1,7 +1,7 @@
-"""Virtual time: when all tasks wait, the clock jumps to the next timer. So a minute passes in a moment.
+"""Virtual time: when all tasks wait, the clock jumps to the next timer, so a minute passes in a moment.
 
-Sockets within the process work, since the loop reads them before each jump. While a thread of `asyncio.to_thread`
-works, time passes no faster than real time. Other processes and threads are not waited for.
+Sockets within the process work, since the loop reads them before each jump. While a thread of `asyncio.to_thread` is
+running, time passes no faster than real time. Other processes and threads are not waited for.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ __all__ = ["VirtualLoop", "run"]
 T = TypeVar("T")
 
 _BOOTED_NS: Final = 1_000 * 10**9
-"""The monotonic clock at the start. Code may take 0 for "never"."""
+"""The monotonic clock at the start. It is not 0, which code may use to mean "never"."""
 _WALL_NS: Final = 1_800_000_000 * 10**9
 """The wall clock at the start, in January 2027: the same in each run."""
 
 
 class _Selector(selectors.DefaultSelector):
-    """Lets virtual time pass instead of waiting."""
+    """A selector that advances virtual time instead of blocking."""
 
     passed_ns = 0
     threads = 0
-    """How many work for the loop now."""
+    """The number of executor jobs that are currently running."""
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        """Return what is ready. If nothing is, the next timer is due."""
+        """Return the ready sockets. If there are none, advance the clock to the next timer."""
         ready = super().select(timeout if self.threads or timeout is None else 0)
         if not ready and timeout:
             self.passed_ns += max(1, round(timeout * 1e9))
@@ -51,7 +51,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._virtual = _Selector()
         super().__init__(self._virtual)
         self._ties: dict[float, float] = {}
-        """By the time that timers have asked for since `_ties_ns`: the time of the last of them."""
+        """Tie-breaking: maps each time requested since `_ties_ns` to the adjusted time of the last timer that requested
+        it."""
         self._ties_ns = 0
 
     @property
@@ -66,7 +67,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def call_at(  # type: ignore[override]  # typeshed's needs a TypeVarTuple
         self, when: float, callback: Callable[..., object], *args: Any, context: Any = None
     ) -> asyncio.TimerHandle:
-        """Set a timer. Those of the same time fire in the order in which they were set, as on real time."""
+        """Set a timer. Timers for the same time fire in the order in which they were set, as on real time."""
         if self._ties_ns != self.passed_ns:
             self._ties, self._ties_ns = {}, self.passed_ns
         last = self._ties.get(when)
@@ -76,7 +77,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def run_in_executor(  # type: ignore[override]  # typeshed's needs a TypeVarTuple
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Run a function in a thread, which virtual time does not overtake."""
+        """Run a function in a thread. Until it returns, virtual time runs no faster than real time."""
         future = super().run_in_executor(executor, func, *args)
         self._virtual.threads += 1
         future.add_done_callback(self._on_thread_end)
@@ -89,22 +90,23 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 def run(main: Coroutine[Any, Any, T], *, timeout: float = 3_600) -> T:
     """Run a coroutine as `asyncio.run` does, but on virtual time: when all tasks wait, the clock jumps ahead.
 
-    `time.time` and `time.monotonic` follow it, in the whole process. Other processes, models and `flockmq.connect` need
-    real time.
+    `time.time` and `time.monotonic` follow virtual time in the whole process. Other processes, models and
+    `flockmq.connect` need real time.
 
     Args:
         main: The coroutine.
-        timeout: Virtual seconds after which it is cancelled, since a test that waits in vain would never end.
+        timeout: Virtual seconds after which the coroutine is cancelled, since a test that waits in vain would never
+            end.
 
     Raises:
-        TimeoutError: It has not ended by then.
+        TimeoutError: The coroutine has not ended by then.
     """
     if not asyncio.iscoroutine(main):
-        raise TypeError(f"{main!r} is no coroutine; call the function: `run(story())`")
+        raise TypeError(f"{main!r} is not a coroutine; call the function: `run(story())`")
     loop = VirtualLoop()
     with (
         _clocks_of(loop),
-        # Disks are then synced in threads, which the loop waits for.
+        # Without kernel sync, disks are synced in threads, which the loop waits for.
         patch.object(background_sync, "KernelSync", side_effect=OSError),
         asyncio.Runner(loop_factory=lambda: loop) as runner,
     ):
@@ -125,7 +127,7 @@ async def _within(main: Coroutine[Any, Any, T], timeout_s: float) -> T:
 
 @contextmanager
 def _clocks_of(loop: VirtualLoop) -> Iterator[None]:
-    """Let the clocks of the module `time` show a loop's time."""
+    """Patch the clocks of the `time` module to follow a loop's virtual time."""
     real_ns = time.clock_gettime_ns
     steady = {time.CLOCK_MONOTONIC, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)}
 

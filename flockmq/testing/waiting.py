@@ -1,4 +1,4 @@
-"""Waiting for what happens elsewhere: for a condition, never for a time."""
+"""`until`: lets tests wait for a condition instead of sleeping for a fixed time."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ if TYPE_CHECKING:
 __all__ = ["DEADLINE_S", "until"]
 
 DEADLINE_S: Final = 60
-"""Far more than anything takes, also where other tests use the processors."""
+"""Default time-out: far more than anything takes, even while other tests load the CPUs."""
 _PAUSE_S: Final = 0.005
 _PAUSE_S_MAX: Final = 0.025
-"""Looking takes processor time, too."""
+"""Maximum polling interval. The interval grows because polling costs CPU time too."""
 
 
 async def until(
@@ -25,11 +25,11 @@ async def until(
 
     Args:
         condition: A plain function, such as `lambda: len(done) == 100`.
-        what: Names it in the error.
-        timeout: Seconds that it may take.
+        what: Describes the condition in the error message.
+        timeout: Seconds to wait.
 
     Raises:
-        AssertionError: It does not hold in time.
+        AssertionError: The condition does not hold in time.
     """
     given: object = condition
     if not callable(given) or inspect.iscoroutinefunction(given):
@@ -41,4 +41,4 @@ async def until(
                 await asyncio.sleep(pause_s)
                 pause_s = min(1.2 * pause_s, _PAUSE_S_MAX)
     except TimeoutError:
-        raise AssertionError(f"after {timeout} s there is not: {what}") from None
+        raise AssertionError(f"timed out after {timeout} s waiting for: {what}") from None

@@ -9,7 +9,7 @@ from sim.watcher import Watcher
 __all__ = ["Checker", "Violation"]
 
 VIOLATIONS_MAX: Final = 50
-"""Per checker and run. The first shows the cause, the others only how far it spread."""
+"""Maximum number of violations per checker and run. The first shows the cause, the others only how far it spread."""
 
 
 class Violation(NamedTuple):

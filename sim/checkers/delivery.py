@@ -1,12 +1,12 @@
-"""Checks that nothing is delivered twice as news, and nothing that was never published.
+"""Checks that no message is delivered twice as new, and that none is delivered that was never published.
 
-It records what each device received in its *life*, which ends when the disk is lost. Other checkers use this record.
+The checker records what each device received in its *life*, which ends when its disk is lost. Other checkers use this
+record.
 
 Exceptions:
-
 - After a power cut, messages received since the last checkpoint may be delivered again.
-- So may retained values, if the map has evicted some.
-- History (`rebuild`) does not count as a delivery.
+- Retained values may be delivered again if the map has evicted some.
+- Replayed history (`rebuild`) is not a delivery. All other deliveries are called *news*.
 - A retained value whose stamp was corrected may be delivered again if another value had replaced it. Suppose that `a`
   publishes a value and `b` deletes it, while both clocks are behind. If `a` learns the time before it receives the
   deletion, its corrected value wins until `b` corrects the deletion too. Devices that had received both then receive
@@ -30,7 +30,7 @@ __all__ = ["Delivery", "ReceivedMessages"]
 
 
 class ReceivedMessages:
-    """What one device has received."""
+    """The record of the messages that one device has received."""
 
     __slots__ = ("born_ns", "doubtful", "known", "news", "retained", "this_boot", "uncertain")
 
@@ -63,9 +63,9 @@ class Delivery(Checker):
         self.received: dict[str, ReceivedMessages] = {}
 
     def booted(self, now_ns: int, device: str) -> None:
-        """Start a life at the first boot, and forget what a boot forgets."""
+        """Start a life at the first boot, and reset the state that does not survive a boot."""
         received = self.received.setdefault(device, ReceivedMessages(now_ns))
-        # Fresh messages and unicast are not remembered over a boot.
+        # Best-effort messages and unicast are not deduplicated across a boot.
         messages = self._ledger.messages
         received.news -= {
             s for s in received.this_boot if not messages[s - 1].qos or messages[s - 1].to
@@ -75,7 +75,7 @@ class Delivery(Checker):
         received.uncertain = []
 
     def checkpointed(self, device: str) -> None:
-        """A power cut no longer forgets these deliveries."""
+        """Mark the deliveries so far as surviving a power cut."""
         self.received[device].uncertain.clear()
 
     def died(self, now_ns: int, device: str, how: Death) -> None:

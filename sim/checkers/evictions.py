@@ -1,4 +1,4 @@
-"""Records which retained maps have evicted entries. Such devices may receive these, and older values, again."""
+"""Records which devices have evicted retained entries, and may therefore receive those or older values again."""
 
 from __future__ import annotations
 

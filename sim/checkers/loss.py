@@ -1,13 +1,13 @@
 """Checks that no acknowledged message is lost silently.
 
-What one surviving device holds must reach all. What no device holds must be reported as a gap.
+A message that one surviving device holds must reach all devices. A message that no device holds must be reported as a
+gap.
 
 A message is acknowledged once it is on its publisher's disk at the end of a turn. A publisher that loses its disk
 starts a new incarnation without knowing its last position. A device that receives this incarnation first skips the rest
 of the old one; all others must receive the rest while a running device holds it.
 
 Exceptions:
-
 - A device need not receive a message that it reported in a gap, or that was published before it had any state.
 - A gap is legitimate if no reachable device had held the bundle for long enough to report it, or if links had changed
   within the time that a device waits before it gives up.
@@ -30,11 +30,11 @@ __all__ = ["Loss"]
 
 SETTLED_NS: Final = 5_000_000_000
 """GAP_TIMEOUT_MS of the mesh: the minimum time for which a gap is repaired."""
-TOLD_NS: Final = 2_000_000_000
+ANNOUNCED_NS: Final = 2_000_000_000
 """DIGEST_INTERVAL_MAX_MS of the mesh: neighbours may not yet know of bundles that arrived more recently."""
 NEWCOMER_NS: Final = 4_000_000_000
-"""JOIN_WAIT_MS of the mesh, and a digest. What neighbours passed before a device joined is history to it, not a loss.
-"""
+"""JOIN_WAIT_MS of the mesh plus one digest interval. Messages that neighbours passed before a device joined are history
+to that device, not a loss."""
 
 
 class Loss(Checker):
@@ -56,7 +56,7 @@ class Loss(Checker):
         self._tight = tight
         self._reaches: dict[str, list[str]] = {}
         self._reach_of_ns = -1
-        """When links had last changed as `_reaches` was computed."""
+        """The network's `reach_changed_ns` for which the cache `_reaches` is valid."""
         self._spread: set[int] = set()
         """Serial numbers received by a device other than the publisher."""
 
@@ -72,7 +72,7 @@ class Loss(Checker):
                     self._spread.add(message.serial)
 
     def lost(self, now_ns: int, device: str, gap: Gap) -> None:
-        """Check that no reachable device still held what was given up."""
+        """Check that no reachable device still held the messages of a reported gap."""
         gaps = self._gaps.setdefault(device, {})
         gaps.setdefault((gap.origin, gap.lane), []).append(gap)
         if now_ns - self._network.reach_changed_ns < SETTLED_NS:
@@ -80,7 +80,7 @@ class Loss(Checker):
         reach = self._reach(device)
         for message in self._published.get(gap.origin, []):
             if _covers(gap, message) and not message.retained:
-                holder = self._holder(message, reach, now_ns - TOLD_NS)
+                holder = self._holder(message, reach, now_ns - ANNOUNCED_NS)
                 known = message.serial in self._delivery.received[device].known
                 if holder is not None and not known and not message.expired(now_ns):
                     self.violated(
@@ -105,7 +105,7 @@ class Loss(Checker):
         return [other for edge in network.up if device in edge for other in edge]
 
     def missing(self, core: list[str]) -> list[tuple[str, Published]]:
-        """Return what devices of the core have not received although one of them holds it."""
+        """Return (device, message) for each message that a core device lacks although another one holds it."""
         required = {message.serial: message for message in self._required(self._network.now_ns)}
         lacking: dict[int, list[str]] = {}
         for name in core:

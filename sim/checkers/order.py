@@ -1,7 +1,7 @@
 """Checks that messages of one publisher arrive in order.
 
-Kept messages arrive in the order of publishing in each lane. Of fresh messages, an older value of a topic never follows
-a newer one. A device that lost its disk, or the end of it, starts again.
+Reliable messages arrive in the order of publishing in each lane. For best-effort messages, an older value of a topic
+never follows a newer one. The check restarts for a device that lost its disk or its unsynced commits.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Order(Checker):
         self._newest: dict[str, dict[tuple[str, str], tuple[int, int]]] = {}
 
     def booted(self, now_ns: int, device: str) -> None:
-        """Forget fresh values, as a boot does."""
+        """Forget best-effort values, as a boot does."""
         self._newest[device] = {}
         self._last.setdefault(device, {})
 

@@ -44,16 +44,16 @@ class Retained(Checker):
                 self.violated(now_ns, message.origin, text)
 
     def booted(self, now_ns: int, device: str) -> None:
-        """Start to follow a device."""
+        """Start tracking a device."""
         self._seen.setdefault(device, {})
 
     def died(self, now_ns: int, device: str, how: Death) -> None:
-        """Forget what was lost with the disk."""
+        """Forget the versions seen by a device that lost stored state."""
         if how is not Death.KILLED:
             self._seen[device] = {}
 
     def committed(self, now_ns: int, device: str, changes: Changes) -> None:
-        """Forget what was evicted."""
+        """Forget the versions of evicted entries."""
         for topic, entry in changes.retained.items():
             if entry is None:
                 self._seen[device].pop(topic, None)

@@ -1,4 +1,4 @@
-"""Measures how long a kept message takes to reach all devices: the fleet's convergence time.
+"""Measures how long a reliable message takes to reach all devices: the fleet's convergence time.
 
 Like Jepsen's `set-full`, it reports quantiles of the stable latency. They are missing if no message reached all
 devices, in which case the run has tested nothing.
@@ -21,7 +21,7 @@ QUANTILES: Final = (0.0, 0.5, 0.95, 0.99, 1.0)
 
 
 class StableLatency(Watcher):
-    """Measures the stable latency. It must be notified before `Delivery`, to see which messages are new."""
+    """Measures the stable latency. It must be notified before `DeliveryChecker`, to see which messages are new."""
 
     def __init__(self, ledger: Ledger, delivery: Delivery) -> None:
         self._ledger = ledger
@@ -41,7 +41,7 @@ class StableLatency(Watcher):
                 self._last_ns[message.serial] = now_ns
 
     def quantiles_ms(self, core: list[str]) -> dict[str, float]:
-        """Return quantiles over the kept messages that all devices of the core received; empty if there are none."""
+        """Return quantiles over the reliable messages that all core devices received; empty if there are none."""
         received = [self._delivery.received[name].known for name in core]
         latencies = sorted(
             self._last_ns[message.serial] - message.at_ns

@@ -1,1 +1,1 @@
-"""Which faults a simulated fleet gets, and known bugs to inject."""
+"""Fault injection for simulated fleets: random faults, reduced limits, and known bugs."""

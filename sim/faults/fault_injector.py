@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["FaultInjector", "draw_clock"]
 
 LOG_MAX: Final = 2_000
-"""More lines than anyone reads."""
+"""Maximum number of log lines, which is more than anyone reads."""
 DRIFT_MS: Final = 1_000
 """How often a drifting wall clock is checked, as in the node."""
 DRIFTS: Final = 0.2
@@ -32,14 +32,14 @@ DRIFTS: Final = 0.2
 TRICKLES: Final = 0.5
 """Share of the clogged paths that still let single frames through, so that no time-out closes the link."""
 TRICKLE_FOR: Final = 3
-"""Factor by which these stay clogged for longer. Otherwise no neighbour would be suspended."""
+"""Factor by which trickling paths stay clogged for longer. Otherwise no neighbour would be suspended."""
 HOUR_MS: Final = 3600 * 1000
 DAY_MS: Final = 24 * HOUR_MS
 """Clocks are wrong by up to nine days. After one more day, tombstones would rightly be removed."""
 
 
 def draw_clock(random: Random) -> tuple[int, bool]:
-    """Return by how many ms a clock is wrong, and whether it counts as synchronised nevertheless."""
+    """Draw a clock offset in milliseconds, and whether the clock claims to be synchronised."""
     mode, synchronised = random.random(), random.random() < 0.5
     if mode < 0.3:
         return random.randint(-5_000, 5_000), synchronised
@@ -80,7 +80,7 @@ class FaultInjector:
         self._active = True
 
     def stop(self) -> None:
-        """Stop injecting faults. Present ones remain."""
+        """Stop injecting faults. Existing faults remain."""
         self._active = False
 
     def heal(self, core: list[str]) -> None:

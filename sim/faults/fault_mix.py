@@ -26,13 +26,13 @@ class FaultMix:
     clogs_per_s: float = 0.0
     clog_ms: float = 0.0
     capacity_bytes: int = 0
-    """Of every path; 0 for that of a healthy one."""
+    """The capacity of every path; 0 for the capacity of a healthy path."""
     partitions_per_s: float = 0.0
     partition_ms: float = 0.0
     asymmetric: float = 0.0
     """Share of the partitions in which one direction still works."""
     silent: float = 0.0
-    """Share of the others in which no socket reports the failure."""
+    """Share of the two-way partitions in which no socket reports the failure."""
     restarts_per_s: float = 0.0
     down_ms: float = 0.0
     power: float = 0.0

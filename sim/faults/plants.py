@@ -1,6 +1,6 @@
-"""Known bugs that can be injected, to test the checkers: each bug must cause a violation.
+"""Mutation testing for the checkers: known bugs that can be injected ("planted"), and must each cause a violation.
 
-A bug replaces one of the mesh's functions during a run. Each is a plausible mistake.
+A bug replaces one of the mesh's functions during a run. Each is a plausible programming error.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ class Plant(NamedTuple):
 
     description: str
     faults: str
-    """The faults under which it causes a violation."""
+    """The faults under which the bug causes a violation."""
     owner: Any
     name: str
     make: Callable[[Any], Any]
     """Returns the replacement for the original function."""
     rate: float = 30.0
-    """Publishes per second at which it causes a violation."""
+    """Publishes per second at which the bug causes a violation."""
     seed: int = 0
-    """The first seed with which it does. It changes with the mesh, so tests search from here on."""
+    """The first seed that exposes the bug. It changes with the mesh, so tests search from this seed on."""
 
 
 def _history_as_news(original: Any) -> Any:
@@ -194,7 +194,7 @@ PLANTS: Final = {
 
 @contextmanager
 def planted(plant: Plant | None) -> Iterator[None]:
-    """Run with a bug, or with none."""
+    """Inject a bug within the context; do nothing if `plant` is None."""
     with ExitStack() as stack:
         if plant is not None:
             original = getattr(plant.owner, plant.name)

@@ -1,7 +1,7 @@
-"""Small limits for one run, so that a few hundred messages reach every limit of the mesh.
+"""Reduced limits for one run, so that a few hundred messages reach every limit of the mesh.
 
-They respect the assertions in `limits.py`. They replace the numbers in all modules of the mesh, and are removed
-afterwards.
+The values respect the assertions in `limits.py`. They are patched into all modules of the mesh, and the originals are
+restored afterwards.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ SMALL: Final = {
     "UNICAST_RELAYED_MAX": 4,
     "RECORDS_MAX": 16,
     "FRESH_TOPICS_MAX": 64,
-    # Payloads are mostly dots here: if small bundles of them shrank, they would fill no queue.
+    # Simulated payloads are mostly dots. If small bundles were compressed, they would never fill a queue.
     "COMPRESS_BYTES_MIN": 1_024,
 }
 
 
 _LANES: Final = 5
-"""The number of kept streams that a device may have."""
+"""The number of reliable streams that a device may have."""
 
 
 @contextmanager

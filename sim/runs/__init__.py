@@ -1,1 +1,1 @@
-"""One simulated run, many of them, and their reports."""
+"""Simulation runs: single seeds, sweeps over many seeds, shrinking, and reports."""

@@ -37,13 +37,14 @@ if TYPE_CHECKING:
 __all__ = ["LARGE", "Options", "Result", "Simulation", "simulate"]
 
 CONVERGE_MS: Final = 120_000
-"""A gap without its origin is given up after 15 s, and later messages are only delivered and reconciled then. Through a
-hub that loses many frames, reconciliation may have to start again after up to 16 s."""
+"""Time limit for convergence. A gap without its origin is given up after 15 s, and later messages are only delivered
+and reconciled then. Through a hub that loses many frames, reconciliation may have to restart after up to 16 s."""
 INCARNATION_MAX: Final = 1 << 24
-"""As in the store: a device that lost its disk may start above or below its previous incarnation."""
+"""Range of first incarnations, as in the store: after losing its disk, a device may start above or below its previous
+incarnation."""
 LARGE: Final = 50
-"""From this number of devices on, frames that arrive within GRAIN_MS share a turn, as in reality. This saves two thirds
-of the work."""
+"""Fleet size from which frames that arrive within GRAIN_MS share a turn, as in reality. This saves two thirds of the
+work."""
 GRAIN_MS: Final = 2.0
 POLL_MS: Final = 250
 MEMORY_CHECKS: Final = 40
@@ -63,7 +64,7 @@ class Options:
     rate: float = 30.0
     """Publishes per second in the whole fleet."""
     plain: bool = False
-    """Publish only kept messages of 100 bytes."""
+    """Publish only reliable messages of 100 bytes."""
     plant: str = ""
     """A bug to inject, from `sim/faults/plants.py`."""
 
@@ -174,7 +175,7 @@ class Simulation:
         return self._result(core)
 
     def _core(self, devices: list[str]) -> list[str]:
-        """Return the devices to heal: a connected part with most of them."""
+        """Return the core to heal: a connected set of about half of the devices or more."""
         if self.options.faults == "none":
             return devices
         random = stream(self.options.seed, "core")

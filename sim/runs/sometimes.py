@@ -1,4 +1,4 @@
-"""What must happen sometimes: at least once in a sweep, or else the sweep has tested too little.
+"""Coverage check: events that must occur at least once in a sweep, or else the sweep has tested too little.
 
 The counters are those of the meshes, summed over all devices and boots.
 """
@@ -48,7 +48,7 @@ class Sometimes(Watcher):
         self._network: Network | None = None
 
     def watch(self, network: Network) -> None:
-        """Set the network to count in."""
+        """Set the network whose counters are summed."""
         self._network = network
 
     def dying(self, device: str) -> None:
@@ -79,5 +79,5 @@ class Sometimes(Watcher):
 
 
 def never_happened(counts: Mapping[str, int]) -> list[str]:
-    """Return what should have happened in a sweep but never did."""
+    """Return the required events that never occurred in a sweep."""
     return [name for name in MUST_HAPPEN if not counts.get(name)]

@@ -1,6 +1,6 @@
 """Runs many seeds one after the other.
 
-A sweep fails if there is a violation, or if something that must happen never did: it has then tested too little.
+A sweep fails if there is a violation, or if a required event never occurred, which means that it tested too little.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class SweepResult:
 
     @property
     def never_happened(self) -> list[str]:
-        """What should have happened but never did."""
+        """The required events that never occurred."""
         return never_happened(self.counts)
 
 

@@ -1,6 +1,6 @@
-"""Publishes random messages: kept and fresh, retained and not, with and without a lifetime, small and large.
+"""Publishes a random workload: reliable and best-effort, retained or not, with or without a lifetime, of all sizes.
 
-It has its own random stream. A publish that the mesh refuses (`MeshFull`) is counted and not repeated.
+The workload has its own random stream. A publish that the mesh refuses (`MeshFull`) is counted and not repeated.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ __all__ = ["Workload"]
 
 
 BULK: Final = 0.98
-"""Draws from here on are long messages, which are published singly."""
+"""Random draws at or above this threshold select a long message, which is never part of a burst."""
 LARGE_FROM: Final = 140_000
-"""Long messages of this size are doubled, so that they are too long for one bundle."""
+"""Long messages of at least this size are doubled, so that they are too long for one bundle."""
 
 
 class Workload:
@@ -34,7 +34,7 @@ class Workload:
         seed: The seed of the run.
         rate: Publishes per second in the whole fleet.
         burst: The maximum number of messages in one turn.
-        plain: Publish only kept messages of about 100 bytes.
+        plain: Publish only reliable messages of about 100 bytes.
     """
 
     def __init__(

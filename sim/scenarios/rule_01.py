@@ -1,8 +1,9 @@
-"""Kept and fresh messages never share a bundle, and a fresh bundle replaces only one whose topics it covers.
+"""Reliable and best-effort messages never share a bundle, and conflation drops only superseded values.
 
-The path to `b` is full while `a` publishes fresh values on two topics and kept messages between them, and so much waits
-for it that `b` counts as behind. On the busy topic the newest value must arrive, on the other one its only value. All
-kept messages must arrive in order.
+A best-effort ("fresh") bundle may replace a queued one only if it covers all topics of that bundle. The path to `b` is
+full while `a` publishes best-effort values on two topics with reliable ("kept") messages between them, and the backlog
+is so long that `b` is considered behind. On the busy topic the newest value must arrive, and on the other topic its
+only value. All reliable messages must arrive in order.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A kept message that expires on the way travels as a header only. It is not delivered, and nothing waits for it."""
+"""A reliable message that expires in transit travels on as a header. It is not delivered and leaves no gap."""
 
 from __future__ import annotations
 

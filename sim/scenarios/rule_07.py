@@ -1,4 +1,4 @@
-"""A broken broadcast tree is repaired even if its origin only publishes fresh messages.
+"""A broken broadcast tree is repaired even if its origin publishes only best-effort messages.
 
 In a triangle, `c` receives the bundles of `a` directly or from `b`. The path in use is blocked silently, in that
 direction only. Announcements on the other path must graft it before `a` would be considered lost.

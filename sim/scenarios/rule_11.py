@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 RULE = "digests contain the tombstone floor; entries below it that the other side lacks are dropped"
 
 FORGET_MS = 20_000
-"""Instead of ten days."""
+"""Tombstone lifetime in this scenario, instead of ten days."""
 STEP = 1_000 << LOGICAL_BITS
-"""Instead of an hour."""
+"""Step of the tombstone floor in this scenario, instead of an hour."""
 
 
 def _floorless(original: Any) -> Any:

@@ -1,7 +1,7 @@
-"""One device's clock is wrong by up to 50 years: at the start, differently later, and in between right again.
+"""One device's clock is wrong by up to 50 years: at the start, by other offsets later, and correct in between.
 
-The other clocks are right, some without NTP. What any device publishes must reach all others at once, and of concurrent
-values the later one must win. The clocks of the others stay right.
+The other clocks are right, some without NTP. Every published message must reach all other devices at once, and of
+concurrent values the later one must win. The clocks of the other devices must stay right.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def run(scene: Scene) -> None:
     if random.random() < 0.5:
         edges.append(("a", "e"))
     network = scene.network(names, edges, clocks=clocks)
-    for name in names:  # all have been running for long, so they forget old deletions
+    for name in names:  # simulate long-running devices, which drop old tombstones
         network.kill(name)
         network.devices[name].disk.settle()
         network.restart(name)
@@ -120,7 +120,7 @@ def _exchange(scene: Scene, network: Network, wrong: str, when: str) -> None:
 
 
 def _write_concurrently(scene: Scene, network: Network, wrong: str, when: str) -> None:
-    """Let two devices with the right time write a value, and then a new one while they are apart."""
+    """Let two devices with correct clocks write the same topics while they are partitioned."""
     first, second = [name for name in network.devices if name != wrong][:2]
     topic = f"concurrent/{when}"
     network.publish(wrong, "common", b"wrong", qos=1, retained=True)

@@ -300,7 +300,7 @@ def test_values_travel_as_json():
             await node.publish("a", {"x_m": 1})
             assert (await anext(stream)).json() == {"x_m": 1}
             await node.publish("a", "on")
-            with pytest.raises(ValueError, match="payload on a is no JSON: b'on'"):
+            with pytest.raises(ValueError, match="payload on a is not JSON: b'on'"):
                 (await anext(stream)).json()
 
     asyncio.run(story())

@@ -188,7 +188,7 @@ def test_queue_collects_jobs_for_a_session_while_its_program_is_away(tmp_path, m
 def test_session_that_does_not_fit_is_rejected(topic_filter, session):
     async def story():
         async with flockmq.Node("kitchen", port=0) as node:
-            with pytest.raises(ValueError, match="it names a place in a work queue"):
+            with pytest.raises(ValueError, match="a session needs a work queue"):
                 node.messages(topic_filter, session=session)
 
     asyncio.run(story())
@@ -209,7 +209,7 @@ def test_messages_at_qos_0_wait_for_a_busy_program():
 def test_invalid_work_queue_is_rejected(wrong):
     async def story():
         async with flockmq.Node("kitchen", port=0) as node:
-            with pytest.raises(ValueError, match=r"no work queue; write \$share/NAME/FILTER"):
+            with pytest.raises(ValueError, match=r"valid work queue; write \$share/NAME/FILTER"):
                 node.messages(wrong)
 
     asyncio.run(story())

@@ -2,7 +2,7 @@
 (bench/common/role.py) in a fraction of the processor time.
 
 A process that has imported what they need forks one whenever a test starts it, or a role starts workers. It ends with
-the tests. Tests of the template itself use the fixture `own_template` instead.
+the tests. Tests of the template itself use the fixture `own_fork_server` instead.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Options that several commands share, and how host names in options are read."""
+"""Command-line options shared by several commands, and parsing of host names given in options."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def path_option(*names: str, help: str, envvar: str | None = None) -> Any:  # no
 
 
 def number_option(*names: str, help: str, **limits: Any) -> Any:  # noqa: A002 - typer's name for it
-    """Return an option for a number that may have a fraction. The limits of typer alone would let `nan` through."""
+    """Return a float option that rejects `nan`, which passes typer's own range check."""
     return typer.Option(*names, help=help, callback=_refuse_nan, **limits)
 
 
@@ -105,7 +105,8 @@ Device = Annotated[
     ),
 ]
 EarlierDevice = Annotated[str | None, typer.Option("--device", hidden=True)]
-"""The name of --expect in release 0.3.0. In `setting set` it is the device that gets the value."""
+"""Hidden alias of --expect, its name in release 0.3.0. In `setting set`, --device names the device that gets the value.
+"""
 
 
 def address_of(host: str, port: int | None, identity: Path | None) -> Address:
@@ -126,12 +127,12 @@ def address_of(host: str, port: int | None, identity: Path | None) -> Address:
 
 
 def host_of(option: str, text: str, port: int | None = None) -> str:
-    """Return the host that an option names.
+    """Parse and return the host in an option's value.
 
     Args:
-        option: Name of the option, for messages.
+        option: Name of the option, for error messages.
         text: Value of the option.
-        port: Port given in a separate option. Without one, a port in `text` is ignored.
+        port: Port given in a separate option. If None, a port in `text` is ignored.
 
     Raises:
         ConfigError: The host is invalid, or contains a different port.

@@ -1,10 +1,10 @@
-"""The commands of the program `flockmq`.
+"""The command tree of the program `flockmq`, imported lazily.
 
-Each folder beside this module holds one group of commands: `program.py` defines their names and options, the other
-modules do the work. Only the group and the modules of the called command are imported.
+Each folder next to this module holds one group of commands: `program.py` defines their names and options, and the
+other modules implement them. Only the group and the modules of the invoked command are imported.
 
 The modules that define options do not postpone annotations (`from __future__ import annotations`): typer would evaluate
-each several times, for 80 ms of processor time at each start (measured).
+each several times, which costs 80 ms of CPU time at each start (measured).
 """
 
 from copy import copy
@@ -21,14 +21,14 @@ _COMMANDS: Final = {
     "run": "device", "broker": "device", "doctor": "doctor", "demo": "device", "sub": "messages", "pub": "messages",
     "trace": "messages", "status": "device",
 }  # fmt: skip
-"""The commands without a group that `--help` shows, and the folder of each."""
+"""The top-level commands that `--help` shows, and the folder that defines each."""
 _GROUPS: Final = {
     "messages": ("Record messages, and publish them again.", {"record": "messages", "replay": "messages"}),
     "fleet": ("Manage the fleet's members and their certificates.", {
         "init": "ca", "invite": "ca", "enroll": "device", "issue": "ca", "list": "ca", "renew": "ca", "revoke": "ca",
         "remove": "device", "keep": "ca",
     }),
-    "model": ("Publish models to a fleet, and look at what they do.", {
+    "model": ("Publish models to a fleet, and inspect their state.", {
         "pack": "model", "publish": "model", "status": "model", "rollback": "model", "history": "model",
         "detect": "device", "teach": "device", "labels": "device",
     }),
@@ -37,11 +37,11 @@ _GROUPS: Final = {
         "add": "user", "remove": "user", "list": "user",
     }),
 }  # fmt: skip
-"""The groups that `--help` shows, with their help, and the folder of each command."""
-_RARE: Final = {"fleet": "ca", "model": "model"}
-"""Folders whose other commands work in a group, but are not shown."""
-_UNNAMED: Final = ("device", "messages", "doctor")
-"""Folders whose commands work without a group, as in earlier releases; those that are not in `_COMMANDS` are hidden."""
+"""The groups that `--help` shows, each with its help text and the folder of each of its commands."""
+_HIDDEN_IN_GROUP: Final = {"fleet": "ca", "model": "model"}
+"""By group: a folder whose remaining, rarely used commands are added to the group as hidden commands."""
+_TOP_LEVEL_FOLDERS: Final = ("device", "messages", "doctor")
+"""Folders whose commands also work at top level, as in earlier releases. Commands not in `_COMMANDS` are hidden."""
 
 
 def _show_version(wanted: bool) -> None:  # noqa: FBT001 - as typer calls it
@@ -64,9 +64,9 @@ def flockmq(
 
 
 def program(name: str = "") -> typer.Typer:
-    """Return the program with only the command or group of this name, or all of it if there is none.
+    """Build the program with only the named command or group, or with all commands if the name is unknown.
 
-    Importing and preparing the others would take 30 ms of processor time (measured).
+    Importing and preparing the other commands would take 30 ms of CPU time (measured).
     """
     app = typer.Typer(
         no_args_is_help=True,
@@ -75,7 +75,7 @@ def program(name: str = "") -> typer.Typer:
         callback=flockmq,
         context_settings={
             "help_option_names": ["--help", "-h"]
-        },  # `-h` is --host where a command has that
+        },  # except in commands where `-h` is --host
         help="An MQTT broker mesh for edge AI: every device runs its own broker, and all share one view of the world.",
     )
     if name in _GROUPS:
@@ -90,13 +90,13 @@ def program(name: str = "") -> typer.Typer:
     app.registered_commands += [
         _command(folder, each) for each, folder in _COMMANDS.items() if not name
     ]
-    for folder in _UNNAMED:
+    for folder in _TOP_LEVEL_FOLDERS:
         hidden = _hidden(folder, _COMMANDS)
-        if found := [each for each in hidden if _name(each) == name]:
-            app.registered_commands = found
+        if matching := [each for each in hidden if _name(each) == name]:
+            app.registered_commands = matching
             return app
         app.registered_commands += hidden
-    if name:  # it is misspelt, and the message lists what there is
+    if name:  # unknown command: the error message needs the full list
         return program()
     for group in _GROUPS:
         app.add_typer(_group(group), name=group)
@@ -109,8 +109,8 @@ def _group(name: str) -> typer.Typer:
     about, commands = _GROUPS[name]
     group = typer.Typer(no_args_is_help=True, rich_markup_mode=None, help=about)
     group.registered_commands += [_command(folder, each) for each, folder in commands.items()]
-    if name in _RARE:
-        group.registered_commands += _hidden(_RARE[name], commands)
+    if name in _HIDDEN_IN_GROUP:
+        group.registered_commands += _hidden(_HIDDEN_IN_GROUP[name], commands)
     return group
 
 
@@ -127,11 +127,13 @@ def _command(folder: str, name: str) -> CommandInfo:
 
 
 def _hidden(folder: str, shown: dict[str, str]) -> list[CommandInfo]:
-    """Return the commands of a folder that are not shown."""
-    found = [copy(each) for each in _folder(folder).registered_commands if _name(each) not in shown]
-    for each in found:
+    """Return hidden copies of a folder's commands that are not in `shown`."""
+    hidden = [
+        copy(each) for each in _folder(folder).registered_commands if _name(each) not in shown
+    ]
+    for each in hidden:
         each.hidden = True
-    return found
+    return hidden
 
 
 def _name(command: CommandInfo) -> str:

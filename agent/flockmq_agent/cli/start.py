@@ -1,10 +1,10 @@
-"""Starts the program `flockmq`, and reports its errors.
+"""The entry point of the program `flockmq`, and its error reporting.
 
 An error that the user can correct is printed as one line on standard error, with exit status 2. Anything else is a
 defect and shows its traceback.
 
-A device needs no typer, which takes 2 MB and a tenth of the processor time until it serves (measured). So the usual
-ways to write `flockmq run` are recognised here, and typer handles all others.
+A device does not need typer, which costs 2 MB and a tenth of the CPU time of start-up (measured). So the usual forms of
+`flockmq run` are recognised here, and typer handles all other command lines.
 """
 
 from __future__ import annotations
@@ -47,11 +47,13 @@ def main() -> None:
 
 
 def _run_command(arguments: list[str]) -> None:
-    """Run any command."""
+    """Run any command through typer."""
     from flockmq_agent.cli.connection.defaults import use_defaults  # noqa: PLC0415 - a device needs none
     from flockmq_agent.cli.program import program  # noqa: PLC0415 - typer
 
-    if arguments[-1:] == ["-h"] and "--" not in arguments:  # --host has a value behind it
+    if (
+        arguments[-1:] == ["-h"] and "--" not in arguments
+    ):  # as --host, `-h` would be followed by a value
         arguments = [*arguments[:-1], "--help"]
     use_defaults()
     program(arguments[0] if arguments else "")(arguments, prog_name="flockmq")
@@ -68,23 +70,26 @@ def _run(config: str) -> None:
 
 
 def _report_full_disk(error: OSError) -> None:
-    """Say which file a disk does not take: one that has no name is standard output. Raises other errors again."""
+    """Report the file that could not be written because of a disk fault; re-raise any other error.
+
+    An error without a file name concerns standard output.
+    """
     from flockmq_broker.base.files.disk_faults import is_disk_fault  # noqa: PLC0415 - its imports
 
     if not is_disk_fault(error):
         raise error
-    if error.filename is None:  # Python writes what is left when it ends
+    if error.filename is None:  # Python would flush the remaining output again at exit
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
     name = error.filename or "the output"
     sys.stderr.write(f"flockmq: {name} cannot be written: {error.strerror}\n")
 
 
 def _repair_streams() -> None:
-    """Make standard streams usable, however the program was started. Raises `OSError` without /dev/null.
+    """Make the standard streams usable, however the program was started. Raises `OSError` without /dev/null.
 
-    A closed stream is opened on /dev/null. Otherwise the next file or socket would get its number: error messages would
-    then be written into that file, and libuv aborts the process when it closes such a socket. So call this before any
-    other file is opened. A character that the encoding of standard output or error lacks is written as an escape.
+    A closed stream is reopened on /dev/null. Otherwise the next file or socket would get its descriptor: error messages
+    would be written into that file, and libuv aborts the process when it closes such a socket. So call this before any
+    other file is opened. Characters that the encoding of standard output or error lacks are written as escapes.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         stream = getattr(sys, name)

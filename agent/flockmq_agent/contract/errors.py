@@ -1,31 +1,31 @@
-"""Errors of the agent package that are meant for the person who runs it.
+"""The agent's user-facing exceptions.
 
     AgentError
     ├── ConfigError         `device.toml` cannot be used: missing, not TOML, an unknown key, a wrong value
     ├── SensorError         a sensor cannot be created or cannot continue: no trace, no camera
     ├── ModelMissing        a model's file or folder does not exist or cannot be read
     ├── ModelUnusable       a model's file, or one of its versions, is invalid
-    ├── SettingUnusable     a setting has an invalid name or value, or somebody else has changed it
+    ├── SettingError        a setting has an invalid name or value, or somebody else has changed it
     ├── NoDevice            no broker, or no flockmq device, answers at an address
-    ├── NoAnswer            no device answers for a model
+    ├── NoAnswer            no device answers an inference request
     ├── NotTaught           a device cannot learn or forget a label now
-    ├── NotAccepted         a broker refuses a message or a subscription
-    └── RecordingUnusable   a file of recorded messages cannot be read or written
+    ├── NotAcceptedError    a broker refuses a message or a subscription
+    └── RecordingError      a file of recorded messages cannot be read or written
 
-Each message is one line: what is wrong, where, and what to do. The command line prints it and exits with status 2.
-Any other error that reaches the command line, except `broker.errors.FlockmqError`, is a bug. Errors that a running
-device handles have their own types, such as `agent.infer.backend.InferenceError` and `agent.messages.PayloadInvalid`.
+Each message is one line: what is wrong, where, and what to do. The command line prints it and exits with status 2. Any
+other error that reaches the command line, except `broker.errors.FlockmqError`, is a bug. Errors that a running device
+handles have their own types, such as `agent.infer.backend.InferenceError` and `agent.messages.PayloadInvalid`.
 """
 
 from flockmq_broker.base.errors import FlockmqError
 
 
 class AgentError(FlockmqError):
-    """Base class of the errors for the person who runs the agent; the text is one line."""
+    """Base class of the agent's user-facing errors. The message is one line."""
 
 
 class ConfigError(AgentError):
-    """The configuration cannot be used. The text names the file, the key and what to write instead."""
+    """The configuration cannot be used. The message names the file, the key and what to write instead."""
 
 
 class SensorError(AgentError):
@@ -45,19 +45,19 @@ class SettingUnusable(AgentError):
 
 
 class NoDevice(AgentError):
-    """No broker answers at an address, or it does not belong to a flockmq device."""
+    """No broker answers at an address, or the broker there is not a flockmq device."""
 
 
 class NoAnswer(AgentError):
-    """No device runs a model in time. The text has the reason."""
+    """No device answered an inference request in time. The message gives the reason."""
 
 
 class NotTaught(AgentError):
-    """A device cannot learn or forget a label now. The text has the reason."""
+    """A device cannot learn or forget a label now. The message gives the reason."""
 
 
 class NotAccepted(AgentError):
-    """A broker refuses a message or a subscription. The text has its reason."""
+    """A broker refused a message or a subscription. The error text gives the broker's reason."""
 
 
 class RecordingUnusable(AgentError):

@@ -1,9 +1,10 @@
-"""Payloads of the topic contract: their types, the table of topic classes, a JSON decoder and an encoder.
+"""Typed payloads of the topic contract: message types, the table of topic classes, and the JSON codec.
 
-Decides whether a payload is valid for its topic class. Field names include their unit and types their range. Unknown
-fields are ignored, so that newer versions can add some.
-Assumes nothing about a payload: NaN, huge numbers, deep nesting, wrong types and invalid UTF-8 are all rejected.
-On failure: `PayloadInvalid`, one line that names the field. Writers get it too, before they publish.
+This module decides whether a payload is valid for its topic class. Field names include their unit, and field types
+their range. Unknown fields are ignored, so that newer releases can add fields.
+
+Payloads are untrusted: NaN, huge numbers, deep nesting, wrong types and invalid UTF-8 are all rejected with
+`PayloadInvalid`, whose one-line message names the field. Writers get the same error before they publish.
 """
 
 from codecs import BOM_UTF8
@@ -118,45 +119,46 @@ class Heartbeat(Payload, frozen=True):
 
 
 class Status(Payload, frozen=True):
-    """Whether a device is up, ranked by (incarnation, refutation)."""
+    """A device's liveness status. The status with the highest (incarnation, refutation) wins."""
 
     state: Literal["up", "down", "lost"]
     """`down`: the device has stopped. `lost`: a neighbour cannot reach it; the device may refute that."""
     incarnation: Incarnation
-    """The incarnation that this is about."""
+    """The incarnation of the device that this status describes."""
     refutation: Annotated[int, Meta(ge=0, lt=2**REFUTATION_BITS)]
     """How often the device has refuted `lost` in this incarnation."""
     at_ms: AtMs
     """Wall time of the writer, milliseconds since 1970."""
     by: Id
-    """The device that published it."""
+    """The device that published this status."""
 
 
 class Obstacle(Payload, frozen=True, omit_defaults=True):
-    """An obstacle appears, is still present, or is gone."""
+    """An obstacle event: the obstacle has appeared, is still present, or is gone."""
 
     kind: Annotated[str, Meta(min_length=1, max_length=32)]
-    """What it is, in the observer's words."""
+    """The type of obstacle, as named by the observer."""
     state: Literal["present", "gone"]
     """`gone` removes the obstacle."""
     approach: Annotated[str, Meta(max_length=8)]
-    """Which way it lies, in the observer's words; may be empty."""
+    """The direction in which the obstacle lies, as named by the observer; may be empty."""
     distance_m: Annotated[float, Meta(ge=0, le=10_000)]
     """Distance from the observer, metres."""
     version: Annotated[int, Meta(ge=0, le=COUNTER_MAX)]
-    """Increases with every event of this obstacle; the highest wins. Starts above those of earlier incarnations."""
+    """Increases with every event of this obstacle; the highest wins. Starts above the versions of earlier incarnations.
+    """
     at_ms: AtMs
     """Wall time of the observation, milliseconds since 1970."""
     ttl_ms: Annotated[int, Meta(ge=1, le=TTL_MS_MAX)]
-    """Time from publish to expiry. The latest expiry among an obstacle's events counts: see topics.md."""
+    """Time from publish to expiry. The latest expiry among an obstacle's events applies: see topics.md."""
     x_m: Coordinate | None = None
     y_m: Coordinate | None = None
     z_m: Coordinate | None = None
     """Position, metres, if the observer knows it."""
     frame: Annotated[str, Meta(max_length=32)] = ""
-    """Coordinate frame of `x_m`, `y_m` and `z_m`, in the observer's words."""
+    """Coordinate frame of `x_m`, `y_m` and `z_m`, as named by the observer."""
     zones: Annotated[tuple[Id, ...], Meta(max_length=32)] = ()
-    """The observer's zones that it is in."""
+    """The observer's zones that contain the obstacle."""
 
 
 Replica: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}:(0|[1-9][0-9]{0,9})\Z")]
@@ -173,11 +175,11 @@ class TaskSet(Payload, frozen=True):
         ],
         Meta(max_length=TASKS_MAX),
     ]
-    """Task to the dots of its additions. A replica is written `device:incarnation`."""
+    """Maps each task to the dots of its additions. A replica is written `device:incarnation`."""
     context: Annotated[
         dict[Replica, Annotated[int, Meta(ge=1, le=COUNT_MAX)]], Meta(max_length=REPLICAS_MAX)
     ]
-    """Replica to the number of its additions that this device has seen, removed ones included."""
+    """Maps each replica to the number of its additions that this device has seen, including removed ones."""
 
     def __post_init__(self) -> None:
         """Reject a dot outside the context: a join could neither keep nor drop it."""
@@ -195,7 +197,7 @@ class Model(Payload, frozen=True):
     name: Id
     """The model's name, as in the topic."""
     version: Version
-    """Version name for people."""
+    """Human-readable version name."""
     counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
     """Increases with every publish. Devices reject a counter below the highest that they have seen."""
 
@@ -212,18 +214,18 @@ class ModelStatus(Payload, frozen=True, omit_defaults=True):
     name: Id
     """The model's name, as in the topic."""
     version: Version
-    """The version that this is about."""
+    """The model version that this status describes."""
     manifest: Sha256
-    """SHA-256 of the manifest that this is about, hexadecimal; two manifests may have the same version."""
+    """SHA-256 of the manifest that this status describes, hexadecimal; two manifests may have the same version."""
     sha256: Sha256
     """SHA-256 of the version's file for this device, hexadecimal."""
     state: ModelState
-    """`missing`: the files are not here yet. `waiting`: canaries run it first. `held`: a canary rolled it back.
-    `watched`: it runs and is being checked. `active`: it runs and has passed. `failed`: it could not be started.
-    `rolled-back`: it ran and was replaced by the version before. `refused`: the manifest is not valid here.
-    """
+    """`missing`: the files have not arrived yet. `waiting`: canaries run the version first. `held`: a canary rolled it
+    back. `watched`: it runs and is being checked. `active`: it runs and has passed the checks. `failed`: it could not
+    be started. `rolled-back`: it ran and was replaced by the previous version. `refused`: the manifest is not valid on
+    this device."""
     reason: Annotated[str, Meta(max_length=REASON_CHARACTERS_MAX)]
-    """Why it is not active; empty when it is."""
+    """Why the version is not active; empty if it is active."""
     at_ms: AtMs
     """Wall time of the writer, milliseconds since 1970."""
     running: Version | None
@@ -231,7 +233,7 @@ class ModelStatus(Payload, frozen=True, omit_defaults=True):
     refused: Annotated[dict[Annotated[str, Meta(max_length=32)], Tally], Meta(max_length=64)]
     """How many versions were refused, not fetched, failed or rolled back since the device started, by reason."""
     errors: dict[Version, Annotated[float, Meta(ge=0)]] = msgspec.field(default_factory=dict)
-    """Mean error of the forecasts of each version on this device, if it measures what came true."""
+    """Mean forecast error of each version on this device, if the device measures actual outcomes."""
 
 
 class Inference(Payload, frozen=True, omit_defaults=True):
@@ -254,13 +256,13 @@ class Inference(Payload, frozen=True, omit_defaults=True):
     at_ms: AtMs
     """Wall time of the writer, milliseconds since 1970."""
     by: Annotated[str, Meta(max_length=32)] = ""
-    """The device whose worker answered; empty if it was this one."""
+    """The device whose worker ran the model; empty if the publisher ran it locally."""
     kind: Literal["full", "student", "cached"] = "full"
     """`student`: a smaller model answered. `cached`: an earlier answer to the same input."""
     outputs: dict[str, Any] = msgspec.field(default_factory=dict)
     """All outputs by name, complete and not rounded, as arrays in the model's shapes; see topics.md."""
     label: Annotated[str, Meta(max_length=LABEL_CHARACTERS_MAX)] = ""
-    """What people have taught that such outputs show; empty without `[learn]`."""
+    """The taught label that matches these outputs; empty without `[learn]`."""
 
     def __post_init__(self) -> None:
         """Reject outputs that the world's report could not show."""
@@ -280,37 +282,37 @@ class Link(Payload, frozen=True):
 
 
 class SensorReading(Payload, frozen=True):
-    """A sensor's reading: any JSON object. One with all fields of a `JunctionReading` is decoded as that."""
+    """A sensor's reading: any JSON object. An object with all fields of `JunctionReading` is decoded as that type."""
 
     values: Mapping[str, Any]
 
 
 Measurement = SensorReading
 Reading = JunctionReading
-"""Their names up to release 0.3.0."""
+"""The names of `SensorReading` and `JunctionReading` up to release 0.3.0."""
 
 
 class MessageClass(NamedTuple):
-    """What the agent does with a class of topics. `flockmq_broker/topics/contract.py` says how it travels."""
+    """How the agent decodes and stores one class of topics. `flockmq_broker/topics/contract.py` defines how the class is transported."""
 
     payload: type[Payload]
     field: str
-    """That of `Snapshot` with its values; empty if there is none."""
+    """The field of `Snapshot` that holds the class's values; empty if there is none."""
     held: Literal["kept", "fresh", "expiring"]
-    """In the digest until it is replaced; only the newest, and not in the digest; or until it expires."""
+    """How the world stores a value. `kept` (reliable): part of the digest until replaced. `fresh` (best-effort): only
+    the newest value, and not part of the digest. `expiring`: until the value expires."""
     room_kib: int
-    """What the messages of one device may take in a world (`world/writer_quotas.py`). All classes together have 16
-    MiB."""
+    """Memory quota for one device's messages of this class (`world/writer_quotas.py`). All quotas add up to 16 MiB."""
     is_free: bool = False
-    """Whether its fields are free, so that a decoded value can be much larger than its payload."""
+    """Whether the payload has arbitrary fields, so that a decoded value can be much larger than its payload."""
     by_programs: bool = False
-    """Whether users' programs write it. Only flockmq writes the others."""
+    """Whether users' programs may publish this class. Other classes are written only by flockmq."""
     path: str = ""
-    """What follows the class in the paths of its values (`values/paths.py`); empty if there are none."""
+    """The form of a value path after the class name (`values/paths.py`); empty if the class has no paths."""
     is_regular: bool = False
-    """Whether its values are published again and again, so that silence means something."""
+    """Whether values are published periodically, so that silence is meaningful."""
     goes_with_device: bool = False
-    """Whether it is deleted if its device is removed, or no longer uses its name."""
+    """Whether a topic is deleted when its device is removed or no longer uses the topic's name."""
 
 
 _NAMED: Final = "DEVICE/NAME/FIELD"
@@ -330,22 +332,22 @@ CLASSES: Final[Mapping[str, MessageClass]] = {
     "resources": MessageClass(Resources, "resources", "fresh", 192, path="DEVICE/FIELD", is_regular=True),
     "count": MessageClass(Count, "counts", "kept", 512, by_programs=True, path="NAME"),
     "heartbeat": MessageClass(Heartbeat, "", "fresh", 192),
-    # The 512 that a device reports
+    # The 512 obstacles that a device reports at most
     "obstacle": MessageClass(Obstacle, "obstacles", "expiring", 1280, by_programs=True),
     "task": MessageClass(TaskSet, "tasks", "kept", 768, is_free=True, by_programs=True),
     # Ten of the largest manifests
     "model": MessageClass(SignedModel, "models", "kept", 768),
-    # 700 values, since one device acts for the rules of all
+    # 700 values, since one device may evaluate the rules for all devices
     "alert": MessageClass(Alert, "alerts", "kept", 1536),
     "lesson": MessageClass(Lesson, "lessons", "kept", 512, goes_with_device=True),
 }
-"""The classes with typed payloads, by name. The comments say what their room is for."""
+"""The topic classes with typed payloads, by name. The comments say what each quota is sized for."""
 # fmt: on
 OF_A_DEVICE: Final = tuple(name for name, row in CLASSES.items() if row.goes_with_device)
-_ANY_NUMBERS: Final = frozenset({"inference", "alert"})
-"""Topic classes with whole numbers that have no range. Long ones in readings are rounded."""
-_ZEROS: Final = bytes.maketrans(b"123456789", b"0" * 9)
-"""Finds long numbers faster than a pattern."""
+_UNBOUNDED_INTEGER_CLASSES: Final = frozenset({"inference", "alert"})
+"""Topic classes that may contain unbounded integers. Readings are not listed, as their long integers are rounded."""
+_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
+"""Maps every digit to 0, which finds long numbers faster than a regular expression."""
 _NAMES: Final = {row.payload: name for name, row in CLASSES.items()}
 _JUNCTION_FIELDS: Final = frozenset(JunctionReading.__struct_fields__)
 _READERS: Final = {name: msgspec.json.Decoder(row.payload).decode for name, row in CLASSES.items()}
@@ -359,7 +361,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
         payload: The payload as published.
 
     Raises:
-        PayloadInvalid: It is not valid for that class.
+        PayloadInvalid: The payload is not valid for that class.
         KeyError: The class has no typed payload: calls, chunks and everything outside `flock/`.
     """
     read = _READERS[class_name]
@@ -376,7 +378,7 @@ def decode(class_name: str, payload: bytes) -> Payload:
         try:
             message = read(payload)
         except msgspec.ValidationError as error:
-            # Raised here, since an exception that a function got as an argument would keep all values in memory.
+            # Re-raise here: passing the exception to a helper that raises it would keep all values in memory.
             if not CLASSES[class_name].by_programs or "`int`, got `float`" not in str(error):
                 raise
             message = _read_whole_numbers(class_name, payload)
@@ -396,16 +398,17 @@ def decode(class_name: str, payload: bytes) -> Payload:
     at_ms = getattr(message, "at_ms", None) if CLASSES[class_name].by_programs else None
     if at_ms is not None and is_in_seconds(at_ms):
         raise PayloadInvalid(f"{class_name}: at_ms is in seconds; send milliseconds since 1970")
-    if class_name in _ANY_NUMBERS and b"0" * 19 in payload.translate(_ZEROS):
+    if class_name in _UNBOUNDED_INTEGER_CLASSES and b"0" * 19 in payload.translate(_DIGITS_TO_ZERO):
         try:
             orjson.dumps(message, default=to_builtins)
-        except TypeError:  # nor could the page and `flockmq world` show the values of others
+        # Such a number would also stop the status page and `flockmq world` from showing other devices' values.
+        except TypeError:
             raise PayloadInvalid(f"{class_name}: a number has over 64 bits; send text") from None
     return message
 
 
 def _read_whole_numbers(class_name: str, payload: bytes) -> Payload:
-    """Decode a refused payload of a user's program again, in which `60000.0` and `6e4` count as whole numbers."""
+    """Retry decoding a user program's payload, accepting floats such as `60000.0` and `6e4` as integers."""
     value = whole_numbers(msgspec.json.decode(payload))
     try:
         return msgspec.convert(value, CLASSES[class_name].payload)
@@ -416,10 +419,10 @@ def _read_whole_numbers(class_name: str, payload: bytes) -> Payload:
 
 
 def read_fields(payload: bytes, unless: frozenset[str] = frozenset()) -> dict[str, Any] | None:
-    """Return all fields of a reading; None if it is no JSON object, or has all names of `unless`.
+    """Return all fields of a reading; None if the payload is not a JSON object, or has all keys in `unless`.
 
     Raises:
-        PayloadInvalid: It is nested too deep.
+        PayloadInvalid: The reading is nested too deeply.
     """
     try:
         values = orjson.loads(payload)
@@ -439,13 +442,13 @@ def encode(message: Payload) -> bytes:
     """Return the JSON payload of a message.
 
     Raises:
-        PayloadInvalid: The message is outside its own ranges, which is a defect of its writer.
+        PayloadInvalid: A field is out of range, which is a bug in the writer.
     """
     if isinstance(message, SensorReading):
         return encode_reading(message.values)
     name = _NAMES[type(message)]
     try:
-        # A copy: what orjson returns keeps the page that it was written into for as long as it lives (measured: 4 KB).
+        # Copy the result, because orjson's bytes object keeps its whole output buffer alive (measured: 4 KB).
         payload = bytes(memoryview(orjson.dumps(message, default=to_builtins)))
     except TypeError as error:
         raise PayloadInvalid(f"{name}: {_reason(error)}") from None
@@ -459,7 +462,7 @@ def encode_reading(reading: object) -> bytes:
     """Return the JSON payload of a sensor's reading: a mapping, msgspec struct or dataclass.
 
     Raises:
-        PayloadInvalid: It is no JSON object, is too large, or holds NaN or infinity.
+        PayloadInvalid: The reading is not a JSON object, is too large, or contains NaN or infinity.
     """
     try:
         text = write_json(reading)

@@ -1,7 +1,8 @@
-"""Noise that hides single people, vehicles and small differences in numbers that leave a device.
+"""Discrete Laplace (two-sided geometric) noise, for differential privacy of numbers that leave a device.
 
-It is made of integers: a geometric distribution on both sides has no gaps through which rounding errors of floats would
-show the value (Mironov, 2012). Source: Ghosh, Roughgarden and Sundararajan, 2009.
+The noise hides individual people, vehicles and small differences. It is integer-valued, because the rounding errors of
+floating-point noise leave gaps in the distribution that reveal the true value (Mironov, 2012). Source: Ghosh,
+Roughgarden and Sundararajan, 2009.
 """
 
 from __future__ import annotations
@@ -22,15 +23,15 @@ __all__ = ["noise"]
 def noise(
     size: int, scale: float, random: Callable[[int], bytes] = os.urandom
 ) -> npt.NDArray[np.int64]:
-    """Return integers around 0, each with a probability in proportion to e^(-|integer| / scale).
+    """Return random integers around 0, each with a probability proportional to e^(-|integer| / scale).
 
     Args:
-        size: How many.
-        scale: Their usual size, at most `NOISE_MAX` of `flockmq_agent/contract/limits.py`.
-        random: Returns random bytes.
+        size: The number of integers.
+        scale: Their typical magnitude, at most `NOISE_MAX` of `flockmq_agent/contract/limits.py`.
+        random: Source of random bytes.
     """
     uniform = np.frombuffer(random(16 * size), np.uint64).reshape(2, size) >> np.uint64(11)
-    chances = (uniform + 0.5) * 2.0**-53
+    probabilities = (uniform + 0.5) * 2.0**-53
     # The difference of two geometric variables has this distribution.
-    first, second = np.floor(-np.log(chances) * scale).astype(np.int64)
+    first, second = np.floor(-np.log(probabilities) * scale).astype(np.int64)
     return np.asarray(first - second)

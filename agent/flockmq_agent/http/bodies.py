@@ -1,7 +1,7 @@
-"""Reads the bodies of requests before their handlers are called, within limits.
+"""Reads request bodies in full before their handlers are called, within limits of size and time.
 
-A handler thus never waits for a slow client, and holds nothing for one that stops half way. Bodies above the usual size
-share a budget: further ones are answered with 503 until there is room.
+A handler thus never waits for a slow client, and holds no resources for a client that stops half way. Bodies above the
+default size share a memory budget; while it is used up, further large requests get status 503.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ def body_of(request: web.Request) -> bytes:
 
 
 class Bodies:
-    """The bodies that one server holds."""
+    """Reads the request bodies of one server, and tracks the budget for large ones."""
 
     def __init__(self) -> None:
         self._large_bytes = 0
 
     async def read(self, request: web.Request, bytes_max: int) -> int:
-        """Read the body of a request. Returns what to `release` when the request was handled.
+        """Read the body of a request. Return the reserved bytes, to `release` once the request is handled.
 
         Raises:
-            web.HTTPException: The body is too long, malformed or too slow, or finds no room.
+            web.HTTPException: The body is too long, malformed or too slow, or the budget is used up.
         """
         if not request.body_exists:
             return 0
-        held = 0
+        reserved = 0
         try:
-            held = self._hold(0, request.content_length or 0, bytes_max)
+            reserved = self._reserve(0, request.content_length or 0, bytes_max)
             loop = asyncio.get_running_loop()
             started_s, body = loop.time(), bytearray()
             async with asyncio.timeout(BODY_S) as deadline:
@@ -53,10 +53,10 @@ class Bodies:
                     if body:
                         deadline.reschedule(started_s + BODY_S + len(body) / BODY_BYTES_PER_S_MIN)
                     body += await request.content.readany()
-                    held = self._hold(held, len(body), bytes_max)
+                    reserved = self._reserve(reserved, len(body), bytes_max)
             request[BODY] = bytes(body)
         except BaseException as error:
-            self.release(held)
+            self.release(reserved)
             if isinstance(error, TimeoutError):
                 text = "the body of the request came too slowly\n"
                 raise web.HTTPRequestTimeout(text=text) from None
@@ -68,26 +68,26 @@ class Bodies:
                 text = f"the body of the request is incomplete or malformed{unlike}\n"
                 raise web.HTTPBadRequest(text=text) from None
             raise
-        return held
+        return reserved
 
-    def release(self, held: int) -> None:
-        """Make room for others."""
-        self._large_bytes -= held
+    def release(self, reserved: int) -> None:
+        """Return reserved bytes to the budget."""
+        self._large_bytes -= reserved
 
-    def _hold(self, held: int, size: int, bytes_max: int) -> int:
-        """Hold a body that has grown to a size. Returns what is held for it.
+    def _reserve(self, reserved: int, size: int, bytes_max: int) -> int:
+        """Extend the reservation for a body that has grown to `size`. Return the bytes now reserved.
 
         Raises:
-            web.HTTPException: It is too long, or there is no room.
+            web.HTTPException: The body is too long, or the budget is used up.
         """
         if size > bytes_max:
             raise web.HTTPRequestEntityTooLarge(bytes_max, size)
-        if size <= max(held, BODY_BYTES_MAX):
-            return held
-        if self._large_bytes + size - held > LARGE_BODIES_BYTES_MAX:
+        if size <= max(reserved, BODY_BYTES_MAX):
+            return reserved
+        if self._large_bytes + size - reserved > LARGE_BODIES_BYTES_MAX:
             raise web.HTTPServiceUnavailable(
                 text="the device has too many large requests; try again\n",
                 headers={hdrs.RETRY_AFTER: "1"},
             )
-        self._large_bytes += size - held
+        self._large_bytes += size - reserved
         return size

@@ -1,11 +1,12 @@
-"""Protects people whose browser is used against a device: by foreign pages, by rebound names, by injected scripts.
+"""Browser security: defences against cross-site requests (CSRF), DNS rebinding and script injection (XSS).
 
-A page from elsewhere can make a browser send requests to a device on the same machine or network. They are refused by
-their `Origin` and `Sec-Fetch-Site`. With DNS rebinding, the page's own host name leads to the device, and browsers take
-both for one site. The `Host` of such a request is the foreign name, and refused too. IP addresses are always accepted,
-since they cannot be rebound. Programs send none of these headers but `Host`.
+A foreign page can make a browser send requests to a device on the same machine or network. Such requests are refused on
+the basis of `Origin` and `Sec-Fetch-Site`. With DNS rebinding, the foreign page's host name resolves to the device, so
+the browser treats both as one site. The `Host` header then holds the foreign name, and the request is refused too. IP
+addresses are always accepted, because they cannot be rebound. Of these headers, programs other than browsers send only
+`Host`.
 
-Source: the Fetch standard for the headers; OWASP's HTTP Headers Cheat Sheet for the answers.
+Source: the Fetch standard for request headers; OWASP's HTTP Headers Cheat Sheet for response headers.
 """
 
 from __future__ import annotations
@@ -33,22 +34,22 @@ ANSWER_HEADERS: Final = {
     "Cross-Origin-Resource-Policy": "same-origin",
     "Referrer-Policy": "no-referrer",
 }
-"""On every answer. Scripts and styles come from files of their own; a browser runs nothing that stands in a page."""
+"""Security headers of every response. Scripts and styles are separate files, so browsers run nothing inline."""
 
 
 def add_headers(response: web.StreamResponse) -> None:
-    """Add the headers that every answer has."""
+    """Add the headers that every response has."""
     response.headers.update(ANSWER_HEADERS)
     response.headers.setdefault(hdrs.CACHE_CONTROL, "no-store")
 
 
 class BrowserRules:
-    """Decides which requests of browsers are accepted.
+    """Decides which browser requests are accepted.
 
     Args:
-        device: The device's id, which is also a name in container networks and in mDNS.
+        device: The device's id, which is also a host name in container networks and in mDNS.
         host: The address that the server listens on.
-        more_names: Names by which a reverse proxy serves it.
+        more_names: Host names under which a reverse proxy serves the device.
     """
 
     def __init__(self, device: str, host: str, more_names: Iterable[str] = ()) -> None:
@@ -58,17 +59,17 @@ class BrowserRules:
         self._names.update(name.lower().rstrip(".") for name in more_names)
 
     def check(self, request: web.Request, more_names: Iterable[str] = ()) -> None:
-        """Check where a request comes from.
+        """Check the host name and the origin of a request.
 
         Args:
             request: The request.
-            more_names: Names of this device besides those that it always has.
+            more_names: Additional host names of this device.
 
         Raises:
-            web.HTTPException: It is not for this device, or a foreign page has sent it.
+            web.HTTPException: The request is addressed to another host, or a foreign page has sent it.
         """
         host = request.headers.get(hdrs.HOST)
-        if host is None:  # only HTTP/1.0 allows that, which no browser uses
+        if host is None:  # only HTTP/1.0 allows this, and no browser uses it
             if request.version >= (1, 1):
                 raise web.HTTPBadRequest(text="the request has no Host header\n")
         elif not self._is_own(host, more_names):
@@ -86,7 +87,7 @@ class BrowserRules:
 
 @lru_cache(maxsize=64)
 def _name_in(host: str) -> str | None:
-    """Return the name in a Host header; empty: it is an IP address, None: neither. Most requests repeat it."""
+    """Return the name in a Host header: empty for an IP address, None if invalid. Cached, as headers repeat."""
     try:
         name = parse_address(host).host
     except AddressInvalid:
@@ -99,7 +100,7 @@ def _name_in(host: str) -> str | None:
 
 
 def _is_foreign(request: web.Request, host: str) -> bool:
-    """Return whether another site's page has caused a request. Its links to this device are allowed."""
+    """Return whether a request is cross-site. Following a link to this device is allowed."""
     origin = request.headers.get(hdrs.ORIGIN)
     if origin is not None:
         return not host or origin.partition("://")[2].lower() != host.lower()

@@ -1,4 +1,4 @@
-"""Describes who has sent a request, and what it may do, which is the same as over MQTT (`flockmq_broker/security/acl/rights.py`)."""
+"""The identity and rights of an HTTP client, which are the same as over MQTT (`flockmq_broker/security/acl/rights.py`)."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ class HttpClient(NamedTuple):
 
     admitted: AdmittedClient
     device: str
-    """The device that it is connected to."""
+    """The device that the client is connected to."""
     secured: bool
     """Whether that device belongs to a fleet with identities."""
 
     @property
     def name(self) -> str:
-        """Role and name, for people."""
+        """The client's role and name, for display."""
         return self.admitted.described("a program on this device")
 
     def has(self, right: Right) -> bool:
-        """Return whether it has a right."""
+        """Return whether the client has a right."""
         return all(
             may(identity, right, self.device, secured=self.secured)
             for identity in self.admitted.identities(self.device)
@@ -39,11 +39,11 @@ class HttpClient(NamedTuple):
 
     @property
     def may_subscribe(self) -> bool:
-        """Whether it may read all topics, like MQTT clients. Plugins that decide about topics are not asked here."""
+        """Whether the client may read all topics. False if topic-access plugins apply, which HTTP does not ask."""
         return self.admitted.access is None
 
     def may_publish(self, topic: str) -> bool:
-        """Return whether it may publish on a topic, by the rules for MQTT clients."""
+        """Return whether the client may publish on a topic, by the rules for MQTT clients."""
         return self.may_subscribe and all(
             client_may_publish(topic, self.device, identity, secured=self.secured)
             for identity in self.admitted.identities(self.device)
@@ -55,14 +55,14 @@ CLIENT: Final = web.RequestKey("flockmq-client", HttpClient)
 
 
 def client_of(request: web.Request) -> HttpClient:
-    """Return who has sent a request to a route that asks for a login."""
+    """Return the authenticated client of a request to a route that requires a login."""
     return request[CLIENT]
 
 
 def name_and_password(
     credentials: str | None, users: Users | None
 ) -> tuple[str | None, bytes | None]:
-    """Return name and password of an Authorization header; None if it has none."""
+    """Return the name and password in an Authorization header; (None, None) if there are none."""
     if credentials is None:
         return None, None
     try:

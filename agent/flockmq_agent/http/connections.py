@@ -1,10 +1,8 @@
-"""The connections of the HTTP server: aiohttp's protocol, with the limits for clients that aiohttp lacks.
+"""HTTP connections: aiohttp's protocol class, extended with the per-client limits that aiohttp lacks.
 
-Decides: how many connections there are, how long a client may take to send its first request, and how long it may leave
-answers unread. If there are too many, the oldest one that was never let in makes room. aiohttp limits how long a
-connection is idle after its first request.
-
-On failure: the connection is closed, and counted.
+This module limits the number of connections, the time until a client's first request, and how long a client may leave
+responses unread. If there are too many connections, the oldest unauthenticated one is evicted. aiohttp itself limits
+how long a connection is idle after its first request. A connection that exceeds a limit is closed and counted.
 """
 
 from __future__ import annotations
@@ -46,7 +44,7 @@ _FULL: Final = "".join(
 
 
 class HttpConnections:
-    """All connections of one server, and what was refused there.
+    """The open connections of one server, and the counters of refused ones.
 
     Args:
         server: aiohttp's server, which handles the requests.
@@ -55,16 +53,16 @@ class HttpConnections:
     def __init__(self, server: web.Server) -> None:
         self._server = server
         self.open: dict[HttpConnection, None] = {}
-        """The oldest first."""
+        """The open connections, oldest first."""
         self.counters: Counter[str] = Counter()
-        """By reason."""
+        """Number of refused connections and requests, by reason."""
 
     def new(self) -> HttpConnection:
         """Return the protocol of a new connection."""
         return HttpConnection(self._server, self)
 
     def add(self, connection: HttpConnection) -> bool:
-        """Add a connection. Return False if there is no room for it."""
+        """Add a connection. Return False if the limit is reached and no connection can be evicted."""
         if len(self.open) >= CONNECTIONS_MAX:
             self.counters["too many connections"] += 1
             oldest = next((other for other in self.open if other.client is None), None)
@@ -77,7 +75,7 @@ class HttpConnections:
 
 
 class HttpConnection(web.RequestHandler):
-    """One connection."""
+    """One HTTP connection, with deadlines for the first request and for unread responses."""
 
     def __init__(self, server: web.Server, connections: HttpConnections) -> None:
         super().__init__(
@@ -94,9 +92,9 @@ class HttpConnection(web.RequestHandler):
         self._connections = connections
         self._deadline: Deadline | None = None
         self.client: HttpClient | None = None
-        """Who was let in last."""
+        """The client that was last authenticated on this connection."""
         self.credentials: str | None = None
-        """The Authorization header that `client` was let in with."""
+        """The Authorization header with which `client` was authenticated."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the first request, or refuse the connection if there are too many."""
@@ -114,23 +112,23 @@ class HttpConnection(web.RequestHandler):
         super().connection_lost(exc)
 
     def on_request(self) -> None:
-        """Note that a request has arrived."""
+        """Cancel the pending deadline, because a request has arrived."""
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
 
     def pause_writing(self) -> None:
-        """Give the client some time to read."""
+        """Start the deadline by which the client must read its responses."""
         super().pause_writing()
         self._set_deadline(STALLED_S, "answers left unread")
 
     def resume_writing(self) -> None:
-        """Note that the client has read."""
+        """Cancel the deadline, because the client has read."""
         super().resume_writing()
         self.on_request()
 
     def abort(self) -> None:
-        """Close the connection at once, whatever is still to be sent."""
+        """Close the connection at once, and discard unsent data."""
         if self.transport is not None:
             self.transport.abort()
 
@@ -141,7 +139,7 @@ class HttpConnection(web.RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Return the answer to a malformed request, or to one whose handler has failed. aiohttp would log both."""
+        """Respond to a malformed request or a failed handler. Unlike aiohttp, log only the latter."""
         del message
         self.on_request()
         if status < 500:
@@ -162,7 +160,7 @@ class HttpConnection(web.RequestHandler):
         return response
 
     def log_exception(self, *args: Any, **kw: Any) -> None:
-        """Log a defect, but only count a body that cannot be decoded. aiohttp would log both."""
+        """Log an unexpected exception. Unlike aiohttp, only count a body that cannot be decoded."""
         if isinstance(kw.get("exc_info"), web.RequestPayloadError):
             self._connections.counters["malformed requests"] += 1
         else:

@@ -1,8 +1,8 @@
-"""`GET /healthz`: whether the device does its work, for load balancers, Docker and Kubernetes.
+"""`GET /healthz`: the health check for load balancers, Docker and Kubernetes.
 
-200 means that clients may be sent to this device. 503 names the reason, such as a full disk. The answer comes from the
-same list of problems as everything else (`flockmq_agent/core/problems/`). No login is needed, so it names no other
-device, and of problems that clients need not care about only the kind; `flockmq status` says more.
+Status 200 means that clients may be sent to this device. Status 503 comes with the reason, such as a full disk. The
+response is derived from the common problem list (`flockmq_agent/core/problems/`). No login is needed, so it names no
+other device, and gives only the kind of problems that do not affect clients. `flockmq status` has the details.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ __all__ = ["HealthCheck"]
 
 
 class HealthCheck:
-    """The health of one device.
+    """The health check of one device.
 
     Args:
-        device: Its name.
-        problems: Returns all problems that it knows of, the worst first.
+        device: The device's name.
+        problems: Returns all problems that the device knows of, worst first.
     """
 
     def __init__(self, device: str, problems: Callable[[], tuple[Problem, ...]]) -> None:
@@ -43,7 +43,7 @@ class HealthCheck:
         routes.add("GET", "/healthz", self._answer, access=RouteAccess.ANYONE)
 
     def collect(self) -> Families:
-        """Return the same as metrics."""
+        """Return the health and the problem counts as metrics."""
         yield gauge(
             "healthy", "1 if /healthz answers 200, 0 if it names a problem", not self._failing()
         )
@@ -52,7 +52,7 @@ class HealthCheck:
         yield gauges("problems", about, "device kind level", counted)
 
     def _failing(self) -> list[str]:
-        """Return what keeps the device from its work."""
+        """Return the texts of the problems that make this device unhealthy."""
         return [
             each.what
             for each in self._problems()

@@ -65,7 +65,7 @@ class DeviceHttp(Part):
 
     @property
     def port(self) -> int:
-        """The port for HTTP; 0 if it is taken."""
+        """The HTTP port; 0 if it could not be opened."""
         return self._server.port
 
     async def start(self) -> None:
@@ -79,7 +79,7 @@ class DeviceHttp(Part):
 
 
 def _operator(config: Config, trust: Trust | None) -> OperatorIdentity | None:
-    """Return the operator with whose identity the page rolls models back, if there is one."""
+    """Return the operator identity with which the page signs model rollbacks, if one is configured."""
     assert config.http is not None, "there is [http]"
     if not config.http.operator:
         return None

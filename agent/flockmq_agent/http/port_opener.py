@@ -1,4 +1,4 @@
-"""Opens the port of one of the device's servers, and tries again while that fails, as when another program has it."""
+"""Opens the port of one of the device's servers, and retries while that fails, such as when the port is in use."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ logger = get_logger(__name__)
 
 
 class PortOpener:
-    """Opens the port of a server. The device runs without it until that succeeds.
+    """Opens the port of a server. The device runs without the server until that succeeds.
 
     Args:
-        device: The device, for the log.
-        server: What listens there, such as `HTTP server`.
-        address: Where it listens.
+        device: The device's name, for the log.
+        server: The server's description, such as `HTTP server`.
+        address: The address to listen on.
         setting: The key in `[http]` that sets the port.
         listen: Opens the port, or raises OSError.
     """
@@ -48,7 +48,7 @@ class PortOpener:
         """Why the last attempt failed; empty if the port is open."""
 
     async def open(self) -> None:
-        """Try to open the port. A failure is in `problem`, and logged once."""
+        """Try to open the port. A failure is stored in `problem` and logged once."""
         try:
             await self._listen()
         except OSError as error:
@@ -65,7 +65,7 @@ class PortOpener:
             self.problem = ""
 
     async def retry(self) -> None:
-        """Return when the port is open. Call `open` first."""
+        """Retry until the port is open. Call `open` first."""
         while self.problem:
             await asyncio.sleep(RETRY_S)
             await self.open()

@@ -1,10 +1,10 @@
-"""The device's one HTTP server. Parts of the device add their pages and calls to it (`interfaces/http_routes.py`).
+"""The device's single HTTP server, to which parts of the device add their routes (`interfaces/http_routes.py`).
 
-Decides: who may send a request, and where it may come from. On loopback it speaks plain HTTP, and whoever may use the
-device's plain MQTT port is let in. On other addresses it speaks TLS with the device's certificate, and a client needs a
-certificate of the fleet, or the name and password of one of the device's users.
+This module authenticates clients and checks where requests come from. On loopback the server speaks plain HTTP, and
+admits every client that may use the device's plain MQTT port. On other addresses it uses TLS with the device's
+certificate, and a client needs a certificate of the fleet, or the name and password of one of the device's users.
 
-Assumes: a started node. On failure: a port that is taken is reported and tried again; the device goes on without it.
+The node must be started first. If the port is in use, that is reported and retried, and the device keeps running.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _LOGIN: Final = {hdrs.WWW_AUTHENTICATE: 'Basic realm="flockmq", charset="UTF-8"'
 
 
 class _HttpListener(Protocol):
-    """A server of asyncio, or for TLS."""
+    """A listening server: asyncio's `Server` or a `TlsListener`."""
 
     @property
     def sockets(self) -> Iterable[socket.socket]: ...
@@ -60,8 +60,8 @@ class HttpServer:
 
     Args:
         config: `[http]` of device.toml.
-        node: The device's node, which decides who is let in.
-        routes: Add the routes, at the start.
+        node: The device's node, which authenticates clients.
+        routes: Functions that add routes; they are called at the start.
     """
 
     def __init__(
@@ -77,9 +77,9 @@ class HttpServer:
         self._browser_rules = BrowserRules(node.device, config.host, config.names)
         self._bodies = Bodies()
         app = web.Application(middlewares=[self._handle])
-        app.on_response_prepare.append(_on_answer)
+        app.on_response_prepare.append(_on_response)
         self._routes = HttpRoutes(app)
-        self._adding = list(routes)
+        self._route_adders = list(routes)
         self._runner = web.AppRunner(
             app, access_log=None, handler_cancellation=True, shutdown_timeout=STOP_S
         )
@@ -92,14 +92,14 @@ class HttpServer:
     # Start and stop.
 
     async def start(self) -> None:
-        """Listen, or go on trying if the port is taken."""
-        while self._adding:
-            self._adding.pop(0)(self._routes)
+        """Start listening. If the port is in use, keep retrying in the background."""
+        while self._route_adders:
+            self._route_adders.pop(0)(self._routes)
         await self._runner.setup()
         assert self._runner.server is not None
         self._connections = HttpConnections(self._runner.server)
         await self._port_opener.open()
-        self._task = start_task(self._keep(self._connections), f"{self._node.device} HTTP")
+        self._task = start_task(self._supervise(self._connections), f"{self._node.device} HTTP")
 
     async def stop(self) -> None:
         """Close everything. Harmless if the server was not started."""
@@ -111,7 +111,7 @@ class HttpServer:
 
     @property
     def port(self) -> int:
-        """The port that it listens on; 0: none, since it is taken."""
+        """The listening port; 0 while it could not be opened."""
         if self._listener is None:
             return 0
         port: int = next(iter(self._listener.sockets)).getsockname()[1]
@@ -146,8 +146,8 @@ class HttpServer:
             self._listener = await loop.create_server(new, sock=listen_on(host, port))
         logger.info("%s: HTTP server on %s", self._node.device, self.report().address)
 
-    async def _keep(self, connections: HttpConnections) -> None:
-        """Listen as soon as the port is free, and disconnect clients that may no longer use the device."""
+    async def _supervise(self, connections: HttpConnections) -> None:
+        """Retry until the port is open, then periodically disconnect clients that have lost their access."""
         await self._port_opener.retry()
         while True:
             await asyncio.sleep(CHECK_S)
@@ -174,15 +174,15 @@ class HttpServer:
                 raise web.HTTPForbidden(text=f"{client.name} may only read\n")
             request[CLIENT] = client
         started_s = time.monotonic()
-        held = await self._bodies.read(request, rule.body_bytes_max)
+        reserved = await self._bodies.read(request, rule.body_bytes_max)
         try:
             response = await handler(request)
         finally:
-            self._bodies.release(held)
+            self._bodies.release(reserved)
         resource = request.match_info.route.resource
         if (
             resource is not None and not response.prepared
-        ):  # a stream lasts as long as its reader stays
+        ):  # streams are not timed: they last until the client leaves
             self._routes.durations[resource.canonical].add(time.monotonic() - started_s)
         return response
 
@@ -192,10 +192,10 @@ class HttpServer:
         return trust.host_names if self._tls is not None and trust is not None else ()
 
     async def _admit(self, request: web.Request, connection: HttpConnection) -> HttpClient:
-        """Return who has sent a request.
+        """Authenticate the sender of a request. The result is cached per connection.
 
         Raises:
-            web.HTTPException: The client is not let in.
+            web.HTTPException: The client is not admitted.
         """
         credentials = request.headers.get(hdrs.AUTHORIZATION)
         known = connection.client
@@ -230,6 +230,6 @@ class HttpServer:
         )
 
 
-async def _on_answer(request: web.Request, response: web.StreamResponse) -> None:
+async def _on_response(request: web.Request, response: web.StreamResponse) -> None:
     del request
     add_headers(response)

@@ -1,7 +1,7 @@
-"""All sites that meet at the backbone, for Prometheus and for the live page.
+"""Serves the summaries of all sites that share the backbone, for Prometheus and for the live page.
 
-GET  /metrics/sites   their summaries as metrics, so that one device is enough to watch all
-POST /page/sites      the same for the page
+GET  /metrics/sites   the summaries as metrics, so that scraping one device covers all sites
+POST /page/sites      the summaries as JSON, for the page
 """
 
 from __future__ import annotations
@@ -32,18 +32,20 @@ if TYPE_CHECKING:
 __all__ = ["SiteRoutes"]
 
 
-class _Sites(Collector):
-    """The metrics of some summaries."""
+class _SitesCollector(Collector):
+    """Collects metrics from site summaries."""
 
     def __init__(self, sites: Mapping[str, Summary], now_ms: int) -> None:
         self._sites = sites
         self._now_ms = now_ms
 
     def collect(self) -> Families:
-        """Return all of them."""
+        """Return the metrics of all sites."""
         sites = self._sites.items()
-        there = {name: not summary.is_away(self._now_ms) for name, summary in sites}
-        yield gauges("site_there", "1 if the site was heard of in the last minutes", "site", there)
+        present = {name: not summary.is_away(self._now_ms) for name, summary in sites}
+        yield gauges(
+            "site_there", "1 if the site was heard of in the last minutes", "site", present
+        )
         devices = {(name, state): n for name, each in sites for state, n in each.devices.items()}
         yield gauges("site_devices", "Devices of each site, by state", "site state", devices)
         obstacles = {name: each.obstacles for name, each in sites}
@@ -62,7 +64,7 @@ class _Sites(Collector):
 
 
 class SiteRoutes:
-    """The routes about other sites.
+    """The routes that serve site summaries.
 
     Args:
         read: Returns the newest summary of each site.
@@ -80,7 +82,7 @@ class SiteRoutes:
 
     async def _metrics(self, request: web.Request) -> web.Response:
         registry = CollectorRegistry()
-        registry.register(_Sites(await self._read(), self._now_ms()))
+        registry.register(_SitesCollector(await self._read(), self._now_ms()))
         encode, content_type = choose_encoder(request.headers.get(hdrs.ACCEPT, ""))
         return web.Response(body=encode(registry), headers={hdrs.CONTENT_TYPE: content_type})
 

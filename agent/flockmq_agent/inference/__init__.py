@@ -1,1 +1,1 @@
-"""A device's own model, and what connects it to versions, labels and other devices' workers."""
+"""Runs a device's own model, and connects it to version rollouts, label learning and offloading."""

@@ -1,12 +1,12 @@
-"""The inference loop: decides on the newest reading with the newest state of the world.
+"""The inference loop: runs the model on the newest reading and the newest state of the world.
 
-One reading waits at a time, and a newer one replaces it. The input is filled when the model is ready to run, not when
-the reading arrives. So a model that is slower than the sensor makes fewer decisions, but never uses older and older
-input. Readings and state beyond the limits in `LoopLimits` are not used.
+At most one reading waits, and a newer reading replaces it. The input is filled when the model is ready to run, not when
+the reading arrives. A model that is slower than the sensor therefore makes fewer decisions, but builds up no backlog.
+Readings and state that are older than `LoopLimits` allows are not used.
 
-All times are from one monotonic clock, and `fill` and `on_decision` must return at once. An inference that is refused,
-fails or is lost with its worker costs one decision: it is counted and logged, and the loop waits for the next reading.
-If `on_decision` raises, or `fill` raises anything but InputRefused, `run` ends.
+All times come from one monotonic clock, and `fill` and `on_decision` must not block. An inference that is refused,
+fails or is lost with its worker costs one decision: the failure is counted and logged, and the loop waits for the next
+reading. `run` ends if `on_decision` raises, or if `fill` raises anything but InputRefused.
 """
 
 from __future__ import annotations
@@ -54,10 +54,10 @@ class StateTooOld(InputRefused):
 
 
 class Filled(NamedTuple):
-    """The age of what the input was filled with.
+    """The age of the data in a model input.
 
-    `captured_ns`: when the reading was captured, on the loop's clock. `state_age_ns`: the age of the state of other
-    devices; `oldest` names the oldest of it.
+    `captured_ns` is the capture time of the reading, on the loop's clock. `state_age_ns` is the age of the state of
+    other devices, and `oldest` names the oldest value in that state.
     """
 
     captured_ns: int
@@ -66,11 +66,11 @@ class Filled(NamedTuple):
 
 
 class Decision(NamedTuple, Generic[R]):
-    """A result with the reading that it is based on.
+    """An inference result, with the reading that it is based on.
 
-    `output`: float32 of the model's output shape. `outputs`: all outputs by name. `latency_ns`: time from capture to
-    decision. `state_age_ns`: age of the state of other devices when it was used. `invoke_ns`: time in the runtime.
-    `provenance`: who answered, if it was not this device's model.
+    `output` is float32 with the model's output shape, and `outputs` has all outputs by name. `latency_ns` is the time
+    from capture to decision, and `invoke_ns` the time in the runtime. `state_age_ns` is the age of the state of other
+    devices when it was used. `provenance` identifies the source of an offloaded result.
     """
 
     reading: R
@@ -86,11 +86,11 @@ class Decision(NamedTuple, Generic[R]):
 
 @dataclass(frozen=True, slots=True)
 class LoopStatistics:
-    """Counts of a loop.
+    """Counters of an inference loop.
 
     Attributes:
         submitted: Readings submitted.
-        superseded: Readings that a newer one replaced before they were used.
+        superseded: Readings that were replaced by a newer reading before they were used.
         decided: Decisions made.
         late: Readings older than their deadline.
         stale: Readings for which the state of other devices was too old.
@@ -108,21 +108,21 @@ class LoopStatistics:
 
 
 class Infers(Protocol):
-    """The part of InferenceClient that the loop uses."""
+    """The subset of InferenceClient that the loop uses."""
 
     async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
         """See InferenceClient.infer_filled."""
 
 
 class InfersNamed(Protocol):
-    """The part of InferenceClient that `ByName` uses."""
+    """The subset of InferenceClient that `NamedInputAdapter` uses."""
 
     async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
         """See InferenceClient.infer_named."""
 
 
 class ByName(Infers):
-    """Lets a loop fill inputs by name: `fill` gets an empty dictionary for them."""
+    """Adapts a client so that the loop's `fill` gets an empty dictionary of named inputs instead of an array."""
 
     def __init__(self, client: InfersNamed) -> None:
         self._client = client
@@ -135,8 +135,8 @@ class ByName(Infers):
 class InferenceLoop(Generic[R]):
     """Makes decisions from readings of type R.
 
-    `fill(reading, into)` overwrites all of `into` and returns the age of its data; it raises InputRefused if it
-    cannot. `on_decision` is called with every decision, in order. `clock` returns monotonic nanoseconds.
+    `fill(reading, into)` overwrites all of `into` and returns the age of the data, or raises InputRefused.
+    `on_decision` is called with every decision, in order. `clock` returns monotonic nanoseconds.
     """
 
     def __init__(
@@ -155,15 +155,15 @@ class InferenceLoop(Generic[R]):
         limits = limits or LoopLimits()
         self._deadline_ns = limits.deadline_ms * 1_000_000
         self._state_age_max_ns = limits.state_age_max_ms * 1_000_000
-        self._newest: list[R] = []  # empty or one reading, which may be None
-        self._used: list[R] = []  # the reading of the current attempt, likewise
+        self._newest: list[R] = []  # zero or one reading; a list, because a reading may be None
+        self._used: list[R] = []  # the reading of the current attempt, stored in the same way
         self._arrived = asyncio.Event()
         self._stopping = False
         self._submitted = 0
         self._superseded = 0
         self._decided = 0
         self._late = self._stale = self._failed = 0
-        self._failures = 0  # in a row; a repeated one is logged once
+        self._failures = 0  # consecutive failures; a repeated failure is logged once
         self._last_failure = ""
 
     def submit_nowait(self, reading: R) -> None:
@@ -174,7 +174,7 @@ class InferenceLoop(Generic[R]):
         self._arrived.set()
 
     def refuse_nowait(self, failure: str) -> None:
-        """Count a reading that cannot be submitted, and why."""
+        """Record a failure for a reading that could not be submitted."""
         self._failed += 1
         self._failures += 1
         self._last_failure = failure
@@ -196,11 +196,11 @@ class InferenceLoop(Generic[R]):
 
     @property
     def problem(self) -> str:
-        """Why the last readings have no decision. One failure is no problem, nor is a window that still fills."""
+        """Why recent readings produced no decision; empty after a single failure or while a window fills."""
         return self._last_failure if self._failures > 1 else ""
 
     def statistics(self) -> LoopStatistics:
-        """Return the counts so far."""
+        """Return the current statistics."""
         return LoopStatistics(
             submitted=self._submitted,
             superseded=self._superseded,
@@ -217,13 +217,13 @@ class InferenceLoop(Generic[R]):
         try:
             (reading, filled), inference = await self._client.infer_filled(self._fill_newest)
         except InferenceError as problem:
-            # An unused reading keeps waiting until the next one replaces it.
+            # If the reading was not consumed, it stays queued until the next reading replaces it.
             self._note(problem)
             return
         self._decided += 1
         self._failures = 0
         if self._last_failure.startswith(_INCOMPLETE):
-            self._last_failure = ""  # nothing was wrong
+            self._last_failure = ""  # a window that was still filling is not a failure
         self._on_decision(
             Decision(
                 reading=reading,
@@ -254,8 +254,8 @@ class InferenceLoop(Generic[R]):
     def _fill_newest(self, into: Any) -> tuple[R, Filled]:
         """Fill the input from the newest reading and the current world.
 
-        If a worker fails and another takes over, this is called again, with the same reading unless a newer one has
-        arrived.
+        After a failover to another worker, this method is called again. It then reuses the reading unless a newer
+        reading has arrived.
         """
         if self._newest:
             self._superseded += len(self._used)

@@ -1,4 +1,4 @@
-"""All inference of one device: its own model, the models that it follows, and what it shares with other devices."""
+"""The inference part: a device's own model, the model versions that it tracks, and offloading."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 __all__ = ["DeviceInference"]
 
 OFFERS_S: Final = 1.0
-"""How often the device looks whether it can run other models for others."""
+"""Interval at which the device checks whether the set of models that it offers to other devices has changed."""
 
 
 class DeviceInference(Part):
@@ -88,7 +88,7 @@ class DeviceInference(Part):
             self.shared_inference = self._share(config, world)
 
     def learn(self, config: LearnConfig) -> Learner:
-        """Let the own model learn labels from people."""
+        """Enable label learning for the device's own model."""
         assert self._own_model is not None, "device.toml was checked"
         return self._own_model.learn(config, Path(self._config.state) / "lessons")
 
@@ -115,7 +115,7 @@ class DeviceInference(Part):
     async def stop(self) -> None:
         """Stop the workers, and stop fetching and serving files."""
         self._documents.close()
-        await self.calls.close()  # before the models: a call could start a transfer
+        await self.calls.close()  # close calls before models: a call could start a transfer
         await self.models.close()
         if self.shared_inference is not None:
             await self.shared_inference.stop()
@@ -175,7 +175,7 @@ class DeviceInference(Part):
         return shared
 
     def _rules(self, model: str, stage: str) -> Acceptance:
-        """Return the rules for the manifests of a model or of one of its stages."""
+        """Return the acceptance rules for the manifests of a model or of one of its stages."""
         own, share = self._config.model, self._config.share
         unsigned = own is not None and own.unsigned
         if share is not None and (own is None or model != own.name):
@@ -199,10 +199,10 @@ class DeviceInference(Part):
 
 
 def _content_store(config: Config) -> ContentStore:
-    """Return the store for the bytes of models.
+    """Return the content store for model files.
 
     Raises:
-        ModelMissing: Its folder cannot be used.
+        ModelMissing: The store's folder cannot be used.
     """
     try:
         return ContentStore(Path(config.state) / "models")

@@ -1,1 +1,1 @@
-"""The interface of sensors, what runs them, and the camera."""
+"""The built-in sensors, such as the camera, and the code that runs sensors and publishes their observations."""

@@ -1,8 +1,8 @@
-"""Keeps over a restart which readings came regularly, in `readings.json` of the state folder.
+"""Persists which readings arrive periodically, in `readings.json` of the state folder.
 
-A board that dies in a power cut publishes nothing afterwards, so without this nobody would miss it. Other settings of
-the sensors may mean other readings, so the file then counts no more. On failure: a later start misses no reading until
-it has come regularly again.
+A board that dies in a power cut publishes nothing afterwards, so without this file its silence would go unnoticed. The
+file is ignored if the sensors' settings have changed, since they may then produce other readings. If the file cannot be
+read or written, a silent reading is not reported after the next start until it has been periodic again.
 """
 
 from __future__ import annotations
@@ -30,26 +30,26 @@ __all__ = ["FILE", "RegularReadings"]
 logger = get_logger(__name__)
 
 FILE: Final = "readings.json"
-LOOK_S: Final = 5.0
-"""How often to look whether other readings are regular now."""
+CHECK_S: Final = 5.0
+"""Interval for checking whether the set of periodic readings has changed."""
 PAUSE_S: Final = 60.0
-"""Least time between two writes, which spares SD cards while phones pass."""
+"""Minimum time between two writes, which spares SD cards while one-off readings, as of passing phones, come and go."""
 
 
 class _File(msgspec.Struct):
     settings: str
-    """A number made from the settings of the sensors."""
+    """A hash of the sensors' settings."""
     intervals_s: dict[str, dict[str, Annotated[float, msgspec.Meta(gt=0)]]]
-    """By sensor, then by reading."""
+    """The usual intervals, by sensor and then by reading."""
 
 
 class RegularReadings:
-    """The regular readings of one device.
+    """Loads and saves the periodic readings of one device.
 
     Args:
-        folder: Its state folder.
-        settings: Those of its sensors, as text.
-        watches: By sensor.
+        folder: The device's state folder.
+        settings: The settings of its sensors, as text.
+        watches: The silence detector of each sensor, by name.
     """
 
     def __init__(self, folder: Path, settings: str, watches: Mapping[str, SilenceWatch]) -> None:
@@ -58,31 +58,31 @@ class RegularReadings:
         self._watches = watches
         self._written: set[tuple[str, str]] = set()
         with suppress(OSError, ValueError):
-            found = msgspec.json.decode(self._path.read_bytes(), type=_File)
+            current = msgspec.json.decode(self._path.read_bytes(), type=_File)
             for name in (
-                watches.keys() & found.intervals_s if found.settings == self._settings else ()
+                watches.keys() & current.intervals_s if current.settings == self._settings else ()
             ):
-                for reading, interval_s in found.intervals_s[name].items():
+                for reading, interval_s in current.intervals_s[name].items():
                     watches[name].expect(reading, interval_s, time.monotonic())
                     self._written.add((name, reading))
 
     async def run(self) -> None:
-        """Write what changes, until cancelled."""
+        """Save changes until cancelled."""
         while True:
             has_written = await self.write()
-            await asyncio.sleep(PAUSE_S if has_written else LOOK_S)
+            await asyncio.sleep(PAUSE_S if has_written else CHECK_S)
 
     async def write(self) -> bool:
-        """Write the file if other readings are regular now. Return whether they are."""
-        found = {name: each.regular(time.monotonic()) for name, each in self._watches.items()}
-        names = {(name, reading) for name, readings in found.items() for reading in readings}
+        """Write the file if the set of periodic readings has changed. Return whether it had changed."""
+        current = {name: each.regular(time.monotonic()) for name, each in self._watches.items()}
+        names = {(name, reading) for name, readings in current.items() for reading in readings}
         if names == self._written:
             return False
-        content = msgspec.json.encode(_File(self._settings, found))
+        content = msgspec.json.encode(_File(self._settings, current))
         try:
             await asyncio.to_thread(write_file, self._path, content, secret=True)
         except (SecretUnusable, OSError) as error:
-            logger.debug("%s was not written: %s", FILE, error)  # the store names a full disk
+            logger.debug("%s was not written: %s", FILE, error)  # the store reports a full disk
         else:
             self._written = names
         return True

@@ -1,4 +1,4 @@
-"""Creates the sensors of a device: those of device.toml, and that of the program."""
+"""Creates a device's sensors: those configured in device.toml, and the one passed by a Python program."""
 
 from __future__ import annotations
 
@@ -13,32 +13,36 @@ if TYPE_CHECKING:
 
 __all__ = ["make_sensors"]
 
-_SENSOR_HAS: Final = ("observations", "ttl_ms")
+_REQUIRED_ATTRIBUTES: Final = ("observations", "ttl_ms")
 
 
 def make_sensors(config: Config, sensor: Sensor | None) -> dict[str, Sensor]:
-    """Create the sensors, by name; that of one without a name is empty.
+    """Create the sensors and return them by name. An unnamed sensor has the empty name.
 
     Raises:
-        AgentError: One of them cannot be used.
+        AgentError: A sensor cannot be used.
     """
     sensors: dict[str, Sensor] = {}
     for each in config.sensors:
         try:
-            made = call_factory(each.factory, config.device, each.options, Sensor)
+            created = call_factory(each.factory, config.device, each.options, Sensor)
         except AgentError as error:
             if not each.name:
                 raise
             raise type(error)(f"sensor {each.name}: {error}") from error
-        if isinstance(made, KnowsName):
-            made.take_name(each.name)
-        sensors[each.name] = made
+        if isinstance(created, KnowsName):
+            created.take_name(each.name)
+        sensors[each.name] = created
     if sensor is not None:
-        if isinstance(sensor, type) or not all(hasattr(sensor, each) for each in _SENSOR_HAS):
+        if isinstance(sensor, type) or not all(
+            hasattr(sensor, each) for each in _REQUIRED_ATTRIBUTES
+        ):
             raise ConfigError(
                 f"sensor={sensor!r:.80} is no sensor; pass an object with `observations` and `ttl_ms`"
             )
         if "" in sensors:
-            raise ConfigError("there are a sensor= and a [sensor]; name the latter, or remove one")
+            raise ConfigError(
+                "both sensor= and an unnamed [sensor] are given; name the [sensor], or remove one"
+            )
         sensors[""] = sensor
     return sensors

@@ -1,10 +1,12 @@
 """Turns a sensor's sightings into obstacle events: present, still present, gone.
 
-An obstacle in sight is published again when it enters or leaves a zone, and at half its lifetime, so that it expires
-only if the device has died. Versions
-of an id increase for as long as an event of it may exist anywhere. They start at `incarnation << BOOT_BITS`, so a
-restarted device never reuses one, even before it has its old events back. Those are passed to `remember`. The next
-`update` publishes these obstacles again, since their lifetime has partly passed, or as gone.
+An obstacle in sight is republished when it enters or leaves a zone, and at half its lifetime, so that it expires only
+if the device has died.
+
+The versions of an id increase for as long as an event with that id may exist anywhere. They start at `incarnation <<
+BOOT_BITS`, so a restarted device never reuses one, even before it has its old events back. The old events are passed to
+`remember`. The next `update` then republishes these obstacles, since their lifetime has partly passed, or publishes
+them as gone.
 
 An obstacle must keep its id while it is in sight. Lifetimes use the monotonic clock, so that a corrected wall clock
 does not make obstacles expire.
@@ -24,9 +26,11 @@ if TYPE_CHECKING:
 __all__ = ["OBSTACLES_MAX", "ObstacleTracker"]
 
 OBSTACLES_MAX: Final = 512
-"""Obstacles that one device reports at a time; further ones are left out. Enough for sixteen cameras full of cars."""
+"""Maximum obstacles that one device reports at a time; further ones are skipped. Enough for sixteen cameras full of
+cars."""
 BOOT_BITS: Final = 20
-"""A million events per id and incarnation. With 32 bits of incarnation above, versions stay exact in JSON."""
+"""Low bits of a version: a million events per id and incarnation. With 32 bits of incarnation above them, versions stay
+exact in JSON."""
 
 
 class _Reported(NamedTuple):
@@ -34,13 +38,13 @@ class _Reported(NamedTuple):
     present: bool
     sighting: Sighting
     due_ns: int
-    """When to publish it again if it is present, otherwise when to forget it."""
+    """When to republish the obstacle if it is present, otherwise when to forget it."""
     before: _Reported | None = None
-    """What was reported before this event."""
+    """The state before this event, for `revert`."""
 
 
 class ObstacleTracker:
-    """Knows which obstacles of one sensor were published.
+    """Tracks which obstacles of one sensor have been published, and derives the next events.
 
     Args:
         ttl_ms: Lifetime of every event.
@@ -87,12 +91,12 @@ class ObstacleTracker:
             self._reported[obstacle] = _Reported(event.version, present, sighting, due_ns)
 
     def retry(self, obstacle: str) -> None:
-        """Let the next `update` return an event of an obstacle again, since the last one was not published."""
+        """Make the next `update` return another event for an obstacle whose last event could not be published."""
         known = self._reported[obstacle]
         self._reported[obstacle] = known._replace(present=True, due_ns=self._clock())
 
     def take_back(self, obstacle: str) -> None:
-        """Forget the last event of an obstacle, which was invalid: others still have the one before."""
+        """Undo an obstacle's last event, which was invalid; other devices still have the previous one."""
         invalid = self._reported.pop(obstacle)
         before = invalid.before
         if before is not None:
@@ -109,9 +113,9 @@ class ObstacleTracker:
         now_ns = self._clock()
         events: list[tuple[str, Obstacle]] = []
         seen: set[str] = set()
-        room = OBSTACLES_MAX - self._others()
+        capacity = OBSTACLES_MAX - self._others()
         for sighting in sightings:
-            if len(seen) >= room:
+            if len(seen) >= capacity:
                 break
             seen.add(sighting.id)
             known = self._reported.get(sighting.id)

@@ -1,7 +1,8 @@
-"""All sensors of one device: what they observe is published as readings and obstacle events.
+"""The part that runs all sensors of a device, and publishes their observations as readings and obstacle events.
 
-Each sensor has its own task and its own obstacles. A sensor reports all obstacles that it sees, so with common ones a
-camera would remove what another one sees. One that fails is restarted (`runner.py`) and disturbs no other.
+Each sensor has its own task and its own set of obstacles. A sensor reports all obstacles that it sees, so with a common
+set one camera would remove the obstacles of another. A sensor that fails is restarted (`runner.py`) without
+disturbing the others.
 """
 
 # ruff: noqa: D102 - `Part` describes them
@@ -37,8 +38,8 @@ if TYPE_CHECKING:
 
 __all__ = ["DeviceSensors"]
 
-LOOK_S: Final = 5.0
-"""How often other parts are told which readings are silent: as often as other devices learn of sensors."""
+SILENCE_CHECK_S: Final = 5.0
+"""Interval between `SilentReadingsEvent`s; equal to the interval at which sensor states are published."""
 
 
 class DeviceSensors(Part):
@@ -49,21 +50,21 @@ class DeviceSensors(Part):
         self._parts = home.parts
         self._sensors = {
             name: PublishingSensor(
-                home, name, partial(self._in_sight_of_others, name), self._giver_of
+                home, name, partial(self._in_sight_of_others, name), self._owner_of
             )
             for name in home.sensors
         }
         self._forgetting = [s for s in home.sensors.values() if isinstance(s, ForgetsFields)]
-        self._givers: dict[str, str] = {}
-        """By reading: the sensor that gives it, of those whose names begin alike."""
+        self._owners: dict[str, str] = {}
+        """By reading name: the sensor that owns it, to resolve clashes between sensors whose names share a prefix."""
         watches = {name: each.runner.silence for name, each in self._sensors.items()}
         self._regular = RegularReadings(Path(home.config.state), repr(home.config.sensors), watches)
-        hearing = [
+        subscribers = [
             (each.sensor, each.runner.reject)
             for each in self._sensors.values()
             if isinstance(each.sensor, HearsClients)
         ]
-        self._messages = ClientMessages(home.node, hearing) if hearing else None
+        self._messages = ClientMessages(home.node, subscribers) if subscribers else None
         if keep_s := max((each.keep_s for each in home.config.sensors), default=0):
             KeptReadings(home.node, home.calls, keep_s)
         inference = home.parts.get("inference")
@@ -79,7 +80,7 @@ class DeviceSensors(Part):
     def runs(self) -> Runs:
         runs = {f"sensor {name}".rstrip(): each.runner.run for name, each in self._sensors.items()}
         if self._parts.is_heard(Silent):
-            runs["silent readings"] = self._tell_silent
+            runs["silent readings"] = self._emit_silent
         return runs | {"regular readings": self._regular.run}
 
     async def stop(self) -> None:
@@ -89,25 +90,28 @@ class DeviceSensors(Part):
         """Return whether a sensor reads what clients publish on a topic."""
         return self._messages is not None and self._messages.read(topic)
 
-    async def _tell_silent(self) -> None:
-        """Tell which readings have stopped, and all of a sensor that fails. One that has ended may be done."""
+    async def _emit_silent(self) -> None:
+        """Periodically emit the readings that have stopped, including all readings of a failing sensor.
+
+        A sensor that has ended does not count as failing: it may simply be done.
+        """
         while True:
-            found: set[str] = set()
+            silent_names: set[str] = set()
             for each in self._sensors.values():
                 watch = each.runner.silence
                 is_fine = each.runner.state in {*WORKING_STATES, "ended"}
-                found.update(watch.silent(time.monotonic()) if is_fine else watch.known())
-            self._parts.tell(Silent(sorted(found)))
-            await asyncio.sleep(LOOK_S)
+                silent_names.update(watch.silent(time.monotonic()) if is_fine else watch.known())
+            self._parts.tell(Silent(sorted(silent_names)))
+            await asyncio.sleep(SILENCE_CHECK_S)
 
     def _in_sight_of_others(self, name: str) -> int:
-        """Return how many obstacles all sensors but one have in sight."""
+        """Return how many obstacles all sensors except `name` have in sight."""
         return sum(
             each.obstacles.in_sight for other, each in self._sensors.items() if other != name
         )
 
     def _resume(self, message: Delivered, _: object) -> None:
-        """Resume an own obstacle from before a restart of the device; see `ObstacleTracker.remember`."""
+        """Resume tracking an obstacle of this device from before its restart; see `ObstacleTracker.remember`."""
         if not message.rebuild or message.origin != self._device:
             return
         try:
@@ -117,11 +121,11 @@ class DeviceSensors(Part):
         assert isinstance(event, Obstacle)
         obstacle = contract.parse(message.topic)["id"]
         names = [name for name in self._sensors if not name or obstacle.startswith(f"{name}-")]
-        if names:  # of door and door-2, the latter has seen door-2-seen-1
+        if names:  # the longest prefix wins: door-2-seen-1 belongs to door-2, not to door
             self._sensors[max(names, key=len)].obstacles.remember(obstacle, event)
 
     def _keep_field(self, message: Delivered, _: object) -> None:
-        """Have the sensors give the number that an alert is about, so that it can end."""
+        """Make the sensors keep reporting the field that an active alert is about, so that the alert can end."""
         try:
             alert = decode("alert", message.payload)
         except PayloadInvalid:
@@ -132,11 +136,15 @@ class DeviceSensors(Part):
             for sensor in self._forgetting:
                 sensor.keep_field(alert.name, alert.field)
 
-    def _giver_of(self, reading: str, sensor: str) -> str:
-        """Return whose reading this is if a sensor gives it: `door-2` may be that of door-2, or the 2 of door."""
-        if len(self._givers) >= READINGS_PER_DEVICE_MAX:
-            self._givers.clear()
-        known = self._givers[reading] = max(self._givers.get(reading, ""), sensor, key=len)
+    def _owner_of(self, reading: str, sensor: str) -> str:
+        """Record that `sensor` produces a reading name, and return the sensor that owns the name.
+
+        The reading `door-2` may belong to the sensor `door-2`, or be the reading `2` of the sensor `door`. The longer
+        sensor name wins.
+        """
+        if len(self._owners) >= READINGS_PER_DEVICE_MAX:
+            self._owners.clear()
+        known = self._owners[reading] = max(self._owners.get(reading, ""), sensor, key=len)
         return known
 
     def resources(self, resources: Resources) -> Resources:
@@ -147,7 +155,7 @@ class DeviceSensors(Part):
         return msgspec.structs.replace(resources, sensors=states)
 
     def report(self, report: dict[str, Any]) -> None:
-        """Add the states: `sensor` is the one without a name, if it has anything to report."""
+        """Add the sensors' states. The key `sensor` is for the unnamed sensor, if it has anything to report."""
         reports = {name: each.runner.report() for name, each in self._sensors.items()}
         unnamed = reports.pop("", None)
         report |= {"sensor": unnamed} if unnamed is not None else {}
@@ -155,7 +163,7 @@ class DeviceSensors(Part):
         silent = {
             reading: silence
             for each in self._sensors.values()
-            if each.runner.state == "delivering"  # or the sensor is the problem
+            if each.runner.state == "delivering"  # otherwise the sensor itself is reported
             for reading, silence in each.runner.silence.silent(time.monotonic()).items()
         }
         report |= {"silent_readings": silent} if silent else {}

@@ -1,4 +1,4 @@
-"""Publishes what the sensor observes: its readings, and obstacle events."""
+"""Validates a sensor's observations, and publishes them as readings and obstacle events."""
 
 from __future__ import annotations
 
@@ -29,33 +29,34 @@ if TYPE_CHECKING:
 __all__ = ["ObservationPublisher", "PublishingSensor"]
 
 EARLIEST_NS: Final = 10_000_000_000
-"""Ten seconds after the machine was switched on, when no sensor runs yet. A smaller time is one in seconds."""
+"""Earliest plausible `captured_ns`: ten seconds after boot, before any sensor runs. A smaller value is in seconds."""
 EARLY_NS: Final = 1_000_000_000
-"""A sensor may give the time for which it had planned a reading, and timers end slightly early."""
+"""How far `captured_ns` may be in the future: a sensor may report a planned time, and timers fire slightly early."""
 COUNT_AT_ONCE_MAX: Final = 1_000_000
-"""So no sensor reaches the limit of a counter by mistake, after which it could count no more."""
+"""Maximum increment per count, so that a buggy sensor does not push a counter to its limit, where it would stick."""
 
 
 class PublishingSensor:
-    """A sensor, what runs it, and the obstacles that it has seen.
+    """One sensor with its runner, its publisher and its obstacle tracker.
 
     Args:
-        home: Its device.
-        name: Its name; empty if it has none.
+        context: The device's services.
+        name: The sensor's name; empty if it has none.
         others: Returns how many obstacles the device's other sensors have in sight.
-        giver_of: Returns which sensor gives a reading if this one does; asked if their names begin alike.
+        owner_of: Given a reading name and this sensor's name, returns the sensor that owns the reading name. Called
+            only if one sensor's name is a prefix of another's.
     """
 
     def __init__(
-        self, home: Home, name: str, others: Callable[[], int], giver_of: Callable[[str, str], str]
+        self, home: Home, name: str, others: Callable[[], int], owner_of: Callable[[str, str], str]
     ) -> None:
         self.sensor = sensor = home.sensors[name]
         self._home = home
         self._name = name
-        is_alike = any(
+        shares_prefix = any(
             other.startswith(f"{name}-") or name.startswith(f"{other}-") for other in home.sensors
         )
-        self._giver_of = giver_of if is_alike else None
+        self._owner_of = owner_of if shares_prefix else None
         here = home.here
         label = f"{here.device} {name}".rstrip()
         self.runner = SensorRunner(label, sensor, self._take, has_name=bool(name))
@@ -73,11 +74,11 @@ class PublishingSensor:
         observation = self._observations.with_topic_names(
             self._observations.on_monotonic_clock(observation)
         )
-        giver = self._giver_of(str(observation.name), self._name) if self._giver_of else self._name
-        if giver != self._name and observation.reading is not None:
+        owner = self._owner_of(str(observation.name), self._name) if self._owner_of else self._name
+        if owner != self._name and observation.reading is not None:
             self.runner.reject(
                 "reading",
-                f"{observation.name} comes from the sensor {giver} already; give one of them another name",
+                f"{observation.name} comes from the sensor {owner} already; give one of them another name",
             )
             observation = observation._replace(reading=None)
         observation = self._observations.with_valid_counts(observation)
@@ -102,9 +103,9 @@ class ObservationPublisher:
     Args:
         here: This device.
         obstacles: Turns sightings into events.
-        reject: Is called with the kind of a value that could not be published, and the reason.
+        reject: Called with the kind of a value that could not be published, and the reason.
         sensor: The sensor's name; empty if it has none.
-        keep_s: How long its readings must not get lost; 0: they may.
+        keep_s: For how many seconds its readings are delivered reliably; 0: best-effort.
     """
 
     def __init__(
@@ -122,7 +123,7 @@ class ObservationPublisher:
         self._qos, self._properties = (1, with_expiry(keep_s)) if keep_s else (0, b"")
 
     def on_monotonic_clock(self, observation: Observation) -> Observation:
-        """Return an observation with the present as its time if a sensor has used another clock, or seconds."""
+        """Return the observation, restamped with the current time if the sensor used another clock or unit."""
         now_ns = time.monotonic_ns()
         if not hasattr(observation, "captured_ns"):
             raise TypeError(
@@ -136,25 +137,27 @@ class ObservationPublisher:
         except TypeError:
             is_early = False
         if not is_early:
-            self._reject("time", "captured_ns is not from time.monotonic_ns(); the present counts")
+            self._reject(
+                "time", "captured_ns is not from time.monotonic_ns(); using the current time"
+            )
         return observation._replace(captured_ns=now_ns)
 
     def with_topic_names(self, observation: Observation) -> Observation:
-        """Return an observation with its names as in topics, where they begin with the sensor's name."""
+        """Return the observation with its reading name and sighting ids prefixed by the sensor's name."""
         sensor, name, sightings = self._sensor, observation.name, observation.sightings
         if not sensor:
             return observation
         if sightings is not None:
-            sightings = tuple(each._replace(id=_joined(sensor, each.id)) for each in sightings)
-        name = sensor if name == SENSOR_NAME else _joined(sensor, name)
+            sightings = tuple(each._replace(id=_prefixed(sensor, each.id)) for each in sightings)
+        name = sensor if name == SENSOR_NAME else _prefixed(sensor, name)
         return observation._replace(name=name, sightings=sightings)
 
     def with_valid_counts(self, observation: Observation) -> Observation:
-        """Return an observation with those counts that have a valid name and number."""
+        """Return the observation without the counts whose name or number is invalid."""
         if not observation.counts:
             return observation
         numbers = [
-            (name, self._whole(number))
+            (name, self._checked_increment(number))
             for name, number in observation.counts
             if self._is_id("count", "name", name)
         ]
@@ -162,7 +165,7 @@ class ObservationPublisher:
         return observation._replace(counts=valid)
 
     def publish(self, observation: Observation) -> list[tuple[str, int]]:
-        """Publish a reading and the obstacle events that follow from the sightings, with names as in topics.
+        """Publish a reading, and the obstacle events that follow from the sightings. Names must already be prefixed.
 
         Returns:
             For each obstacle event: its key, `device/id/version/state`, and the monotonic time before its publish.
@@ -207,18 +210,18 @@ class ObservationPublisher:
         except (Refused, PayloadInvalid) as error:
             self._reject("reading", f"{name}: {str(error).removeprefix('sensor: ')}")
 
-    def _whole(self, number: Any) -> int | None:
-        """Return a number that a sensor may count at once, also one of numpy; reject it otherwise."""
+    def _checked_increment(self, number: Any) -> int | None:
+        """Return a count's increment, which may be a numpy number, as an int; reject it and return None if invalid."""
         try:
             if abs(number) <= COUNT_AT_ONCE_MAX and int(number) == number:
                 return int(number)
         except (TypeError, ValueError):
             pass
-        self._reject("count", f"{number!r:.80} is no whole number up to {COUNT_AT_ONCE_MAX}")
+        self._reject("count", f"{number!r:.80} is not a whole number up to {COUNT_AT_ONCE_MAX}")
         return None
 
     def _is_id(self, kind: str, what: str, text: object) -> bool:
-        """Return whether a name or id from a sensor, which may be a number, is valid; reject its value otherwise."""
+        """Return whether a name or id from a sensor, which may have any type, is valid; reject its value otherwise."""
         if isinstance(text, str) and topic_names.is_id(text):
             return True
         self._reject(kind, f"its {what} {text!r} is not text of 1 to 32 of a-z, 0-9 and -")
@@ -226,16 +229,16 @@ class ObservationPublisher:
 
 
 def _not_finite(event: Obstacle) -> str:
-    """Return which number of an obstacle is infinity or NaN; empty if none is."""
+    """Return an error text that names the obstacle's infinite or NaN field; empty if there is none."""
     for name in ("distance_m", "x_m", "y_m", "z_m"):
         number = getattr(event, name)
         if isinstance(number, Real) and not math.isfinite(number):
-            return f"{name} is {number}; leave out a sighting whose place is not known"
+            return f"{name} is {number}; leave out a sighting whose position is unknown"
     return ""
 
 
-def _joined(sensor: str, name: str) -> str:
-    """Return the name in a topic, which begins with the sensor's. One that is no text, or empty, is rejected later."""
+def _prefixed(sensor: str, name: str) -> str:
+    """Prefix a name with the sensor's name. An empty or non-string name is returned as is, and rejected later."""
     given: object = name
     if not given or not isinstance(given, str):
         return name

@@ -1,8 +1,8 @@
-"""Runs a device's sensor, and watches it: whether it fails, blocks the event loop, or a reading has stopped.
+"""Runs and supervises a sensor: detects whether it fails, blocks the event loop, or stops producing a reading.
 
-A sensor that raises an exception is restarted after a pause, so that it continues when a serial port or a camera is
-back. The pause doubles while the sensor gives no observation. After `SensorError` it stays off. An observation whose
-reading is rejected, as with NaN, is no sign of health.
+A sensor that raises an exception is restarted after a back-off, so that it continues when a serial port or a camera is
+back. The back-off doubles while the sensor yields no observation. After `SensorError` the sensor stays off. An
+observation whose reading is rejected, for example for NaN, does not count as a sign of health.
 """
 
 from __future__ import annotations
@@ -32,33 +32,35 @@ __all__ = ["LoopShare", "SensorRunner", "SilenceWatch"]
 logger = get_logger(__name__)
 
 PAUSE_S: Final = 1.0
-"""Pause before the first restart; a USB device takes about as long to come back."""
+"""Back-off before the first restart; a USB device takes about as long to come back."""
 PAUSE_S_MAX: Final = 60.0
-"""A device that is plugged in again works within a minute."""
+"""Maximum back-off, so that hardware that is plugged in again works within a minute."""
 QUIET_S: Final = 60.0
-"""After this time without an observation, the report says so. Many sensors only report changes. Guess."""
+"""Time without an observation after which the report mentions it. Many sensors only report changes. An estimate."""
 PROBLEMS_REMEMBERED: Final = 32
-"""Several readings may be invalid at once, each for its own reason."""
+"""Recent rejection reasons that are not logged again. Several readings may be invalid, each for its own reason."""
 
-# Blocking
+# Blocking of the event loop
 HELD_S: Final = 0.05
-"""How long observations may follow each other without a pause: they may belong to one measurement. Guess."""
+"""How long a sensor may yield observations without releasing the event loop; they may belong to one measurement. An
+estimate."""
 HELD_PAUSE_S_MAX: Final = 1.0
-"""Enough to answer all that has waited."""
+"""Maximum forced pause of a blocking sensor; long enough to handle everything that was waiting."""
 
-# Silence
+# Detection of silent readings
 INTERVALS: Final = 12
-"""So many must be alike. A motion detector that repeats itself while somebody walks by sends fewer. Guess."""
-ALIKE: Final = 3.0
-"""The longest may be so many times the shortest, as one message may be lost, and the next be early."""
+"""Consecutive intervals that must be similar for a reading to count as periodic. A motion detector that repeats itself
+while somebody walks by sends fewer messages. An estimate."""
+INTERVAL_RATIO_MAX: Final = 3.0
+"""Maximum ratio of the longest to the shortest interval, as one message may be lost and the next be early."""
 BURST_S: Final = 0.5
-"""Messages that follow each other faster count as one: some boards send each three times."""
-LONGER: Final = 5.0
-"""A silence is so many times longer than the longest interval. Guess."""
+"""Messages that follow each other faster than this count as one: some boards send each three times."""
+SILENCE_FACTOR: Final = 5.0
+"""A reading is silent after this multiple of its longest interval. An estimate."""
 SILENT_S: Final = 60.0
-"""No shorter silence counts: a board may restart, or look for its Wi-Fi. Guess."""
+"""Minimum silence that is reported: a board may restart, or search for its Wi-Fi. An estimate."""
 EXPECTED_S: Final = 86_400.0
-"""A reading that is silent for longer is not expected after a restart: its board was taken away. Guess."""
+"""A reading that has been silent for longer is not expected after a restart, as its board was removed. An estimate."""
 
 
 class SensorRunner:
@@ -67,8 +69,8 @@ class SensorRunner:
     Args:
         device: The device's id, and the sensor's name if it has one, for the log.
         sensor: The sensor.
-        take: Is awaited with each observation.
-        has_name: Whether the sensor has a name. One without is only reported if there is something to say.
+        take: Awaited with each observation.
+        has_name: Whether the sensor has a name. An unnamed sensor is reported only if there is something to report.
     """
 
     def __init__(
@@ -87,19 +89,19 @@ class SensorRunner:
         self.silence = SilenceWatch()
         self._state = ""
         self._heard = False
-        """Whether it has given an observation."""
+        """Whether the sensor has yielded an observation."""
         self._heard_s = time.monotonic()
-        """When it gave the last one, or was created."""
+        """The time of the last observation, or of this runner's creation."""
         self._rejected_s = self._heard_s
-        """When it gave the last one whose reading was rejected."""
+        """The time of the last observation whose reading was rejected."""
         self._last_problem = ""
         self._logged: deque[str] = deque(maxlen=PROBLEMS_REMEMBERED)
-        """Why values were rejected, as logged."""
-        self._counted: Counter[str] = Counter()
+        """The rejection reasons that have recently been logged."""
+        self._counters: Counter[str] = Counter()
         self._may_report = True
-        """False once the sensor's `report` has given something else."""
+        """False once the sensor's `report` has returned something other than a `SensorReport`."""
         self._report_failed = False
-        """Whether it has raised an exception, which is logged once."""
+        """Whether the sensor's `report` has raised an exception, which is logged only once."""
 
     async def run(self) -> None:
         """Pass on observations until the sensor ends or raises SensorError."""
@@ -126,7 +128,7 @@ class SensorRunner:
 
     def reject(self, what: str, reason: str) -> None:
         """Count an observed value that could not be published, and log each new reason."""
-        self._counted[f"{what}s rejected"] += 1
+        self._counters[f"{what}s rejected"] += 1
         problem = without_secrets(f"{what} rejected: {reason}")[:REASON_CHARACTERS_MAX]
         if problem not in self._logged:
             logger.warning("%s: %s", self._device, problem)
@@ -135,7 +137,7 @@ class SensorRunner:
 
     @property
     def state(self) -> str:
-        """`delivering` if all is well, `starting` before its first observation."""
+        """The sensor's state: `delivering` if all is well, `starting` before its first observation."""
         own = None if self._state else self._own_report()
         return self._state or (own and own.state) or self._default_state
 
@@ -148,44 +150,46 @@ class SensorRunner:
     @property
     def readings_rejected(self) -> int:
         """How many readings could not be published."""
-        return self._counted["readings rejected"]
+        return self._counters["readings rejected"]
 
     def report(self) -> SensorState | None:
         """Return the sensor's state for `flockmq status`; None if there is nothing to report."""
         own, quiet_s = self._own_report(), time.monotonic() - self._heard_s
         is_quiet = quiet_s >= QUIET_S
-        if not (own or self._state or self._counted or self._has_name or is_quiet):
+        if not (own or self._state or self._counters or self._has_name or is_quiet):
             return None
-        said = own or SensorReport(type(self._sensor).__module__, self._default_state, "", {})
-        problem = said.last_problem
-        if self._state or not problem or said.state == "delivering":
+        report_or_default = own or SensorReport(
+            type(self._sensor).__module__, self._default_state, "", {}
+        )
+        problem = report_or_default.last_problem
+        if self._state or not problem or report_or_default.state == "delivering":
             problem = self._last_problem or problem
         return SensorState(
-            said.source,
-            self._state or said.state,
+            report_or_default.source,
+            self._state or report_or_default.state,
             problem,
             runs_on=own.runs_on if own else UNSET,
-            counters={**said.counters, **self._counted},
+            counters={**report_or_default.counters, **self._counters},
             quiet_s=round(quiet_s) if is_quiet else UNSET,
         )
 
     def _own_report(self) -> SensorReport | None:
-        """Return what the sensor reports of itself; None if its `report` is a method for something else."""
+        """Return the sensor's own report; None if it has no `report`, or one that serves another purpose."""
         sensor: object = self._sensor
         if not self._may_report or not isinstance(sensor, Reporting):
             return None
         text = "%s: the sensor's report() is not used, because it gives no SensorReport: %s"
         try:
-            found: object = sensor.report()
-            if isinstance(found, SensorReport):
-                return _checked(found)
+            result: object = sensor.report()
+            if isinstance(result, SensorReport):
+                return _checked(result)
         except Exception as error:  # noqa: BLE001 - a user's sensor may raise anything
             if not self._report_failed:
                 logger.warning(text, self._device, reason_of(error))
             self._report_failed = True
             return None
         self._may_report = False
-        logger.warning(text, self._device, without_secrets(repr(found)))
+        logger.warning(text, self._device, without_secrets(repr(result)))
         return None
 
     async def _observe(self) -> None:
@@ -201,7 +205,7 @@ class SensorRunner:
                 await self._loop_share.pause()
         finally:
             if isinstance(observations, AsyncGenerator):
-                # Close its files and ports now, not at garbage collection.
+                # Close the sensor's files and ports now, not at garbage collection.
                 await observations.aclose()
 
     def _note_failure(self, error: Exception, pause_s: float) -> None:
@@ -214,14 +218,14 @@ class SensorRunner:
             traceback_of(error) if is_new else problem,
         )
         self._state, self._last_problem = "failed", problem
-        self._counted["failures"] += 1
+        self._counters["failures"] += 1
 
 
 def _checked(report: SensorReport) -> SensorReport:
-    """Return a report with fields as programs that read the status expect them.
+    """Return a sensor's report with its fields coerced to the types that readers of the status expect.
 
     Raises:
-        TypeError, ValueError: Its counters are no numbers by name.
+        TypeError, ValueError: The counters are not a mapping of names to numbers.
     """
     texts = {
         name: without_secrets(str(value or ""))
@@ -236,10 +240,10 @@ def _checked(report: SensorReport) -> SensorReport:
 
 
 class LoopShare:
-    """Shares the event loop between a sensor and the rest of its device.
+    """Throttles a sensor that blocks the event loop, so that the rest of the device gets its share.
 
-    Without it, a device whose sensor calls `time.sleep` serves no client, and not even Ctrl-C ends it. The sensor is
-    paused for as long as it has held up everything else.
+    Without this, a device whose sensor calls `time.sleep` serves no client, and not even Ctrl-C ends it. The sensor is
+    paused for as long as it has blocked everything else.
 
     Args:
         device: The device's id, for the log.
@@ -254,7 +258,7 @@ class LoopShare:
         self._has_warned = False
 
     async def pause(self) -> None:
-        """Let others run if observations have kept them waiting; call it after each."""
+        """Yield to other tasks if the sensor has kept them waiting. Call this after each observation."""
         if not self._others_ran:
             held_s = time.monotonic() - self._since_s
             if held_s < HELD_S:
@@ -276,48 +280,48 @@ class LoopShare:
         self._others_ran = True
 
 
-class _Regular:
+class _ArrivalHistory:
     __slots__ = ("intervals", "is_heard", "last_s")
 
     def __init__(self, now_s: float) -> None:
         self.last_s = now_s
         self.is_heard = False
-        """Whether it has come since the start."""
+        """Whether the reading has arrived since the device started."""
         self.intervals: deque[float] = deque(maxlen=INTERVALS)
 
     @property
     def is_regular(self) -> bool:
         intervals = self.intervals
-        return len(intervals) == INTERVALS and max(intervals) <= ALIKE * min(intervals)
+        return len(intervals) == INTERVALS and max(intervals) <= INTERVAL_RATIO_MAX * min(intervals)
 
 
 class SilenceWatch:
-    """Notices that a regular reading has stopped, such as that of one board among several. Times are monotonic."""
+    """Detects that a periodic reading has stopped, such as that of one board among several. Times are monotonic."""
 
     def __init__(self) -> None:
-        self._readings: dict[str, _Regular] = {}
-        """The one that was silent for longest first."""
+        self._readings: dict[str, _ArrivalHistory] = {}
+        """The arrival history of each reading, the longest silent first."""
 
     def hear(self, reading: str, now_s: float) -> None:
-        """Take note of a reading."""
-        known = self._readings.pop(reading, None) or _Regular(now_s)
+        """Record the arrival of a reading."""
+        known = self._readings.pop(reading, None) or _ArrivalHistory(now_s)
         interval_s = now_s - known.last_s
         if interval_s >= BURST_S and known.is_heard:
             known.intervals.append(interval_s)
         known.last_s, known.is_heard = now_s, True
         if len(self._readings) >= READINGS_PER_DEVICE_MAX:
-            passing = (name for name, each in self._readings.items() if not each.is_regular)
-            del self._readings[next(passing, next(iter(self._readings)))]
+            irregular = (name for name, each in self._readings.items() if not each.is_regular)
+            del self._readings[next(irregular, next(iter(self._readings)))]
         self._readings[reading] = known
 
     def expect(self, reading: str, interval_s: float, now_s: float) -> None:
-        """Take note of a reading that was regular before the start; call it before `hear`."""
+        """Register a reading that was periodic before the restart. Call this before `hear`."""
         if len(self._readings) < READINGS_PER_DEVICE_MAX:
-            known = self._readings[reading] = _Regular(now_s)
+            known = self._readings[reading] = _ArrivalHistory(now_s)
             known.intervals.extend([interval_s] * INTERVALS)
 
     def known(self) -> list[str]:
-        """Return all readings that have come, or are expected."""
+        """Return the names of all readings that have arrived or are expected."""
         return list(self._readings)
 
     def regular(self, now_s: float) -> dict[str, float]:
@@ -329,14 +333,14 @@ class SilenceWatch:
         }
 
     def silent(self, now_s: float) -> dict[str, SilentReading]:
-        """Return the readings that came regularly, and have stopped."""
-        found: dict[str, SilentReading] = {}
+        """Return the readings that were periodic and have stopped."""
+        result: dict[str, SilentReading] = {}
         for name, known in self._readings.items():
             for_s = now_s - known.last_s
             if for_s < SILENT_S:
-                break  # the others came later
-            if known.is_regular and for_s > LONGER * max(known.intervals):
-                found[name] = SilentReading(
+                break  # the remaining readings are more recent
+            if known.is_regular and for_s > SILENCE_FACTOR * max(known.intervals):
+                result[name] = SilentReading(
                     round(for_s), round(sum(known.intervals) / INTERVALS, 1)
                 )
-        return found
+        return result

@@ -1,1 +1,1 @@
-"""What a device knows about the fleet, built from the messages that it receives."""
+"""The world: a device's view of the fleet, which a CRDT reducer builds from the messages that it receives."""

@@ -1,7 +1,7 @@
-"""Changes of the world as async iterators, for programs that would otherwise ask for snapshots again and again.
+"""Async iterators over changes to the world, so that programs need not poll snapshots.
 
-A stream compares the present snapshot with the one before when the program asks for the next change. So a slow program
-misses only values that have been replaced, and nothing piles up.
+When the program asks for the next change, a stream compares the current snapshot with the previous one. A slow program
+therefore misses only values that have been replaced, and no backlog builds up.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__ = ["Change", "ChangeKind", "ChangeStream", "WorldChanges"]
 ChangeKind: TypeAlias = Literal[
     "reading", "obstacle", "result", "alert", "status", "model", "count", "task", "setting"
 ]
-"""What may change: readings of sensors, obstacles, results of models, alerts of rules, and so on."""
+"""The kinds of value that can change: sensor readings, obstacles, model results, rule alerts, and so on."""
 _FIELDS: Final[dict[ChangeKind, str]] = {
     "reading": "all_readings",
     "obstacle": "obstacles",
@@ -41,28 +41,28 @@ _FIELDS: Final[dict[ChangeKind, str]] = {
 }
 """The field of `Snapshot` with the values of each kind."""
 EXPIRY_S: Final = 1.0
-"""How soon a stream notices that an obstacle has expired, which no message says."""
+"""Polling interval for obstacle expiry, which no message announces."""
 
 
 class Change(NamedTuple):
-    """A part of the world that has changed."""
+    """One value of the world that has changed."""
 
     kind: ChangeKind
     key: Any
-    """What it is about, as in `Snapshot`: (device, name) for a reading."""
+    """The value's key as in `Snapshot`, such as (device, name) for a reading."""
     value: Any
-    """Its present value; None if it has gone. That of a reading is a dictionary."""
+    """The new value; None if it was removed. A reading is a dictionary."""
 
 
 class ChangeStream:
-    """What is known now, and then each change.
+    """The current state of the fleet, followed by each change to it.
 
-    `Device.changes` returns it; read it with `async for`. A slow program gets only the newest value of each thing. The
-    stream ends when it is closed, when its `async with` block ends, or when the device stops.
+    `Device.changes` returns the stream; read it with `async for`. A slow program gets only the newest value for each
+    key. The stream ends when it is closed, when its `async with` block ends, or when the device stops.
 
     Args:
         world: The world.
-        kinds: What to return.
+        kinds: The kinds of change to return.
     """
 
     kinds: tuple[ChangeKind, ...]
@@ -72,7 +72,7 @@ class ChangeStream:
         self._world = world
         self._seen: Snapshot | None = None
         self._waiting: deque[Change] = deque()
-        self._news = asyncio.Event()
+        self._changed = asyncio.Event()
         self._closed = False
 
     async def __aenter__(self) -> Self:
@@ -86,7 +86,7 @@ class ChangeStream:
 
     async def __anext__(self) -> Change:
         while not self._closed:
-            self._news.clear()
+            self._changed.clear()
             if not self._waiting:
                 self._world.expire_until(time.monotonic_ns())
                 before, self._seen = self._seen, self._world.snapshot()
@@ -95,7 +95,7 @@ class ChangeStream:
                 return self._waiting.popleft()
             try:
                 async with asyncio.timeout(EXPIRY_S):
-                    await self._news.wait()
+                    await self._changed.wait()
             except TimeoutError:
                 continue
         raise StopAsyncIteration
@@ -103,19 +103,19 @@ class ChangeStream:
     def close(self) -> None:
         """End the stream."""
         self._closed = True
-        self._news.set()
+        self._changed.set()
 
     def notify(self) -> None:
-        """Look at the world again. The device calls this."""
-        self._news.set()
+        """Wake the stream to check the world for changes. The device calls this method."""
+        self._changed.set()
 
 
 class WorldChanges:
-    """The open streams of changes of one world.
+    """The open change streams of one world.
 
     Args:
         world: The world.
-        subscribe: That of its node. Only called for the first stream: most devices have none.
+        subscribe: The node's `subscribe`. It is called only when the first stream opens, as most devices have none.
     """
 
     def __init__(self, world: World, subscribe: Callable[[Callable[[Any], None]], None]) -> None:
@@ -128,7 +128,7 @@ class WorldChanges:
         """Return a new stream; see `Device.changes`."""
         if unknown := [each for each in kinds if each not in tuple(_FIELDS)]:
             raise ValueError(
-                f"{unknown[0]!r} is no kind of change; choose from {', '.join(_FIELDS)}"
+                f"{unknown[0]!r} is not a kind of change; choose from {', '.join(_FIELDS)}"
             )
         stream = ChangeStream(self._world, kinds or tuple(_FIELDS))
         self._subscribe()
@@ -138,12 +138,12 @@ class WorldChanges:
         return stream
 
     def notify(self) -> None:
-        """Note that the world has news."""
+        """Wake all streams, because the world may have changed."""
         for stream in self._open:
             stream.notify()
 
     def close(self) -> None:
-        """End all streams, also later ones."""
+        """End all streams. Streams opened later end immediately."""
         self._is_closed = True
         for stream in self._open:
             stream.close()
@@ -166,7 +166,7 @@ def _changes(
 
 
 def _plain(value: object) -> Any:
-    """Return what a device has published, without when it was heard."""
+    """Return the published message without its `Heard` or `Seen` wrapper."""
     if isinstance(value, Heard):
         return value.message
     return value.event if isinstance(value, Seen) else value

@@ -1,7 +1,7 @@
-"""What a client receives when it subscribes, besides retained values: the current obstacles, or the whole world.
+"""Initial messages for a new subscriber, besides retained values: the current obstacles, or the world report.
 
-Obstacles are not retained, so without this a late subscriber would only learn of one when it is published again. The
-report on WORLD_TOPIC is only built when a client subscribes to exactly that topic.
+Obstacles are not retained, so a late subscriber would otherwise learn of an obstacle only when it is published again.
+The report on WORLD_TOPIC is built only when a client subscribes to exactly that topic.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def current_values(world: Snapshot, topic_filter: str, now_ns: int) -> list[tupl
     if topic_filter == WORLD_TOPIC:
         return [(WORLD_TOPIC, orjson.dumps(world_report(world, now_ns)), 1)]
     if not _may_match(topic_filter, f"flock/v1/{world.site}/obstacle"):
-        return []  # a client may subscribe to thousands of filters, while thousands of obstacles are known
+        return []  # fast path: there may be thousands of filters and thousands of obstacles
     matches = topic_matcher(topic_filter)
     topics = (
         (obstacle_topic(site=world.site, device=device, obstacle=obstacle), seen)
@@ -39,16 +39,16 @@ def current_values(world: Snapshot, topic_filter: str, now_ns: int) -> list[tupl
 
 def _may_match(topic_filter: str, prefix: str) -> bool:
     """Return whether a filter can match a topic below a prefix."""
-    for wanted, level in zip(topic_filter.split("/"), prefix.split("/"), strict=False):
-        if wanted == "#":
+    for filter_level, level in zip(topic_filter.split("/"), prefix.split("/"), strict=False):
+        if filter_level == "#":
             return True
-        if wanted not in {"+", level}:
+        if filter_level not in {"+", level}:
             return False
     return True
 
 
 def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
-    """Return what this device knows as plain values: devices, obstacles, models, counts and tasks."""
+    """Return the world as plain values: devices, obstacles, models, counts and tasks."""
     devices: dict[str, dict[str, Any]] = {
         name: {"alive": state == "up", "state": state}
         for name, state in sorted(world.states(now_ns).items())
@@ -56,7 +56,7 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
     for name, status in world.status.items():
         devices[name]["status"] = msgspec.to_builtins(status)
     for name, resources in world.resources.items():
-        devices.setdefault(name, {"alive": False})["resources"] = _heard(resources, now_ns)
+        devices.setdefault(name, {"alive": False})["resources"] = _with_age(resources, now_ns)
     fresh: dict[str, Mapping[tuple[str, str], Heard[Any]]] = {
         "links": world.links,
         "inferences": world.inferences,
@@ -64,7 +64,7 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
     for kind, view in fresh.items():
         for (name, about), value in view.items():
             device = devices.setdefault(name, {"alive": False})
-            device.setdefault(kind, {})[about] = _heard(value, now_ns)
+            device.setdefault(kind, {})[about] = _with_age(value, now_ns)
     for (name, about), reading in world.all_readings.items():
         device = devices.setdefault(name, {"alive": False})
         fields, age_ms = dict(reading.message), _age_ms(reading, now_ns)
@@ -91,12 +91,12 @@ def world_report(world: Snapshot, now_ns: int) -> dict[str, Any]:
             for (device, name), counted in sorted(world.hourly.items())
         ],
         "tasks": {name: sorted(tasks) for name, tasks in world.tasks.items()},
-        "alerts": [_heard(alert, now_ns) for _, alert in sorted(world.alerts.items())],
+        "alerts": [_with_age(alert, now_ns) for _, alert in sorted(world.alerts.items())],
     }
 
 
-def _heard(value: Heard[Any], now_ns: int) -> dict[str, Any]:
-    """Return a fresh value with its age."""
+def _with_age(value: Heard[Any], now_ns: int) -> dict[str, Any]:
+    """Return the fields of a received message, plus its age."""
     return {**msgspec.to_builtins(value.message), "age_ms": _age_ms(value, now_ns)}
 
 

@@ -1,12 +1,12 @@
 """Phi accrual failure detector: decides which devices are alive, from heartbeats and broken links.
 
 Theory of operation. Each device's heartbeats arrive at intervals with a certain mean and deviation. The longer the
-current silence is by comparison, the less likely it is a delay. Phi is the negative logarithm of that likelihood, and
-a device is alive until phi reaches the threshold. The time until then is its time-out.
+current silence is by comparison, the less likely it is a mere delay. Phi is the negative logarithm of that likelihood,
+and a device is alive until phi reaches the threshold. The time until then is the device's time-out.
 
     event                      time-out after the device's last heartbeat
     first heartbeat            as if heartbeats had come once a second, give or take a quarter
-    the fleet grows            as if they came as seldom as they soon will
+    the fleet grows            anticipates the longer heartbeat interval of the larger fleet
     heartbeat while alive      adapts to the interval
     heartbeat while dead       the device is alive again; the outage is not learnt as an interval
     a link to it broke         loses the acceptable pause until the next heartbeat
@@ -14,9 +14,9 @@ a device is alive until phi reaches the threshold. The time until then is its ti
     our event loop is late     is longer, because we process heartbeats late (Lifeguard's local health)
     our process was paused     does not count the pause
 
-`now_ns` is monotonic. Heartbeats come every second, and every two or three seconds in a large fleet, since each device
-processes those of all others. Rarer ones lengthen the time-out. A device that is wrongly suspected returns with its
-next heartbeat.
+`now_ns` is monotonic. Heartbeats come every second, or every two or three seconds in a large fleet, since each device
+processes the heartbeats of all others. Rarer heartbeats lengthen the time-out. A device that is wrongly suspected
+returns with its next heartbeat.
 
 Source: Hayashibara et al. 2004 with the parameters of Pekko's `PhiAccrualFailureDetector`, its logistic approximation
 of the normal distribution, and memberlist's `awareness.go`.
@@ -32,7 +32,7 @@ from flockmq_agent.world.view import View
 __all__ = ["Liveness", "PeerLiveness", "heartbeat_seconds", "patience_ms", "phi"]
 
 THRESHOLD: Final = 8.0
-"""One wrong suspicion in 10**8 silences of this length. Pekko's default."""
+"""The phi at which a device is suspected: one wrong suspicion in 10**8 silences of this length. Pekko's default."""
 HEARTBEAT_MS: Final = 1_000
 """Assumed interval after a device's first heartbeat."""
 PAUSE_MS: Final = 3_000
@@ -40,9 +40,10 @@ PAUSE_MS: Final = 3_000
 DEVIATION_MS_MIN: Final = 100.0
 """Lower limit of the deviation, for very regular heartbeats. Pekko's default."""
 HEARTBEATS_PER_S: Final = 16
-"""Of all other devices together. More than that take 2 % of a small device's core (guess), so they become rarer."""
+"""Target rate of heartbeats from all other devices together. A higher rate would take 2 % of a small device's core (an
+estimate), so the interval grows with the fleet."""
 HEARTBEAT_S_MAX: Final = 3
-"""The lifetime of a heartbeat on the mesh."""
+"""Maximum heartbeat interval; equal to the lifetime of a heartbeat in the mesh."""
 INTERVALS_MAX: Final = 1_000
 """Intervals remembered per device: 8 KB. Pekko's default."""
 
@@ -51,7 +52,7 @@ _US: Final = 1_000
 
 
 def heartbeat_seconds(others: int) -> int:
-    """Return the interval of each device's heartbeats, by the number of other devices."""
+    """Return the heartbeat interval, given the number of other devices."""
     return min(1 + others // HEARTBEATS_PER_S, HEARTBEAT_S_MAX)
 
 
@@ -134,7 +135,7 @@ class _Intervals:
 
 
 class Liveness:
-    """Tracks all other devices of the site."""
+    """The failure detector for all other devices of the site."""
 
     __slots__ = ("_ended", "_intervals", "factor", "peers")
 
@@ -144,7 +145,7 @@ class Liveness:
         self._intervals: dict[str, _Intervals] = {}
         self._ended: dict[str, int] = {}
         self.factor = 1
-        """What every time-out is multiplied by: 1, and up to `HEALTH_MAX` more if our event loop was late lately."""
+        """Multiplier of every time-out: 1, plus up to `HEALTH_MAX` if our event loop has recently been late."""
 
     def heartbeat(self, device: str, incarnation: int, now_ns: int) -> None:
         """Process a heartbeat."""
@@ -153,7 +154,7 @@ class Liveness:
         self._ended.pop(device, None)
         known = self.peers.get(device)
         if known is None:
-            self._make_room()
+            self._evict_if_full()
             intervals = self._intervals[device] = _Intervals()
         else:
             intervals = self._intervals[device]
@@ -187,12 +188,12 @@ class Liveness:
         self._intervals.pop(device, None)
 
     def loop_lag(self, lag_ns: int) -> None:
-        """Note how late our event loop ran a timer; call it about once a second."""
+        """Record how late our event loop ran a timer. Call this about once a second."""
         step = 1 if lag_ns > LAG_TOLERATED_NS else -1
         self.factor = min(max(self.factor + step, 1), 1 + HEALTH_MAX)
 
     def exclude_pause(self, lag_ns: int, now_ns: int) -> None:
-        """Do not count the time for which our process was paused as silence of the others."""
+        """Exclude the time for which our process was paused from the silence of other devices."""
         for device, peer in self.peers.frozen().items():
             heard_ns = min(peer.heard_ns + lag_ns, now_ns)
             self.peers.set(device, peer._replace(heard_ns=heard_ns))
@@ -219,8 +220,8 @@ class Liveness:
         mean_ms, deviation_ms = intervals.mean_and_deviation_ms()
         return max(mean_ms, 1000.0 * heartbeat_seconds(len(self.peers))), deviation_ms
 
-    def _make_room(self) -> None:
-        """Forget the device with the longest silence if there are too many."""
+    def _evict_if_full(self) -> None:
+        """Evict the device with the longest silence if the table is full."""
         if len(self.peers) >= PEERS_MAX:
             known = self.peers.frozen()
             self.forget(min(known, key=lambda device: (known[device].heard_ns, device)))

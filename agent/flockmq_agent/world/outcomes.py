@@ -9,23 +9,23 @@ __all__ = ["Applied", "Invalid", "Outcome", "Statistics"]
 
 
 class Applied(Protocol):
-    """A message as the node delivers it.
+    """A message to apply to the world, as the node delivers it.
 
-    Programs may pass messages of their own. These may lack two attributes of `broker.delivered.Delivered` that release
-    0.1.0 did not have: `incarnation` (then 0) and `made_ns` (then the present).
+    Programs may pass their own message objects. These may lack two attributes of `broker.delivered.Delivered` that
+    release 0.1.0 did not have: `incarnation` (default 0) and `made_ns` (default: the current time).
     """
 
     @property
     def origin(self) -> str:
-        """The device that published it."""
+        """The device that published the message."""
 
     @property
     def clock(self) -> int:
-        """The hybrid logical clock at the publish."""
+        """The hybrid logical clock when the message was published."""
 
     @property
     def rank(self) -> int:
-        """The rank from the message header; a deletion has an empty payload without one."""
+        """The rank from the message header, which a deletion needs because its empty payload carries no rank."""
 
     @property
     def topic(self) -> str:
@@ -37,15 +37,15 @@ class Applied(Protocol):
 
     @property
     def rebuild(self) -> bool:
-        """Whether it is restored state and no new message. Such a message does not show age or liveness."""
+        """Whether the message is restored state rather than new. Such a message says nothing about age or liveness."""
 
 
 class Outcome(StrEnum):
-    """What the world did with a message."""
+    """The result of applying a message to the world."""
 
     APPLIED = "applied"
     STALE = "stale"
-    """The world had this message or a newer one."""
+    """The world already had this message or a newer one."""
     EXPIRED = "expired"
     """An obstacle event that arrived after its expiry."""
     INVALID = "invalid"
@@ -60,21 +60,22 @@ class Invalid(NamedTuple):
     topic: str
     origin: str
     reason: str
-    """One line."""
+    """Why the payload is invalid, in one line."""
 
 
 class Statistics(NamedTuple):
-    """Counts since the start."""
+    """The world's counters since the device started."""
 
     outcomes: Mapping[str, Mapping[Outcome, int]]
-    """By topic class."""
+    """The number of messages with each outcome, by topic class."""
     last_invalid: Mapping[str, Invalid]
-    """By topic class."""
+    """The newest invalid payload, by topic class."""
     evicted: int
-    """Topics removed because of a limit in `agent.limits`."""
+    """The number of topics evicted because of a limit in `agent.limits`."""
     kept_topics: int
     fresh_topics: int
     obstacles: int
-    """Includes removed obstacles that are still remembered."""
+    """The number of obstacles, including removed ones that are still remembered."""
     left_out: Mapping[str, int] = MappingProxyType({})
-    """Values of devices that took too much memory, by class and device, such as `inference/lot-1`."""
+    """The number of values dropped because a device exceeded its memory quota, by class and device, such as
+    `inference/lot-1`."""

@@ -1,16 +1,18 @@
-"""Builds what a device knows from the messages that it receives.
+"""`World`: the CRDT reducer that builds a device's view of the fleet from the messages that it receives.
 
-Theory of operation. Every topic has one register, ordered by (rank, clock, origin) like the broker's retained map.
-Obstacles are registers too, ranked by their version. They are kept until the latest expiry among their events, even
-after their removal, since an older event could still arrive and bring them back. Counts and task sets are joined over
-all devices. So the state depends on the set of received messages, not on their order or number.
-`CLASSES` in `messages.py` says how each class is held.
+Theory of operation. Every topic has one last-writer-wins register, ordered by (rank, clock, origin) like the broker's
+retained map. Obstacles are registers too, ranked by their version. They are kept until the latest expiry among their
+events, even after their removal, since an older event could still arrive and bring them back. Counts and task sets are
+joined over all devices. The state therefore depends only on the set of received messages, not on their order or on
+duplicates. `CLASSES` in `messages.py` defines how each topic class is stored.
 
-Decides: which messages are applied, stale or invalid. Assumes: the broker has checked who may write where. Clocks are
-hybrid logical, one integer `wall_ms << 16 | logical`, and may be wrong. `now_ns` is monotonic; expiry is counted from
-the publish on this device's monotonic clock. On failure: an invalid payload is counted and its reason remembered. The
-previous value stays until the next valid one. Source: state-based replicated types (Shapiro et al. 2011), one for
-each row of `topics.md`.
+The reducer decides whether a message is applied, stale or invalid; it assumes that the broker has checked who may write
+where. An invalid payload is counted and its reason recorded, and the previous value stays until the next valid one.
+
+Clocks are hybrid logical, one integer `wall_ms << 16 | logical`, and may be wrong. `now_ns` is monotonic; expiry is
+counted from the time of the publish, on this device's monotonic clock.
+
+Source: state-based replicated types (Shapiro et al. 2011), one for each row of `topics.md`.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -62,50 +64,52 @@ __all__ = ["Applied", "Invalid", "Outcome", "Statistics", "World"]
 _DIGEST_BYTES: Final = 16
 """128 bits, so that two different worlds never have the same digest by accident."""
 _APPLIED: Final = Outcome.APPLIED
-"""Bound here because each access to an enumeration's member costs 70 ns, for every message."""
+"""A module-level alias, because accessing an enum member would cost 70 ns for every message."""
 _MS: Final = 1_000_000
 _TOTAL_MAX: Final = 2**63 - 1
-"""JSON writers refuse more. Only a program that lies gets there."""
-_PLACES_MAX: Final = 16_384
-"""Topics whose class and view are cached, about 6 MB. The cache is emptied when full; a lookup costs 3 us."""
+"""Totals are clamped to this value, as JSON writers refuse larger ones. Only a misbehaving program reaches it."""
+_ROUTES_MAX: Final = 16_384
+"""Maximum topics in the route cache, about 6 MB. The cache is cleared when full; a miss costs 3 us."""
 _DELETABLE: Final = {row.name for row in TABLE if row.retained}
 
 
-class _Place(msgspec.Struct, gc=False):
-    """The class, key and pool of a topic; the same for every message on it, except for `cost`."""
+class _TopicRoute(msgspec.Struct, gc=False):
+    """Cached dispatch data for one topic: its class, key and pool. Only `cost` changes between messages."""
 
     name: str
     """The topic class."""
     ids: dict[str, str]
     key: Any
-    """The key in the view of its class: an id, or a tuple of ids."""
+    """The topic's key in the view of its class: an id, or a tuple of ids."""
     pool: NewestMap[Payload] | None
-    """None if the world does not read the topic."""
+    """The map that holds the topic's register; None if the world ignores the topic."""
     counts: dict[Outcome, int]
-    take: Callable[["_Place", Applied, int], Outcome]
-    """Applies a message on the topic."""
+    handler: Callable[["_TopicRoute", Applied, int], Outcome]
+    """The method that applies a message on this topic."""
     small_bytes: int
     small_cost: int
-    """Those of the class (`writer_quotas.py`)."""
+    """`small_bytes` and `small_cost` are copied from the class's `ClassQuota` (`writer_quotas.py`)."""
     cost: int = 0
-    """What the newest message takes; 0: that was not noted."""
+    """The estimated memory of the newest message; 0 if it has not been recorded."""
 
 
 class World:
-    """What one device knows. Not thread-safe, but snapshots are.
+    """The CRDT reducer that holds one device's view of the fleet. Not thread-safe, but its snapshots are.
 
     Args:
-        site: The site whose topics it reads.
-        device: This device's id; empty if it is of another site.
+        site: The site whose topics the world reads.
+        device: This device's id; empty for a world that mirrors another site.
     """
 
     def __init__(self, site: str, device: str) -> None:
         self.site = site
         self.device = device
         self.liveness = Liveness()
-        """Fed by applied messages; the device adds its own broken links and its event loop's lag."""
+        """The failure detector. Applied messages feed it; the device adds its own broken links and its event loop's
+        lag."""
         self.own_labels: dict[str, tuple[int, str]] = {}
-        """By model: when this device's newest result was made, and its label, if other devices may not know it."""
+        """By model: the timestamp and label of this device's newest result, if the label is withheld from other
+        devices."""
         self._kept: NewestMap[Payload] = NewestMap(KEPT_TOPICS_MAX)
         self._fresh: NewestMap[Payload] = NewestMap(FRESH_TOPICS_MAX)
         self._obstacles: NewestMap[Payload] = NewestMap(OBSTACLES_MAX)
@@ -117,17 +121,17 @@ class World:
         self._expired_until = -1
         self._evicted = 0
         self._outcomes: dict[str, dict[Outcome, int]] = {}
-        self._places: dict[str, _Place] = {}
+        self._routes: dict[str, _TopicRoute] = {}
         self._last_invalid: dict[str, Invalid] = {}
         self._readings = Readings()
         self._views: dict[str, View[Any, Any]] = {
             name: View() for name, row in CLASSES.items() if row.field
         }
-        """By topic class."""
+        """The view of each topic class."""
         self._views["sensor"] = self._readings.everything
         self._seen = self._views["obstacle"]
         self.settings: View[str, Any] = View()
-        """Set by the device, which checks who has signed them."""
+        """The fleet-wide settings. The device writes them here after checking their signatures."""
         pools = {"kept": self._kept, "fresh": self._fresh, "expiring": self._obstacles}
         self._pools = {name: pools[row.held] for name, row in CLASSES.items()}
 
@@ -137,12 +141,12 @@ class World:
 
     def apply_batch(self, messages: Iterable[Applied], now_ns: int) -> list[Outcome]:
         """Apply messages, and return the outcome of each in their order."""
-        places, outcomes = self._places, []
+        routes, outcomes = self._routes, []
         for message in messages:
-            place = places.get(message.topic) or self._place(message.topic)
-            outcome = place.take(place, message, now_ns)
+            route = routes.get(message.topic) or self._resolve_route(message.topic)
+            outcome = route.handler(route, message, now_ns)
             outcomes.append(outcome)
-            place.counts[outcome] = place.counts.get(outcome, 0) + 1
+            route.counts[outcome] = route.counts.get(outcome, 0) + 1
             if outcome is _APPLIED and not message.rebuild:
                 self._newest_ns = now_ns
         for pool in self._bounded:
@@ -151,18 +155,19 @@ class World:
         return outcomes
 
     def expire(self, at_clock: int) -> int:
-        """Remove what has expired by a hybrid clock, for programs that have no other, and return how many obstacles.
+        """Remove the obstacles that have expired at a hybrid clock value, and return how many were removed.
 
-        A device calls `expire_until`, which does not depend on wall clocks.
+        This is for programs without a monotonic time. A device calls `expire_until`, which does not depend on wall
+        clocks.
         """
         entries = [entry for _, entry in self._obstacles.items()]
-        over = [entry.weight[0] for entry in entries if _expiry(entry.register) <= at_clock]
-        return self.expire_until(max(over, default=0))
+        expired = [entry.weight[0] for entry in entries if _expiry(entry.register) <= at_clock]
+        return self.expire_until(max(expired, default=0))
 
     def hear_elsewhere(self, topic: str, payload: bytes, now_ns: int) -> None:
-        """Take in a reading of another site. Its device is `north/j-6-1` here.
+        """Apply a reading from a remote site, under a device id such as `north/j-6-1`.
 
-        It has no part in the digest, and nothing else of other sites enters this world.
+        The reading is not part of the digest. No other messages of remote sites enter this world.
         """
         ids = parse(topic)
         if classify(topic).name != "sensor":
@@ -187,9 +192,9 @@ class World:
         return self._forget(self._obstacles.pop_until(self._expired_until))
 
     def obstacle_events(self, now_ns: int) -> Iterator[tuple[str, bytes]]:
-        """Yield topic and newest event of each obstacle until it expires.
+        """Yield the topic and the newest event of each unexpired obstacle.
 
-        Those that have gone are included, for others who may not have heard of that.
+        Removed obstacles are included, for receivers that may have missed the removal.
         """
         self.expire_until(now_ns)
         for topic, entry in self._obstacles.items():
@@ -208,12 +213,12 @@ class World:
         return self._views["inference"].get((device, model))
 
     def is_deleted(self, topic: str) -> bool:
-        """Return whether somebody has deleted a retained value. One that was left out for lack of room is not."""
+        """Return whether a retained value was explicitly deleted. An evicted value does not count as deleted."""
         register = self._kept.get(topic)
         return register is not None and register.value is None
 
     def crowd(self) -> str:
-        """Return who has taken all places for readings of this device; empty if some are free."""
+        """Describe the common prefix of this device's reading names if they fill its quota; empty otherwise."""
         return self._readings.crowd(self.device)
 
     def task_set(self, task: str) -> OrSet:
@@ -222,19 +227,19 @@ class World:
         return with_room_for_a_replica(joined, self._task_sets.replicas(task))
 
     def remove_device(self, device: str) -> None:
-        """Show nothing of a device any more that it has published itself, until it publishes again."""
+        """Hide everything that a device has published itself, until it publishes again."""
         self._views["status"].set(device, None)
         _remove_keys(self._views["link"], (device,))
         self.remove_statements((device,))
         self._remove_device(device)
 
     def remove_statements(self, devices: Container[str]) -> None:
-        """Show nothing any more by which some devices move others: lessons, reports about models, obstacles."""
+        """Hide these devices' values that influence others, such as lessons, model statuses and obstacles."""
         for name in (*OF_A_DEVICE, "obstacle"):
             _remove_keys(self._views[name], devices)
 
     def forget_deleted(self, topic: str) -> None:
-        """Forget that a retained value was deleted, so that one of a lower rank may follow."""
+        """Drop the tombstone of a retained value, so that a value with a lower rank can be applied."""
         register = self._kept.get(topic)
         if register is not None and not register.payload:
             self._kept.remove([topic])
@@ -252,7 +257,7 @@ class World:
             yield topic, register.payload, 0
 
     def snapshot(self) -> Snapshot:
-        """Return the current world; costs what has changed since the last call."""
+        """Return a snapshot of the world. Only the views that changed since the last call are copied."""
         return Snapshot(
             site=self.site,
             device=self.device,
@@ -268,8 +273,9 @@ class World:
     def digest(self, at_clock: int) -> str:
         """Return 32 hexadecimal digits that are equal on two devices exactly if their worlds agree.
 
-        Covers retained topics with QoS 1, and obstacles that are unexpired at `at_clock` by their observers' clocks.
-        After an invalid value, a device that never received the valid one before it differs until the next valid one.
+        The digest covers retained topics with QoS 1, and obstacles that are unexpired at `at_clock` by their observers'
+        clocks. After an invalid value, a device that never received the preceding valid value has a different digest
+        until the next valid one.
         """
         state = blake2b(digest_size=_DIGEST_BYTES)
         for topic, entry in self._kept.items():
@@ -283,7 +289,7 @@ class World:
         return state.hexdigest()
 
     def statistics(self) -> Statistics:
-        """Return the counts since the start; immutable."""
+        """Return an immutable copy of the counters."""
         return Statistics(
             outcomes=MappingProxyType(
                 {name: MappingProxyType(dict(counts)) for name, counts in self._outcomes.items()}
@@ -296,29 +302,31 @@ class World:
             left_out=MappingProxyType(dict(self._writers.left_out)),
         )
 
-    def _place(self, topic: str) -> _Place:
-        """Look up a topic for the first time."""
+    def _resolve_route(self, topic: str) -> _TopicRoute:
+        """Build and cache the route of a topic that is not in the cache."""
         name, ids = classify(topic).name, parse(topic)
         pool = self._pools.get(name)
         if pool is not None and ids["site"] != self.site:
             pool = None
         counts = self._outcomes.setdefault(name, {})
-        take = self._apply_obstacle if pool is self._obstacles else self._apply
-        key, room = _key(ids) if pool is not None else "", ROOMS.get(name, Room(0))
-        place = _Place(name, ids, key, pool, counts, take, room.small_bytes, room.small_cost)
-        if len(self._places) >= _PLACES_MAX:
-            self._places.clear()
+        handler = self._apply_obstacle if pool is self._obstacles else self._apply
+        key, quota = _key(ids) if pool is not None else "", ROOMS.get(name, Room(0))
+        route = _TopicRoute(
+            name, ids, key, pool, counts, handler, quota.small_bytes, quota.small_cost
+        )
+        if len(self._routes) >= _ROUTES_MAX:
+            self._routes.clear()
         if pool is not None or len(topic) <= CACHED_CHARACTERS_MAX:
-            self._places[topic] = place
-        return place
+            self._routes[topic] = route
+        return route
 
-    def _apply_obstacle(self, place: _Place, message: Applied, now_ns: int) -> Outcome:
-        """Do what `_apply` does, faster: most messages are about obstacles."""
+    def _apply_obstacle(self, route: _TopicRoute, message: Applied, now_ns: int) -> Outcome:
+        """Apply an obstacle event. This is a fast path of `_apply`, as most messages are about obstacles."""
         payload, clock = message.payload, message.clock
         try:
             event = decode("obstacle", payload)
         except PayloadInvalid as error:
-            return self._refuse(place, message, error)
+            return self._refuse(route, message, error)
         assert isinstance(event, Obstacle)
         until = (getattr(message, "made_ns", 0) or now_ns) + event.ttl_ms * _MS
         if until <= self._expired_until:
@@ -327,52 +335,56 @@ class World:
         register: Register[Payload] = Register((event.version, clock, origin), payload, event)
         if not pool.put(message.topic, register, (until, clock, origin)):
             return Outcome.STALE
-        device, obstacle = place.key
+        device, obstacle = route.key
         seen = Seen(device, obstacle, event, clock) if event.state == "present" else None
-        self._seen.set(place.key, seen)
-        if place.cost != place.small_cost or len(payload) > place.small_bytes:
-            self._note_cost(place, message, pool)
+        self._seen.set(route.key, seen)
+        if route.cost != route.small_cost or len(payload) > route.small_bytes:
+            self._charge_quota(route, message, pool)
         return _APPLIED
 
-    def _apply(self, place: _Place, message: Applied, now_ns: int) -> Outcome:
-        pool = place.pool
+    def _apply(self, route: _TopicRoute, message: Applied, now_ns: int) -> Outcome:
+        pool = route.pool
         if pool is None:
             return Outcome.IGNORED
         try:
-            value = _read(place.name, place.ids, message.payload)
+            value = _decode_checked(route.name, route.ids, message.payload)
         except PayloadInvalid as error:
-            return self._refuse(place, message, error)
+            return self._refuse(route, message, error)
         stamp = weight = (message.rank, message.clock, message.origin)
         payload, held = message.payload, value
         if pool is self._fresh:
-            held = None  # the views have it
+            held = None  # the views hold the decoded value
             # After a device has lost its disk its clock may be older, but its incarnation never is.
             stamp = (getattr(message, "incarnation", 0), message.clock, message.origin)
-            # Incarnations of several devices are not comparable.
+            # The eviction weight omits the incarnation, which is not comparable between devices.
             weight = (message.clock, 0, message.origin)
         if not pool.put(message.topic, Register(stamp, payload, held), weight):
             return Outcome.STALE
-        self._show(place, value, message, now_ns)
-        if place.cost != place.small_cost or len(payload) > place.small_bytes:
-            self._note_cost(place, message, pool)
+        self._update_views(route, value, message, now_ns)
+        if route.cost != route.small_cost or len(payload) > route.small_bytes:
+            self._charge_quota(route, message, pool)
         return _APPLIED
 
-    def _note_cost(self, place: _Place, message: Applied, pool: NewestMap[Payload]) -> None:
-        """Note what a message takes, and forget the oldest ones of its device if they take too much."""
-        place.cost = ROOMS[place.name].cost(message.payload)
+    def _charge_quota(self, route: _TopicRoute, message: Applied, pool: NewestMap[Payload]) -> None:
+        """Charge a message to its device's memory quota, and evict that device's oldest values if it is exceeded."""
+        route.cost = ROOMS[route.name].cost(message.payload)
         origin, writers = message.origin, self._writers
-        if writers.hold(message.topic, origin, place.name, place.cost):
-            excess = writers.excess(origin, place.name, lambda topic: _worth(pool.get(topic)))
+        if writers.hold(message.topic, origin, route.name, route.cost):
+            excess = writers.excess(
+                origin, route.name, lambda topic: _eviction_key(pool.get(topic))
+            )
             pool.remove(excess)
             self._evicted += self._forget(excess)
 
-    def _refuse(self, place: _Place, message: Applied, error: PayloadInvalid) -> Outcome:
-        self._last_invalid[place.name] = Invalid(message.topic, message.origin, str(error))
+    def _refuse(self, route: _TopicRoute, message: Applied, error: PayloadInvalid) -> Outcome:
+        self._last_invalid[route.name] = Invalid(message.topic, message.origin, str(error))
         return Outcome.INVALID
 
-    def _show(self, place: _Place, value: Payload | None, message: Applied, now_ns: int) -> None:
-        """Update the views with a newer value; None if its topic was deleted."""
-        name, ids = place.name, place.ids
+    def _update_views(
+        self, route: _TopicRoute, value: Payload | None, message: Applied, now_ns: int
+    ) -> None:
+        """Update the views with a newer value; `value` is None if the topic was deleted."""
+        name, ids = route.name, route.ids
         match value:
             case Heartbeat():
                 if not message.rebuild and ids["device"] != self.device:
@@ -382,34 +394,38 @@ class World:
             case TaskSet():
                 self._join_tasks(ids, task_set_of(value))
             case JunctionReading() | SensorReading():
-                gone = self._readings.put(place.key, value, message.payload, now_ns, message.clock)
-                if gone is not None:  # or passing phones would push out others by their memory
-                    topics = [sensor_topic(site=self.site, device=ids["device"], name=gone)]
+                evicted = self._readings.put(
+                    route.key, value, message.payload, now_ns, message.clock
+                )
+                # Also drop the evicted register. Otherwise one-off names, such as those of passing phones, would use up
+                # the memory quota and evict other readings.
+                if evicted is not None:
+                    topics = [sensor_topic(site=self.site, device=ids["device"], name=evicted)]
                     self._fresh.remove(topics)
                     self._forget(topics)
             case Inference() | Resources() | Link() | Alert():
                 if isinstance(value, Inference) and ids["device"] == self.device:
                     value = self._with_own_label(value)
-                self._views[name].set(place.key, Heard(value, now_ns, message.clock))
+                self._views[name].set(route.key, Heard(value, now_ns, message.clock))
                 if isinstance(value, Link) and value.state == "down":
                     self.liveness.link_lost(ids["neighbour"])
             case SignedModel():
-                self._views["model"].set(place.key, value.manifest)
+                self._views["model"].set(route.key, value.manifest)
             case None:
-                self._hide(name, ids)
+                self._remove_from_views(name, ids)
                 if name == "status":
                     self._remove_device(ids["device"])
             case _:
-                self._views[name].set(place.key, value)
+                self._views[name].set(route.key, value)
                 if isinstance(value, Status) and value.state == "down":
                     self.liveness.left(ids["device"], value.incarnation)
 
     def _with_own_label(self, result: Inference) -> Inference:
-        """Return a result of this device with its label."""
+        """Return a result of this device with its withheld label restored."""
         at_ms, label = self.own_labels.get(result.name, (0, ""))
         return msgspec.structs.replace(result, label=label) if at_ms == result.at_ms else result
 
-    def _hide(self, name: str, ids: dict[str, str]) -> None:
+    def _remove_from_views(self, name: str, ids: dict[str, str]) -> None:
         if name == "count":
             self._join_count(ids, None)
         elif name == "task":
@@ -420,7 +436,7 @@ class World:
             self._views[name].set(_key(ids), None)
 
     def _remove_device(self, device: str) -> None:
-        """Remove what is not retained of a device whose status was deleted, since it will not return."""
+        """Remove the non-retained values of a device whose status was deleted, since that device will not return."""
         self.liveness.forget(device)
         self._views["resources"].set(device, None)
         self._readings.remove_device(device)
@@ -443,8 +459,8 @@ class World:
         count = 0
         for topic in topics:
             self._writers.release((topic,))
-            self._places.pop(topic, None)
-            self._hide(classify(topic).name, parse(topic))
+            self._routes.pop(topic, None)
+            self._remove_from_views(classify(topic).name, parse(topic))
             count += 1
         return count
 
@@ -455,7 +471,7 @@ def _remove_keys(view: View[tuple[str, str], Any], devices: Container[str]) -> N
             view.set(key, None)
 
 
-def _read(name: str, ids: dict[str, str], payload: bytes) -> Payload | None:
+def _decode_checked(name: str, ids: dict[str, str], payload: bytes) -> Payload | None:
     """Decode a payload; None for the deletion of a retained topic."""
     if not payload and name in _DELETABLE:
         return None
@@ -476,8 +492,8 @@ def _key(ids: dict[str, str]) -> str | tuple[str, ...]:
     return rest[0] if len(rest) == 1 else tuple(rest)
 
 
-def _worth(register: Register[Payload] | None) -> tuple[int, int]:
-    """Return what orders messages if some have to go: deletions first, alerts that are on last, else by age."""
+def _eviction_key(register: Register[Payload] | None) -> tuple[int, int]:
+    """Return the eviction order: tombstones first, active alerts last, and otherwise the oldest first."""
     if register is None:
         return 0, 0
     is_on = isinstance(register.value, Alert) and register.value.state == "on"

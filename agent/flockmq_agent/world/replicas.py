@@ -1,4 +1,4 @@
-"""Converts counters and task sets between messages and replicated types.
+"""Converts counters and task sets between their messages and their CRDTs.
 
 A replica is named `device:incarnation`, so a device that lost its disk never reuses a name.
 """
@@ -32,9 +32,9 @@ def counter_of(device: str, message: Count) -> PnCounter:
 
 
 def to_count(device: str, counter: PnCounter) -> Count:
-    """Return the message for a counter: this device's own replicas.
+    """Return the message for a counter, which contains only this device's own replicas.
 
-    Those of earlier incarnations are added together, since every device joins all replicas with each message. A
+    The replicas of earlier incarnations are summed into one, since every device joins all replicas with each message. A
     device's newest message replaces its earlier ones, so the total stays right.
     """
     own = sorted(
@@ -57,22 +57,23 @@ def task_set_of(message: TaskSet) -> OrSet:
 
 
 def with_room_for_a_replica(tasks: OrSet, published: Iterable[OrSet]) -> OrSet:
-    """Return a set whose context leaves room for another replica in its message.
+    """Return the set with its context pruned so that one more replica fits into its message.
 
-    Names are dropped only if there are too many: those of the earliest incarnations, but never a device's latest, which
-    may still count. A name that some device's published set needs stays, or removed tasks would return.
+    Replica names are dropped only if there are too many, earliest incarnations first. A device's latest replica stays,
+    as it may still be in use. So does any replica whose dots appear in a published set, or removed tasks would
+    reappear.
 
     Args:
         tasks: The join of all devices' sets.
-        published: These sets.
+        published: The sets that the devices have published.
     """
     excess = len(tasks.context) + 1 - REPLICAS_MAX
     if excess <= 0:
         return tasks
     oldest_first = sorted(tasks.context, key=lambda name: int(name.partition(":")[2]))
     latest = {name.partition(":")[0]: name for name in oldest_first}
-    stay = {name for each in published for dots in each.elements.values() for name, _ in dots}
-    stay.update(latest.values())
-    dropped = frozenset([name for name in oldest_first if name not in stay][:excess])
+    needed = {name for each in published for dots in each.elements.values() for name, _ in dots}
+    needed.update(latest.values())
+    dropped = frozenset([name for name in oldest_first if name not in needed][:excess])
     context = {name: seen for name, seen in tasks.context.items() if name not in dropped}
     return OrSet(tasks.elements, context)

@@ -1,6 +1,7 @@
-"""An immutable view of the world.
+"""`Snapshot`: an immutable view of the world.
 
-It consists of the frozen parts of `agent.world.view`, so creating one only costs what has changed since the last.
+A snapshot consists of the frozen mappings of `agent.world.view`, so creating one copies only the mappings that have
+changed since the last snapshot.
 """
 
 from collections.abc import Mapping
@@ -31,63 +32,64 @@ class Seen(msgspec.Struct, frozen=True, gc=False):
     """An obstacle that is present."""
 
     device: str
-    """The observer."""
+    """The device that observes the obstacle."""
     obstacle: str
-    """The observer's id for it."""
+    """The observer's id for the obstacle."""
     event: Obstacle
     clock: int
-    """The observer's hybrid logical clock at the event's publish."""
+    """The observer's hybrid logical clock when the event was published."""
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What a device knows of the fleet at one moment. It never changes.
+    """An immutable view of the fleet, as one device knows it at one moment.
 
     A `Heard` value has a `message` and its time of arrival, `heard_ns`; a `Seen` obstacle has an `event`. The fields of
-    these messages are in `flockmq_agent/contract/messages.py`. Times are those of `time.monotonic_ns()`.
+    these messages are in `flockmq_agent/contract/messages.py`. Times are from `time.monotonic_ns()`.
     """
 
     site: str
     device: str
-    """The device that knows this; empty if it is of another site."""
+    """The device whose view this is; empty for a snapshot of another site."""
     newest_ns: int | None
     """When the newest message was applied; None if there was none."""
     patience_factor: int
-    """The factor of all time-outs: 1 if this device is on time, more if it is too busy to hear others in time."""
+    """Multiplier of all liveness time-outs: normally 1, more if this device is too busy to process heartbeats in time.
+    """
     peers: Mapping[str, PeerLiveness]
     """Other devices with a heartbeat that have not published `down`."""
     status: Mapping[str, Status]
-    """By device: what it has published of itself, or a neighbour of a lost one."""
+    """By device: its status, published by the device itself or, if it is lost, by a neighbour."""
     obstacles: Mapping[tuple[str, str], Seen]
-    """By (device, id): those that are there now."""
+    """By (device, id): the obstacles that are currently present."""
     models: Mapping[str, Model]
     """By name: the versions that an operator has published."""
     counts: Mapping[str, int]
     """By name: the total over all devices."""
     hourly: Mapping[tuple[str, str], Hourly] = {}
-    """By (device, name): what it has counted in its last hour, with noise."""
+    """By (device, name): the device's count for its last hour, with noise added."""
     tasks: Mapping[str, frozenset[str]]
     """By name of the set: its tasks."""
     model_status: Mapping[tuple[str, str], ModelStatus]
-    """By (device, name): which version it runs, and why not the newest."""
+    """By (device, name): the model version that the device runs, and the reason if that is not the newest."""
     all_readings: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
     """By (device, name): the newest reading of each sensor with all its fields, as decoded JSON objects."""
     inferences: Mapping[tuple[str, str], Heard[Inference]]
-    """By (device, model): its latest results."""
+    """By (device, model): the model's latest result."""
     resources: Mapping[str, Heard[Resources]]
-    """By device: processor time, memory, temperature and battery."""
+    """By device: CPU time, memory, temperature and battery."""
     links: Mapping[tuple[str, str], Heard[Link]]
-    """By (device, neighbour): round trip and traffic."""
+    """By (device, neighbour): the link's state and round-trip time."""
     alerts: Mapping[tuple[str, str, str], Heard[Alert]] = {}
     """By (rule, device, name): the newest alert about each value."""
     readings: Mapping[tuple[str, str], Heard[JunctionReading]]
-    """Of `all_readings`, those of the recorded road junctions and of cameras."""
+    """The subset of `all_readings` that comes from the recorded road junctions and from cameras."""
     measurements: Mapping[tuple[str, str], Heard[Mapping[str, Any]]] = {}
-    """The others."""
+    """The subset of `all_readings` that is not in `readings`."""
     lessons: Mapping[tuple[str, str], Lesson] = {}
-    """By (device, model): what people have taught that device."""
+    """By (device, model): the labels that people have taught that device."""
 
     settings: Mapping[str, Any] = {}
-    """By name: what an operator has set for all devices with `flockmq setting`."""
+    """By name: the fleet-wide settings, which operators set with `flockmq setting`."""
 
     def age_ns(self, now_ns: int) -> int | None:
         """Return the time since the newest message was applied; None if there was none."""
@@ -103,8 +105,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def states(self, now_ns: int) -> dict[str, str]:
         """Return the state of each known device.
 
-        It is `up`, `lost` if it does not answer, `stopped` if it said so, or `unheard` if it was up before this device
-        started.
+        The state is `up`; `lost` if the device does not answer; `stopped` if it announced its shutdown; or `unheard` if
+        its status is `up` but no heartbeat has arrived since this device started.
         """
         states = {"up": "unheard", "down": "stopped", "lost": "lost"}
         found = {name: states[status.state] for name, status in self.status.items()}

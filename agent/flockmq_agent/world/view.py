@@ -1,7 +1,7 @@
-"""The parts of the world that snapshots show: written value by value, read as a whole.
+"""Copy-on-read mappings that back the world's snapshots: written value by value, read as a whole.
 
-The frozen copy is made when it is first read after a change. Frequent readers share it, and frequent writes copy
-nothing.
+A mapping is copied when it is first read after a change. Frequent readers share that frozen copy, and frequent writes
+copy nothing.
 """
 
 from collections.abc import Mapping
@@ -28,7 +28,7 @@ Key = tuple[str, str]
 
 
 class Heard(NamedTuple, Generic[ValueT]):
-    """A fresh value and the time of its arrival."""
+    """A received message and the time of its arrival."""
 
     message: ValueT
     heard_ns: int
@@ -70,10 +70,10 @@ class View(Generic[KeyT, ValueT]):
 
 
 class Readings:
-    """The newest reading of each sensor. Those of junctions and the others are also there apart.
+    """The newest reading of each sensor: one view of all readings, and separate views of junctions and the rest.
 
-    Each device has at most `READINGS_PER_DEVICE_MAX`. Another name beyond that replaces one of the same device that is
-    used no more (`flockmq_broker/base/eviction.py`).
+    Each device has at most `READINGS_PER_DEVICE_MAX` reading names. A further name evicts an unused name of the same
+    device (`flockmq_broker/base/eviction.py`).
     """
 
     def __init__(self) -> None:
@@ -91,22 +91,22 @@ class Readings:
         now_ns: int,
         clock: int,
     ) -> str | None:
-        """Replace a reading. Return the name of the one that has made room for it; None if none has.
+        """Store a reading, and return the name of the reading that was evicted for it; None if none was.
 
         Args:
-            key: Its device and name.
-            reading: The new one.
-            payload: The same as it arrived, with fields that a `JunctionReading` does not have.
-            now_ns: When it arrived.
-            clock: Its writer's clock.
+            key: The reading's device and name.
+            reading: The decoded reading.
+            payload: The raw payload, which may have fields that a `JunctionReading` lacks.
+            now_ns: The time of arrival.
+            clock: The writer's hybrid logical clock.
         """
         device, name = key
         names = self._names.get(device)
         if names is None:
             names = self._names[device] = Regulars(READINGS_PER_DEVICE_MAX)
-        gone = names.use(name, now_ns)
-        if gone is not None:
-            self._hide((device, gone))
+        evicted = names.use(name, now_ns)
+        if evicted is not None:
+            self._hide((device, evicted))
         if isinstance(reading, SensorReading):
             heard = Heard(reading.values, now_ns, clock)
             self.junctions.set(key, None)
@@ -116,10 +116,10 @@ class Readings:
             self.others.set(key, None)
             self.junctions.set(key, Heard(reading, now_ns, clock))
             self.everything.set(key, Heard(_all_fields(reading, payload), now_ns, clock))
-        return gone
+        return evicted
 
     def remove(self, key: Key) -> None:
-        """Remove a reading. Harmless if there is none."""
+        """Remove a reading, if it exists."""
         device, name = key
         names = self._names.get(device)
         if names is not None:
@@ -134,7 +134,7 @@ class Readings:
             self._hide((device, name))
 
     def crowd(self, device: str) -> str:
-        """Return who has taken all places for readings of a device; empty if some are free."""
+        """Describe the common prefix of a device's reading names if they fill its quota; empty otherwise."""
         names = self._names.get(device, ())
         return crowd_of(names) if len(names) >= READINGS_PER_DEVICE_MAX else ""
 
@@ -144,7 +144,7 @@ class Readings:
 
 
 def _all_fields(reading: JunctionReading, payload: bytes) -> Mapping[str, Any]:
-    """Return the fields of a junction's reading, with further ones unless they are invalid or nested too deep."""
+    """Return all fields of a junction's reading, including extra ones unless they are invalid or nested too deeply."""
     try:
         values = read_fields(payload)
     except PayloadInvalid:

@@ -2,19 +2,19 @@
 
     FlockmqError
     ├── Refused             the node cannot accept a publish now; try again later
-    │   └── TooLong             it never will: the message is too long for its topic
-    ├── NotBelieved         no device would accept this publish
+    │   └── TooLong         the message is too long for its topic; retrying does not help
+    ├── NotBelieved         no device would trust this publish
     ├── RemoteError         a peer violated the protocol; its connection is closed
-    │   └── MalformedPacket bytes that are not an MQTT packet, or one that is not allowed here
+    │   └── MalformedPacket bytes that are not an MQTT packet, or a packet that is not allowed here
     ├── NotStarted          the node has no port yet
     ├── CannotListen        a listener cannot use its address
-    │   └── PortInUse       another program uses it
-    ├── PluginUnusable      an amqtt plugin that device.toml names cannot be used
-    ├── TextUnusable        a text file has an unknown encoding or is too long
-    ├── SecretUnusable      a key or a password cannot be read from its file or written to it
+    │   └── PortInUse       another program uses the address
+    ├── PluginError         an amqtt plugin named in device.toml cannot be used
+    ├── TextFileError       a text file has an unknown encoding or is too long
+    ├── SecretUnusable      the file of a key or password cannot be read or written
     │   └── SecretMissing   the file does not exist
-    ├── UsersUnusable       the file of a device's users cannot be read or written
-    ├── AuthorityUnusable   the fleet's authority cannot do what was requested
+    ├── UsersUnusable       the device's user file cannot be read or written
+    ├── AuthorityUnusable   the fleet's certificate authority cannot do what was requested
     ├── IdentityUnusable    this device's certificate or key cannot be used
     ├── NotAdmitted         a peer or client may not connect with its certificate
     ├── EnrolmentFailed     a device was not enrolled
@@ -54,10 +54,10 @@ class RemoteError(FlockmqError):
 
 
 class MalformedPacket(RemoteError):
-    """Bytes that are not an MQTT packet, or a packet that this side may not send.
+    """Bytes that are not an MQTT packet, or a packet that the sender is not allowed to send.
 
     Args:
-        reason: What was sent.
+        reason: Describes the offending input.
         code: The reason code that an MQTT 5 client is disconnected with.
     """
 
@@ -90,7 +90,7 @@ class PortInUse(CannotListen):
 
 
 class PluginUnusable(FlockmqError):
-    """An amqtt plugin that device.toml names cannot be used; says which and why."""
+    """An amqtt plugin named in device.toml cannot be used. The message names the plugin and the reason."""
 
 
 class TextUnusable(FlockmqError, ValueError):
@@ -98,7 +98,7 @@ class TextUnusable(FlockmqError, ValueError):
 
 
 class SecretUnusable(FlockmqError):
-    """A key or a password cannot be read from its file or written to it. The text never contains the secret."""
+    """The file of a key or password cannot be read or written. The message never contains the secret."""
 
 
 class SecretMissing(SecretUnusable):
@@ -106,7 +106,7 @@ class SecretMissing(SecretUnusable):
 
 
 class UsersUnusable(FlockmqError):
-    """The file of a device's users cannot be read or written. The text never contains a hash."""
+    """The device's user file cannot be read or written. The message never contains a password hash."""
 
 
 class AuthorityUnusable(FlockmqError):
@@ -114,16 +114,16 @@ class AuthorityUnusable(FlockmqError):
 
 
 class IdentityUnusable(FlockmqError):
-    """This device's certificate or key cannot be used. The text never contains the key."""
+    """This device's certificate or key cannot be used. The message never contains the key."""
 
 
 class NotAdmitted(FlockmqError):
     """A peer or client may not connect.
 
     Args:
-        reason: Why; refused connections are counted by it.
+        reason: The reason. Refused connections are counted per reason.
         who: Name and address, as far as they are known.
-        advice: What to do about it, for people.
+        advice: A human-readable remedy.
     """
 
     def __init__(self, reason: str, who: str, advice: str = "") -> None:

@@ -1,9 +1,9 @@
-"""Who keeps a place in a table with a limit: what is used stays, and what was not used again goes.
+"""Scan-resistant eviction for bounded tables: one-off keys are evicted before long-lived ones.
 
-Passing phones, test programs and misspelt names come once or for a while. They must neither keep their places for ever
-nor push out what is in use. So each entry may stay for as long after its last use as it was in use before, but at most
-`STAYS_NS`. When the table is full, the entry goes whose time is over first. If it is used after all, it gets a place
-again. Pure.
+Passing phones, test programs and misspelt names appear briefly. They must neither occupy slots for ever nor displace
+keys that are in use. So after its last use a key is protected for as long as it had been in use, but at most for
+`PROTECTION_MAX_NS`. When the table is full, the key whose protection ends first is evicted. An evicted key that is used
+again gets a new slot. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -18,85 +18,85 @@ if TYPE_CHECKING:
 __all__ = ["Regulars", "crowd_of", "stays_until"]
 
 STAYS_NS: Final = 7 * 24 * 3_600 * 1_000_000_000
-"""A week: what is switched off at weekends returns to its place. Guess."""
+"""A week, so that equipment that is switched off at weekends keeps its slot. The value is an estimate."""
 
 
 def crowd_of(names: Iterable[str]) -> str:
-    """Return what most names in a table have in common, for people; empty if there are none."""
+    """Describe the prefix that most of these names share, for diagnostics; empty if there are no names."""
     ordered = sorted(names)
     if not ordered:
         return ""
     first, last = ordered[len(ordered) // 4], ordered[-1 - len(ordered) // 4]
     same = takewhile(lambda pair: pair[0] == pair[1], zip(first, last, strict=False))
-    start = "".join(letter for letter, _ in same)  # all names between them have it
+    start = "".join(letter for letter, _ in same)  # all names between the quartiles share it
     return f"most begin with {start}" if start else f"such as {first}"
 
 
 def stays_until(first_ns: int, last_ns: int) -> int:
-    """Return until when an entry may stay that was in use from the first to the last of these times."""
+    """Return when the protection ends for a key with these times of first and last use."""
     return last_ns + min(last_ns - first_ns, STAYS_NS)
 
 
 class Regulars:
-    """The names in a table with a limit.
+    """The keys of a bounded table, with the eviction policy above.
 
     Args:
-        places: How many there may be.
+        places: The maximum number of keys.
     """
 
-    __slots__ = ("_order", "_places", "_used")
+    __slots__ = ("_capacity", "_heap", "_usage")
 
     def __init__(self, places: int) -> None:
-        self._places = places
-        self._used: dict[str, tuple[int, int]] = {}
-        """When each was used first and last."""
-        self._order: list[tuple[int, str]] = []
-        """A heap of all names by the time until which they might stay when last looked at; empty until it is needed."""
+        self._capacity = places
+        self._usage: dict[str, tuple[int, int]] = {}
+        """Times of first and last use, by key."""
+        self._heap: list[tuple[int, str]] = []
+        """Heap of (end of protection, key). It is built on first need, and its times are updated lazily."""
 
     def __len__(self) -> int:
-        return len(self._used)
+        return len(self._usage)
 
     def __contains__(self, name: str) -> bool:
-        return name in self._used
+        return name in self._usage
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._used)
+        return iter(self._usage)
 
     def use(self, name: str, now_ns: int) -> str | None:
-        """Note that a name is used, and return the one that loses its place for it; None if none does."""
-        known, gone = self._used.get(name), None
+        """Record a use of a key, and return the key that was evicted to make room for it, if any."""
+        known, evicted = self._usage.get(name), None
         if known is None:
-            if len(self._used) >= self._places:
-                gone = self.next_to_go()
-                del self._used[gone]
-            if self._order:
-                heappush(self._order, (now_ns, name))
-        self._used[name] = (now_ns if known is None else known[0], now_ns)
-        return gone
+            if len(self._usage) >= self._capacity:
+                evicted = self.next_to_go()
+                del self._usage[evicted]
+            if self._heap:
+                heappush(self._heap, (now_ns, name))
+        self._usage[name] = (now_ns if known is None else known[0], now_ns)
+        return evicted
 
     def next_to_go(self) -> str:
-        """Return the name that would lose its place now."""
-        order = self._order
-        if not order or len(order) > 2 * len(self._used):
-            order[:] = [(self.stays_until(name), name) for name in self._used]
-            heapify(order)
+        """Return the key that would be evicted next."""
+        heap = self._heap
+        if not heap or len(heap) > 2 * len(self._usage):
+            heap[:] = [(self.stays_until(name), name) for name in self._usage]
+            heapify(heap)
         while True:
-            until, name = order[0]
-            if name not in self._used:
-                heappop(order)
+            until, name = heap[0]
+            if name not in self._usage:
+                heappop(heap)
             elif until == self.stays_until(name):
                 return name
-            else:  # it was used since then
-                heapreplace(order, (self.stays_until(name), name))
+            else:  # the key was used after it was pushed
+                heapreplace(heap, (self.stays_until(name), name))
 
     def stays_until(self, name: str) -> int:
-        """Return until when a name that has a place may stay."""
-        return stays_until(*self._used[name])
+        """Return when the protection of a key in the table ends."""
+        return stays_until(*self._usage[name])
 
     def last_used(self, name: str) -> int:
-        """Return when a name that has a place was used last."""
-        return self._used[name][1]
+        """Return when a key in the table was last used."""
+        return self._usage[name][1]
 
     def remove(self, name: str) -> None:
-        """Free the place of a name. Harmless if it has none."""
-        self._used.pop(name, None)
+        """Remove a key from the table, if it is present."""
+        self._usage.pop(name, None)

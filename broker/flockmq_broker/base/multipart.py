@@ -1,13 +1,13 @@
-"""Divides binary requests and answers into messages, and joins them again; no I/O.
+"""Fragmentation and reassembly of binary requests and answers. This module does no I/O.
 
-Each message is one part:
+Each message carries one part:
 
-    1 byte    version, 1; JSON never begins with it
+    1 byte    version, 1; JSON never begins with this byte
     2 bytes   index of the part, big-endian
     2 bytes   number of parts, big-endian
     the rest  the part
 
-Parts arrive in any order, each once. Those of a body that never becomes complete are dropped after a while.
+Parts arrive in any order, each once. The parts of a body that stays incomplete are dropped after a timeout.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ __all__ = ["BodyInvalid", "Joiner", "divide", "is_binary", "is_first"]
 VERSION: Final = 1
 HEAD: Final = Struct(">BHH")
 BODY_OBJECTS_BYTES: Final = 1_000
-"""Memory of an incomplete body besides its parts, and 8 bytes for each of them: so empty parts have a bound, too."""
+"""Memory overhead charged for an incomplete body, plus 8 bytes per part, so that empty parts are bounded too."""
 
 
 class BodyInvalid(ValueError):
-    """A body cannot be sent, or a message is no part of one."""
+    """A body is too large to send, or a message is not a valid part of a body."""
 
 
 def is_binary(payload: bytes) -> bool:
@@ -42,15 +42,15 @@ def is_binary(payload: bytes) -> bool:
 
 
 def is_first(part: bytes) -> bool:
-    """Return whether a part begins its body."""
+    """Return whether a part is the first of its body."""
     return part[1:3] == b"\0\0"
 
 
 def divide(body: bytes) -> list[bytes]:
-    """Return the messages that carry a body.
+    """Split a body into messages.
 
     Raises:
-        BodyInvalid: It is too large.
+        BodyInvalid: The body is too large.
     """
     if len(body) > BODY_BYTES_MAX:
         raise BodyInvalid(f"{len(body)} bytes; a request or answer has at most {BODY_BYTES_MAX}")
@@ -72,20 +72,20 @@ class _Body:
 
 
 class Joiner:
-    """Joins the parts of bodies. A body is identified by its sender and the topic of its parts."""
+    """Reassembles bodies from their parts. A body is identified by its sender and the topic of its parts."""
 
     def __init__(self) -> None:
         self._bodies: OrderedDict[tuple[str, str], _Body] = OrderedDict()
-        """Incomplete, the one that has waited longest for a part first."""
+        """Incomplete bodies, the least recently extended first."""
         self._size_bytes = 0
         self._held_bytes: Counter[str] = Counter()
-        """The same by sender."""
+        """The size of the incomplete bodies, by sender."""
 
     def add(self, sender: str, topic: str, payload: bytes, now_s: float) -> bytes | None:
         """Add a part. Return the body if it is complete.
 
         Raises:
-            BodyInvalid: The message is no valid part.
+            BodyInvalid: The message is not a valid part.
         """
         if len(payload) < HEAD.size:
             raise BodyInvalid(f"a part of {len(payload)} bytes")
@@ -117,7 +117,7 @@ class Joiner:
         return None
 
     def drop_old(self, now_s: float) -> bool:
-        """Drop the bodies that wait for too long. Return whether others are left."""
+        """Drop incomplete bodies that have timed out. Return whether any incomplete bodies remain."""
         while self._bodies:
             key, oldest = next(iter(self._bodies.items()))
             if now_s - oldest.changed_s < JOINING_S_MAX:

@@ -1,18 +1,18 @@
-"""Limits how often one address may do something, such as connect or give a wrong password.
+"""Per-address rate limiting with token buckets, for example for new connections or wrong passwords.
 
-Each address has a token bucket: a burst at once, then a steady rate. The table of addresses is bounded; an address that
-was removed from it starts with a full bucket.
+Each address has a token bucket, which allows a burst and then a steady rate. The table of addresses is bounded; an
+evicted address starts again with a full bucket.
 """
 
 
 class TokenBuckets:
-    """A token bucket for each address, the one used last at the end."""
+    """One token bucket per address, with LRU eviction."""
 
     def __init__(self, burst: int, per_s: float, addresses_max: int) -> None:
         self._burst = float(burst)
         self._per_s = per_s
         self._addresses_max = addresses_max
-        self._buckets: dict[str, tuple[float, float]] = {}  # tokens, and since when, in seconds
+        self._buckets: dict[str, tuple[float, float]] = {}  # tokens, and the time of that count
 
     def take(self, address: str, now_s: float) -> bool:
         """Take a token, if the address has one."""
@@ -25,7 +25,7 @@ class TokenBuckets:
         return allowed
 
     def refund(self, address: str) -> None:
-        """Return a token that was taken for something harmless."""
+        """Give back a token that was taken for a harmless action."""
         if address in self._buckets:
             tokens, then_s = self._buckets[address]
             self._buckets[address] = (min(self._burst, tokens + 1), then_s)

@@ -1,28 +1,28 @@
-"""A bridge: joins the clients of a foreign broker to the mesh.
+"""An MQTT bridge: joins the clients of a foreign broker to the mesh.
 
-Messages on topics that match `in` enter the mesh, and those on topics that match `out` leave it.
+Messages on topics that match `in` enter the mesh, and messages on topics that match `out` leave it.
 
 This device is a client of the foreign broker, with MQTT 5 if the broker supports it (flockmq_broker/bridge/dialler.py).
 It then subscribes with No Local and Retain As Published: the broker does not return the bridge's own messages, and
 keeps the RETAIN flag of others. With MQTT 3.1.1, the bridge bit (protocol level 0x84) has the same effect. If a broker
-supports neither, such as nats-server, the device recognises its messages (flockmq_broker/bridge/echo.py). A message on
-a topic with a retained value then counts as retained, since these brokers do not pass RETAIN to existing subscribers.
+supports neither, such as nats-server, the device filters out its own echoes (flockmq_broker/bridge/echo.py). A message
+on a topic with a retained value is then treated as retained, since these brokers do not pass RETAIN to existing
+subscribers.
 
-There are no loops: what enters carries the bridge's mark through the mesh, and no device with a bridge of the same name
-sends it out again. Of these devices, one is active (flockmq_broker/bridge/election/claims.py); the others stay
-connected and wait.
+Loop prevention: an inbound message carries the bridge's mark through the mesh, and no device with a bridge of the same
+name sends it out again. These devices are the bridge's gateways. One of them is active
+(flockmq_broker/bridge/election/claims.py); the others stay connected on standby.
 
-A message that enters at QoS 1 is acknowledged once it is stored on this device, and not while the mesh accepts no more.
-One that leaves at QoS 1 is kept on disk until its PUBACK (flockmq_broker/bridge/outbound/backlog.py). So delivery over
-a bridge is at least once; a message is repeated if the connection breaks before its acknowledgement, or another gateway
-takes over. The session at the foreign broker is persistent, so messages are queued there while this device is
-disconnected.
+An inbound QoS 1 message is acknowledged once it is stored on this device, and not while the mesh is full. An outbound
+QoS 1 message stays on disk until its PUBACK (flockmq_broker/bridge/outbound/backlog.py). Delivery over a bridge is
+therefore at least
+once: a message is repeated if the connection breaks before its acknowledgement, or another gateway takes over. The
+session at the foreign broker is persistent, so messages are queued there while this device is disconnected. Retained
+values are reconciled at the start of each connection (flockmq_broker/bridge/retained/sync.py).
 
-Retained values are compared at the start of each connection (flockmq_broker/bridge/retained/sync.py).
-
-Assumes: all bridges of one name lead to the same foreign broker. On failure: a broker that cannot be reached, or
-rejects the connection, is retried with jitter, and the reason is logged. A message that the mesh cannot carry is
-counted, acknowledged and dropped.
+All bridges of one name must lead to the same foreign broker. If the broker is unreachable or rejects the connection,
+the bridge logs the reason and retries with jitter. A message that the mesh cannot carry is counted, acknowledged and
+dropped.
 """
 
 from __future__ import annotations
@@ -77,19 +77,20 @@ __all__ = ["Bridge", "BridgeAt", "BridgeStatistics", "Filter"]
 logger = get_logger(__name__)
 
 ROLE_S: Final = 0.1
-"""Interval at which the device checks whether it is active; a takeover may wait for it."""
+"""Interval at which the device checks whether it is active. A takeover may be delayed by this much."""
 LASTING_S_MIN: Final = 5.0
 """A connection that ends sooner counts as a failure."""
 STORE_S: Final = 1.0
-"""Interval at which unsent retained values are noted; a power cut may lose younger changes."""
+"""Interval for storing the topics of unsent retained values. A power cut may lose more recent changes."""
 STORE_SENT_S: Final = 600.0
-"""The same for what this gateway has sent, which changes all the time and only spares repetitions. Guess."""
+"""Interval for storing this gateway's sent ranges, which change constantly and only avoid duplicates. The value is an
+estimate."""
 REJECTED_S: Final = 3600.0
-"""When messages are sent again that are like those that the broker has rejected. Guess."""
+"""Interval after which the bridge forgets rejections and tries similar messages again. The value is an estimate."""
 
 
 class BridgeAt(NamedTuple):
-    """A foreign broker, and what is exchanged with it."""
+    """The configuration of a bridge: the foreign broker, and the topics exchanged with it."""
 
     name: str
     """The same on all devices that are attached to this broker."""
@@ -98,7 +99,7 @@ class BridgeAt(NamedTuple):
     inward: tuple[Filter, ...]
     outward: tuple[Filter, ...]
     memory: Path | None = None
-    """Where the files of `state_files.py` are; None: nothing is stored."""
+    """The path for the state files of `state_files.py`; None: nothing is stored."""
 
 
 class BridgeStatistics(NamedTuple):
@@ -107,11 +108,11 @@ class BridgeStatistics(NamedTuple):
     name: str
     address: str
     state: str
-    """`active`; `standby` if another device is, or none yet; `away` if disconnected."""
+    """`active`; `standby` if another device is active, or none is yet; `away` if disconnected."""
     last_failure: str
-    """Why it is disconnected; otherwise a gateway with other filters, or the last message that the broker rejected."""
+    """Why the bridge is disconnected. Otherwise a warning about mismatched filters, or the last rejected message."""
     knows_bridges: bool
-    """Whether the broker returns none of this device's messages: with MQTT 5, or if it supports the bridge bit."""
+    """Whether the broker suppresses echoes of this device's messages, through MQTT 5 or the bridge bit."""
     waiting: int
     """Messages that the broker has not acknowledged."""
     counters: dict[str, int]
@@ -120,7 +121,7 @@ class BridgeStatistics(NamedTuple):
 
 
 class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
-    """What a bridge needs of the node."""
+    """The part of the node's interface that a bridge uses."""
 
     old_values: set[int] | None
     """See `Node.old_values`."""
@@ -129,7 +130,7 @@ class BridgeOwner(InwardOwner, OutwardOwner, Protocol):
 
     @property
     def clients(self) -> EmbeddedBroker:
-        """The broker, which has the delivery log."""
+        """The embedded broker, which owns the delivery log."""
 
     @property
     def incarnation(self) -> int:
@@ -149,7 +150,7 @@ class Bridge:
 
     Args:
         device: This device's id.
-        at: Which broker, and what crosses.
+        at: The broker's address and the topic filters.
         owner: The node.
         random: Source of jitter.
         secured: Whether the device belongs to a fleet with identities.
@@ -174,7 +175,7 @@ class Bridge:
         self._pending, self._sent = pending_retained(at.memory), sent_ranges(at.memory)
         self._progress = Progress(self._sent.value)
         self._log = log = owner.clients.log
-        if log.runs is None:  # one for all bridges
+        if log.runs is None:  # shared by all bridges
             log.runs = Runs(device, lambda: owner.incarnation)
             owner.watch_events(log.on_event)
         plain, kept = _readers(at.name, filters, via, owner.clients)
@@ -188,8 +189,8 @@ class Bridge:
         self._outward = Outward(
             filters, owner, via, self._on_sent, self._counters, self._pending.value, self._backlogs
         )
-        self._moved: tuple[list[int], int] = [], 0
-        """The positions of the backlogs, and since when they are these."""
+        self._last_positions: tuple[list[int], int] = [], 0
+        """The positions of the backlogs, and when they were first seen, for detecting a stall."""
         self._inward = Inward(filters, owner, self._outward, via, may_publish, self._note_old)
         self._dialler = BridgeDialler(f"flockmq-{device}-{at.name}", self._lookup, at.address)
         query_packet = partial(self._dialler.connect_packet, "-ask")
@@ -200,9 +201,9 @@ class Bridge:
         self._client: Client | None = None
         """None while disconnected."""
         self._subscribed: MqttVersion | None = None
-        """With which version the broker has accepted all subscriptions of its session; None: it has not."""
+        """The MQTT version under which the broker accepted all subscriptions of this session; None if it has not."""
         self._was_replaced = True
-        """Whether another device may have been active since this one was."""
+        """Whether another device may have been active since this device last was."""
         self._last_failure = "not tried yet"
         owner.subscribe(self._on_claims, prefixes=(self._claim_topics.prefix,))
         owner.subscribe(self._outward.on_delivered)
@@ -271,7 +272,7 @@ class Bridge:
         )
 
     def obstacle(self, topic: str) -> str:
-        """Return why the foreign broker gets no messages on a topic; empty if it gets them."""
+        """Return why messages on a topic do not reach the foreign broker; empty if they do."""
         if self._filters.outward_qos(topic) is None:
             if self._filters.enters(topic):
                 return "messages on this topic only come from there: no filter in `out` matches"
@@ -301,9 +302,9 @@ class Bridge:
             await asyncio.sleep(backoff.next_s())
 
     async def _connect_session(self) -> Client:
-        """Connect with this device's session, and first clear it if another device may have been active.
+        """Connect with this device's persistent session, clearing it first if another device may have been active.
 
-        That one has exchanged the messages that the broker has queued for this one.
+        The other device has already forwarded the messages that the broker queued in this session.
         """
         if self._was_replaced and self._claims.others(time.monotonic_ns()):
             await end_session(await self._dialler.connect(self, clean=True))
@@ -360,14 +361,14 @@ class Bridge:
         return self._dialler.version is MqttVersion.MQTT5
 
     def _on_received(self) -> None:
-        """Send the next messages, for which PUBACKs have made room."""
+        """Send the next messages, now that PUBACKs have freed in-flight slots."""
         if not self._outward.queue.is_nearly_full:
             self._outward.send()
         if self._progress.is_due:
             self._claim()
 
     def writable(self) -> None:
-        """Continue to send, since the connection has room again."""
+        """Resume sending, since the connection is writable again."""
         self._outward.flush()
 
     def lost(self) -> None:
@@ -391,11 +392,11 @@ class Bridge:
             await asyncio.sleep(ROLE_S)
 
     def _is_stuck(self, now_ns: int) -> bool:
-        """Return whether the oldest message of a backlog has been the same for a claim's lifetime."""
+        """Return whether a backlog's position has not advanced for a claim's lifetime."""
         positions = [backlog.reader.position for backlog in self._backlogs if backlog.waiting]
-        if not set(positions) & set(self._moved[0]):
-            self._moved = positions, now_ns
-        return now_ns - self._moved[1] > CLAIM_MS * MS
+        if not set(positions) & set(self._last_positions[0]):
+            self._last_positions = positions, now_ns
+        return now_ns - self._last_positions[1] > CLAIM_MS * MS
 
     def _claim(self) -> None:
         has_all = bool(self._claims.others(time.monotonic_ns()))
@@ -416,7 +417,7 @@ class Bridge:
         others = () if self._claims.active else self._claims.others(now_ns).values()
         active = next((claim for claim in others if claim.state == "active"), None)
         if active is None and self._syncing is None:
-            self._outward.close()  # it may have sent what the active device had passed over
+            self._outward.close()  # a standby may have been sending what the active device had missed
         self._outward.update_role(active)
         if active is not None:
             self._was_replaced = True
@@ -439,14 +440,14 @@ class Bridge:
         self._inward.open(
             client,
             omits_own=version is not MqttVersion.MQTT311,
-            # Subscribing again takes the place of a query.
+            # If queries are impossible, subscribe again so that the broker resends its retained values.
             is_subscribed=self._subscribed is not None and self._sync.may_query,
         )
         name = f"{self._device} bridge {self._at.name}'s retained values"
         self._syncing = start_task(self._sync.run(client), name)
 
     def _deactivate(self, *, by_broker: bool = False) -> None:
-        """Stop exchanging messages. `by_broker`: because the broker has disconnected."""
+        """Stop exchanging messages. `by_broker` is true if the broker closed the connection."""
         if self._syncing is not None:
             self._syncing.cancel()
             self._syncing = None
@@ -462,7 +463,7 @@ class Bridge:
     # Messages.
 
     async def _store_forever(self) -> None:
-        """Store what is sent and what is not, and retry rejected messages every REJECTED_S."""
+        """Periodically store unsent topics and sent ranges, and forget rejections every REJECTED_S."""
         loop = asyncio.get_running_loop()
         retry_s, store_sent_s = loop.time() + REJECTED_S, loop.time() + STORE_SENT_S
         while True:
@@ -496,7 +497,7 @@ class Bridge:
 
     @property
     def _warning(self) -> str:
-        """Names a gateway with other filters. Both go on claiming then, so both can say it."""
+        """A warning if another gateway has different filters. Both then keep claiming, so both can report it."""
         for device, claim in self._claims.others(time.monotonic_ns()).items():
             if claim.filters is not None and claim.filters != self._filters.both:
                 return f"{device} has other filters for this bridge, so messages may be late or lost; give all the same"
@@ -507,9 +508,10 @@ class Bridge:
 
 
 def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroker) -> list[Reader]:
-    """Return the reader for the filters without `keep`, and that for the others, so that a week of those delays none.
+    """Return two log readers: for the filters without `keep`, and for the filters with `keep`.
 
-    Both are always there, in this order, since messages may wait from before the filters were changed.
+    They are separate so that a week's backlog of `keep` messages delays no other message. Both always exist, in this
+    order, since messages may be pending from before the filters were changed.
     """
 
     def open_reader(reader_name: str, *, is_kept: bool) -> Reader:
@@ -526,9 +528,9 @@ def _readers(name: str, filters: BridgeFilters, mark: int, broker: EmbeddedBroke
 
 
 def _when_keep_was_removed(filters: BridgeFilters, plain: Reader, kept: Reader) -> int:
-    """Return where the log ended when a filter last lost its `keep`; 0 if nothing waits from before.
+    """Return where the log ended when a filter last lost its `keep`; 0 if no older message is pending.
 
-    The filters with `keep` are stored for that, in the notes of the other reader.
+    To detect this, the filters with `keep` are stored in the notes of the `plain` reader.
     """
     before, position = plain.read_notes(tuple[list[str], int]) or ([], 0)
     now = [each.topic_filter for each in filters.outward if each.keep_s]

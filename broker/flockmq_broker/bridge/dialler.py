@@ -1,10 +1,11 @@
 """Connects a bridge to its broker with the newest version of MQTT that the broker supports.
 
 MQTT 5 is tried first, then MQTT 3.1.1 with the bridge bit (protocol level 0x84), then plain MQTT 3.1.1. A broker
-rejects a version by a code in CONNACK, or by closing the connection without one. Since a broker that is starting may do
-the latter too, or a proxy in front of it, the newer versions are then tried once more when it accepts an older one.
+rejects a version with a code in CONNACK, or by closing the connection without a CONNACK. A broker that is still
+starting, or a proxy in front of it, may also close the connection. So in that case the newer versions are tried once
+more after an older version was accepted.
 
-The result is remembered until a connection fails: the broker may have been replaced by a newer one.
+The negotiated version is remembered until a connection attempt fails, since the broker may have been upgraded.
 """
 
 from __future__ import annotations
@@ -25,9 +26,10 @@ if TYPE_CHECKING:
 __all__ = ["BridgeDialler", "MqttVersion", "end_session"]
 
 DISCONNECT_S: Final = 1.0
-"""How long DISCONNECT may take before the connection is closed anyway. Guess."""
+"""How long DISCONNECT may take before the connection is closed anyway. The value is an estimate."""
 QUERY_SESSION_S: Final = 60
-"""How long a broker keeps the session of a query. It may be that of the bridge, which connects again sooner. Guess."""
+"""Session expiry for a retained-value query. The query may have taken over the bridge's session, so this must exceed
+the time that the bridge needs to reconnect. The value is an estimate."""
 
 
 class MqttVersion(Enum):
@@ -55,12 +57,12 @@ class BridgeDialler:
 
     def __init__(self, client_id: str, lookup: Lookup, address: BrokerAddress) -> None:
         self.version = MqttVersion.MQTT5
-        """What the broker supports, as far as it is known."""
+        """The newest version that the broker supports, as far as is known."""
         self._client_id = client_id
         self._lookup = lookup
         self._address = address
         self._has_made_session = False
-        """Whether a connection that was only a trial has made the session, which is then not one from before."""
+        """Whether a trial connection created the session. The broker's "session present" flag is then misleading."""
 
     async def connect(self, handler: Handler, *, clean: bool) -> Client:
         """Return a connection that the broker has accepted.
@@ -84,14 +86,14 @@ class BridgeDialler:
         return client
 
     def on_failure(self, error: Exception) -> None:
-        """Prepare for the next attempt: with another password if this one was refused."""
+        """Prepare for the next attempt, switching to another password if the current password was refused."""
         self._address = self._address.after(error)
 
     def connect_packet(self, suffix: str = "", *, clean: bool = True) -> bytes:
         """Encode a CONNECT.
 
         Args:
-            suffix: Appended to the client id. The bridge bit is only set without one.
+            suffix: Appended to the client id. The bridge bit is set only if there is no suffix.
             clean: Whether to start a session that ends with the connection.
         """
         client_id, address = self._client_id + suffix, self._address
@@ -112,7 +114,7 @@ class BridgeDialler:
         )
 
     async def _connect(self, handler: Handler, *, clean: bool) -> tuple[Client, bool]:
-        """Try the versions in order. Returns whether the broker closed a connection without an answer."""
+        """Try the versions in order. Return the client, and whether the broker closed an attempt without CONNACK."""
         closed = False
         while True:
             try:

@@ -1,13 +1,13 @@
-"""Recognises a bridge's own messages at brokers that send them back; no I/O.
+"""Echo suppression: recognises a bridge's own messages when a broker sends them back.
 
-An MQTT 3.1.1 client cannot ask for others' messages only. Brokers that support the bridge bit leave out its own anyway.
-From the others, each message on a topic to which the bridge also subscribes returns once, in the order of publishing.
-So each is noted when it is sent, and the next message with the same topic and payload counts as its echo. Notes are
-counted, so a payload that others repeat enters the mesh as often as they send it.
+An MQTT 3.1.1 client cannot exclude its own messages from a subscription, unless the broker supports the bridge bit.
+Other brokers return each message once if the bridge also subscribes to its topic, in the order of publishing. So each
+such message is recorded when it is sent, and the next message with the same topic and payload is taken as its echo.
+Records are counted, so a payload that other clients repeat enters the mesh as often as they send it.
 
 Known limits: if the broker drops an echo, the next equal message within ECHO_MS of the publish is mistaken for it. If
-others publish an equal message before the echo arrives, theirs is mistaken for it and the echo enters in its place; the
-number is right, and the two cannot be distinguished.
+another client publishes an equal message before the echo arrives, that message is dropped and the echo enters instead;
+the count is still right, and the two are indistinguishable. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from flockmq_broker.mesh.limits import MS
 __all__ = ["Echoes"]
 
 ECHO_MS: Final = 10_000
-"""Longest time from a publish to its echo, also from a slow broker. Guess."""
+"""Longest time from a publish to its echo, even from a slow broker. The value is an estimate."""
 ECHOES_MAX: Final = 10_000
-"""Publishes that are noted at once: as many as may wait for the broker."""
+"""Maximum number of expected echoes: as many messages as may wait for the broker."""
 
 
 class Echoes:
-    """The bridge's own messages that have not come back yet."""
+    """Tracks the bridge's own messages that have not come back yet."""
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, bytes], int] = {}
@@ -62,7 +62,7 @@ class Echoes:
 
     def _remove_oldest(self) -> None:
         _, key = self._order.popleft()
-        # If one has come back, it was the oldest.
+        # Echoes arrive in order, so if an equal message has come back, it was this oldest entry.
         _decrement(self._returned if key in self._returned else self._counts, key)
 
 

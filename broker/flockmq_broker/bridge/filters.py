@@ -1,7 +1,7 @@
 """Decides which topics cross a bridge, and in which direction.
 
-The answer for each topic is cached, since every message of the mesh is checked. Topics that belong to devices or
-brokers never cross, nor do those with control characters: brokers may disconnect on them (MQTT 3.1.1, 1.5.3), and
+The result for each topic is cached, since every message of the mesh is checked. Topics that are internal to devices or
+brokers never cross. Nor do topics with control characters: brokers may disconnect on them (MQTT 3.1.1, 1.5.3), and
 Mosquitto does.
 """
 
@@ -21,35 +21,35 @@ if TYPE_CHECKING:
 __all__ = ["BridgeFilters", "Filter", "Filters", "never_crosses", "without_covered"]
 
 TOPICS_MAX: Final = RETAINED_ENTRIES_MAX
-"""Topics in the cache. While the broker is away, all retained ones are looked up each second, and a topic that is not
-in the cache takes 20 us."""
+"""Size of the topic cache. While the broker is disconnected, all retained topics are looked up each second, and a cache
+miss takes 20 us."""
 
 
 class Filter(NamedTuple):
-    """Messages that cross a bridge in one direction."""
+    """Selects messages that cross a bridge in one direction."""
 
     topic_filter: str
     qos: int
-    """Highest QoS at which they cross: 0 or 1."""
+    """Highest QoS at which the messages cross: 0 or 1."""
     retain: bool = False
-    """Whether the foreign broker keeps the newest one on each topic, though the mesh does not."""
+    """Whether the foreign broker retains the messages even though the mesh does not."""
     keep_s: float = 0.0
-    """How long messages of any QoS wait for the foreign broker; 0: only those of QoS 1 do, as long as there is room."""
+    """How long messages of any QoS are stored for the foreign broker; 0: only QoS 1 is stored, while there is space."""
 
 
 Filters: TypeAlias = tuple[frozenset[Filter], frozenset[Filter]]
-"""Those of `in`, and of `out`."""
+"""A bridge's `in` filters and `out` filters."""
 
 
 class _Crossing(NamedTuple):
-    """How a topic crosses."""
+    """The combined effect of all filters on one topic."""
 
     qos: int | None
-    """The QoS at which it is sent out; None if it is not."""
+    """The highest outbound QoS; None if the topic is not sent out."""
     retain: bool
     """See `Filter.retain`."""
     enters: bool
-    """Whether it enters the mesh."""
+    """Whether the topic enters the mesh."""
     keep_s: float = 0.0
     """See `Filter.keep_s`."""
 
@@ -58,8 +58,8 @@ class BridgeFilters:
     """The filters of one bridge.
 
     Args:
-        inward: What enters the mesh.
-        outward: What is sent to the foreign broker.
+        inward: Filters for messages that enter the mesh.
+        outward: Filters for messages that are sent to the foreign broker.
         is_internal: Returns whether the bridge itself uses a topic, which then never crosses.
     """
 
@@ -72,76 +72,78 @@ class BridgeFilters:
         self.inward = inward
         self.outward = outward
         self.both: Filters = frozenset(inward), frozenset(outward)
-        """For comparing with those of another gateway."""
+        """Both filter sets, for comparison with another gateway's."""
         self._is_internal = is_internal
         self._enters = [topic_matcher(matched_filter(each.topic_filter)) for each in inward]
         self._leaves = [(topic_matcher(each.topic_filter), each) for each in outward]
-        self._look_up = lru_cache(TOPICS_MAX)(self._match)
+        self._crossing = lru_cache(TOPICS_MAX)(self._match)
 
     def outward_qos(self, topic: str) -> int | None:
         """Return the highest QoS at which a topic is sent to the broker, or None if it is not sent."""
-        return self._look_up(topic).qos
+        return self._crossing(topic).qos
 
     def is_retained_there(self, topic: str) -> bool:
-        """Return whether the broker keeps the newest message on a topic, though the mesh does not."""
-        return self._look_up(topic).retain
+        """Return whether the broker retains messages on a topic even though the mesh does not."""
+        return self._crossing(topic).retain
 
     def keep_s(self, topic: str) -> float:
-        """Return how long messages of any QoS on a topic wait for the broker; 0 if no filter says so."""
-        return self._look_up(topic).keep_s
+        """Return how long messages of any QoS on a topic are stored for the broker; 0 if no filter sets `keep`."""
+        return self._crossing(topic).keep_s
 
     def keeps_some(self, topic_filter: str) -> bool:
-        """Return whether a filter with `keep` matches any topic that this one does."""
+        """Return whether any filter with `keep` overlaps `topic_filter`."""
         return any(
             each.keep_s and overlap(each.topic_filter, topic_filter) for each in self.outward
         )
 
     def is_logged(self, topic: str, qos: int) -> bool:
         """Return whether a message waits in the delivery log until the broker has it."""
-        crossing = self._look_up(topic)
+        crossing = self._crossing(topic)
         return bool(crossing.keep_s or (qos and crossing.qos))
 
     def is_logged_in(self, topic: str, qos: int, *, is_kept: bool) -> bool:
-        """Return whether a message waits in the backlog with `keep`, or else in the one without."""
-        crossing = self._look_up(topic)
+        """Return whether a message belongs in the given backlog: with `keep` if `is_kept`, else without."""
+        crossing = self._crossing(topic)
         return is_kept if crossing.keep_s else bool(qos and crossing.qos and not is_kept)
 
     def is_two_way(self, topic: str) -> bool:
         """Return whether a topic crosses in both directions."""
-        crossing = self._look_up(topic)
+        crossing = self._crossing(topic)
         return crossing.enters and crossing.qos is not None
 
     def enters(self, topic: str) -> bool:
         """Return whether messages of the broker on a topic enter the mesh."""
-        return self._look_up(topic).enters
+        return self._crossing(topic).enters
 
     def _match(self, topic: str) -> _Crossing:
         if never_crosses(topic) or self._is_internal(topic):
             return _Crossing(None, retain=False, enters=False)
-        found = [each for matches, each in self._leaves if matches(topic)]
+        matching = [each for matches, each in self._leaves if matches(topic)]
         enters = any(matches(topic) for matches in self._enters)
-        # One that enters, too, would come back as a retained value of the mesh.
-        retain = not enters and any(each.retain for each in found)
-        keep_s = max((each.keep_s for each in found), default=0.0)
-        return _Crossing(max((each.qos for each in found), default=None), retain, enters, keep_s)
+        # A two-way topic must not be retained there: it would come back as a retained value of the mesh.
+        retain = not enters and any(each.retain for each in matching)
+        keep_s = max((each.keep_s for each in matching), default=0.0)
+        return _Crossing(max((each.qos for each in matching), default=None), retain, enters, keep_s)
 
 
 def without_covered(filters: Iterable[Filter]) -> list[Filter]:
-    """Return filters without those that another one covers, whose QoS is then at least theirs.
+    """Drop filters that a wider filter covers, and raise the wider filter's QoS to at least theirs.
 
-    Brokers send a message once for each subscription that matches it.
+    This avoids duplicates, since brokers send a message once for each matching subscription.
     """
-    kept: list[Filter] = []
-    for one in sorted(filters, key=lambda each: each.topic_filter.count("/")):
-        for at, other in enumerate(kept):
-            if _covers(other.topic_filter, one.topic_filter):
-                kept[at] = other._replace(qos=max(one.qos, other.qos))
+    widest: list[Filter] = []
+    for candidate in sorted(filters, key=lambda each: each.topic_filter.count("/")):
+        for at, other in enumerate(widest):
+            if _covers(other.topic_filter, candidate.topic_filter):
+                widest[at] = other._replace(qos=max(candidate.qos, other.qos))
                 break
         else:
-            covered = [other for other in kept if _covers(one.topic_filter, other.topic_filter)]
-            kept = [other for other in kept if other not in covered]
-            kept.append(one._replace(qos=max(each.qos for each in (one, *covered))))
-    return kept
+            covered = [
+                other for other in widest if _covers(candidate.topic_filter, other.topic_filter)
+            ]
+            widest = [other for other in widest if other not in covered]
+            widest.append(candidate._replace(qos=max(each.qos for each in (candidate, *covered))))
+    return widest
 
 
 def _covers(wide: str, narrow: str) -> bool:

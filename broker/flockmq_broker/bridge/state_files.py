@@ -1,10 +1,10 @@
-"""The small files in which a bridge remembers something over a restart of its device.
+"""The small JSON files in which a bridge keeps state across restarts.
 
-One has the topics whose retained values the broker has not received yet. Without it, if a value changed in the mesh
-while the broker was away and the device then restarted, the broker's older value would replace it. The other has what
-this gateway has sent (`outbound/progress.py`), for another that was off meanwhile.
+One file lists the topics whose retained values the broker has not received yet. Without it, if a value changed in the
+mesh while the broker was down and the device then restarted, the broker's older value would replace the change. The
+other file records what this gateway has sent (`outbound/progress.py`), for another gateway that was off meanwhile.
 
-A file that cannot be read counts as empty, and one that cannot be written is logged.
+An unreadable file is treated as empty. Write errors are logged.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ T = TypeVar("T")
 
 
 class Memory(Generic[T]):
-    """One file.
+    """One state file, and its value in memory.
 
     Args:
-        path: Where it is; None: nothing is stored.
-        kind: The type of its value, which is empty without arguments.
-        consequence: What follows if it is lost, for the log.
+        path: The file's path; None: nothing is stored.
+        kind: The type of the value. Calling it without arguments must give the empty value.
+        consequence: Describes the effect of losing the file, for the log.
     """
 
     def __init__(self, path: Path | None, kind: type[T], consequence: str) -> None:
@@ -43,13 +43,13 @@ class Memory(Generic[T]):
         self._consequence = consequence
         self._lock = Lock()  # the device may stop while a thread writes
         self.value = self._written = self._read(kind)
-        """What to store; replaced, never changed in place."""
+        """The value to store. Replace it; never change it in place."""
         self._problem = ""
         """Why the file could not be written last time."""
 
     @property
     def is_due(self) -> bool:
-        """Whether `value` is not in the file."""
+        """Whether `value` has changed since it was last written."""
         return self._file is not None and self.value != self._written
 
     def _read(self, kind: type[T]) -> T:
@@ -86,6 +86,6 @@ def pending_retained(path: Path | None) -> Memory[list[str]]:
 
 
 def sent_ranges(path: Path | None) -> Memory[Ranges]:
-    """Return the file of what was sent, which lies beside the one at `path`."""
+    """Return the file of sent ranges, which is stored next to the file at `path`."""
     consequence = "another gateway may repeat messages that a bridge had sent"
     return Memory(path and path.with_suffix(".sent.json"), Ranges, consequence)

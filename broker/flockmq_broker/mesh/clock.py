@@ -1,21 +1,24 @@
-"""Hybrid logical clock: one integer that orders a device's messages, and roughly those of all devices.
+"""Hybrid logical clock: an integer timestamp that orders a device's messages exactly, and all devices' roughly.
 
 A stamp is `wall_ms << 16 | logical`. Together with the origin it is unique.
 
-A device's present time is its wall clock, unless that *may lag*: it shows a time that is known to have passed, or it
-has stood still while the machine was off, as on a Raspberry Pi without a battery, and is not synchronised yet. Then the
-present is not before the last stamp of the previous boot, nor before the present time of a neighbour. Other clocks
-follow no neighbour, whose clock may be the wrong one. Stamps in messages move no clock.
+A device's current time is its wall clock, unless the wall clock *may lag*. It may lag if it shows a time that is known
+to have passed, or if it stood still while the machine was off, as on a Raspberry Pi without a battery, and is not
+synchronised yet. In that case the current time is no earlier than the last stamp of the previous boot, and no earlier
+than the current time of any neighbour. A clock that does not lag never follows a neighbour, because the neighbour's
+clock may be the wrong one. Stamps in messages never move a clock.
 
-When a clock that may lag learns the time, `set_wall_clock` and `adopt` return by how much it was behind, so that stamps
-given meanwhile can be corrected (`retained/restamp.py`).
+When a lagging clock learns the time, `set_wall_clock` and `adopt` return how far it was behind, so that the stamps
+issued meanwhile can be corrected (`retained/restamp.py`).
 
-Stamps only grow. After a small step back of the clock they count on from the last one until the present has caught up.
-After a large one (`is_set_back`) the mesh starts a new incarnation, in which they start again from the present.
+Stamps only increase. After a small backward step of the wall clock they count on from the last stamp until the current
+time has caught up. After a large step (`is_set_back`) the mesh starts a new incarnation, whose stamps restart from the
+current time.
 
-The stamps of large retained values end in `LARGE_MARK`, so that a device which has only the stamp recognises them
-(`retained/missing_values.py`). Another stamp ends so only by chance, which costs a few requests in vain. Those of wills
-have the bit `WILL_MARK`, and are hardly later than the value that the will replaces: see `will_stamp`.
+The stamps of large retained values end in `LARGE_MARK`, so that a device can recognise such a value from its stamp
+alone (`retained/missing_values.py`). Any other stamp ends in this mark only by chance, which costs a few useless
+requests. The stamps of wills have the bit `WILL_MARK` set, and are only just later than the value that the will
+replaces: see `will_stamp`.
 
 `now_ns` is monotonic; the driver reports the wall clock and whether it is synchronised.
 
@@ -52,7 +55,7 @@ LOGICAL_BITS: Final = 16
 LARGE_MARK: Final = (1 << LOGICAL_BITS) - 1
 """The logical part of the stamps of large retained values."""
 WILL_MARK: Final = 1 << (LOGICAL_BITS - 1)
-"""A bit in the logical part of the stamps of wills. No device gives 32,768 stamps in a millisecond."""
+"""The bit in the logical part that marks the stamp of a will. No device issues 32,768 stamps in a millisecond."""
 
 
 def wall_ms_of(clock: int) -> int:
@@ -61,10 +64,10 @@ def wall_ms_of(clock: int) -> int:
 
 
 def will_stamp(before: int, number: int) -> int:
-    """Return the stamp of a will that replaces a value stamped `before`, from the number of the will.
+    """Return the stamp of will `number`, which replaces a value stamped `before`.
 
-    It is in the same millisecond. So whatever the client has published since, on any device, replaces the will, and
-    devices that cannot reach each other give the same stamp.
+    The stamp is in the same millisecond as `before`. So anything that the client has published since, on any device,
+    replaces the will, and devices that cannot reach each other compute the same stamp.
     """
     if before & WILL_MARK and before + (1 << LOGICAL_BITS) < CLOCK_MAX:
         before += 1 << LOGICAL_BITS
@@ -72,25 +75,25 @@ def will_stamp(before: int, number: int) -> int:
 
 
 def is_will(stamp: int) -> bool:
-    """Return whether a stamp is that of a will."""
+    """Return whether a stamp belongs to a will."""
     return stamp & WILL_MARK != 0 and stamp & LARGE_MARK != LARGE_MARK
 
 
 class ClockOffset(NamedTuple):
-    """The stored relation between monotonic and hybrid clock since the machine was switched on."""
+    """The persisted offset between the monotonic clock and the hybrid clock, valid since power-on."""
 
     offset_ms: int
-    """Present time minus monotonic time."""
+    """Current time minus monotonic time."""
     since: int
-    """Stamps from this one on may be too early; 0 if the clock does not lag."""
+    """The first stamp that may be too early; 0 if the clock does not lag."""
 
 
 class HybridClock:
-    """Gives a device's stamps.
+    """Issues a device's stamps.
 
     Args:
-        bound: The stored bound, about the last stamp before this boot. 0 on the first boot.
-        stored_offset: The stored offset.
+        bound: The stored clock bound: roughly the last stamp before this boot. 0 on the first boot.
+        stored_offset: The offset that was stored before this boot.
         earliest_ms: A time that is known to have passed, in ms since 1970.
     """
 
@@ -114,18 +117,18 @@ class HybridClock:
         self._earliest_ms = earliest_ms
         self._last = bound
         self._offset_ms = self._wall_offset_ms = 0
-        """Present time and wall clock, each minus monotonic time."""
+        """Offsets of the current time and of the wall clock from monotonic time."""
         self._offset_min_ms: int | None = None
         """A lower limit for the offset while the wall clock may lag."""
         self._next_ms_ns = 0
-        """Until this time the millisecond of the last stamp still holds, and only its logical part grows."""
+        """The end of the last stamp's millisecond. Until then only the logical part increases."""
         self._present = 0
-        """The present when the clock was last set."""
+        """The current time, as a stamp, when the clock was last set."""
         self._stored_offset = stored_offset
         self.bound = bound
         self.may_lag = False
         self.since = 0
-        """The first stamp since the clock may lag; stamps from it on may be too early."""
+        """The first stamp issued while the clock may lag. This stamp and later ones may be too early."""
 
     def set_wall_clock(
         self, wall_ms: int, now_ns: int, *, synchronised: bool, slept_ms: int = 0
@@ -146,7 +149,8 @@ class HybridClock:
         if wall_ms >= (self._earliest_ms if synchronised else max(self._earliest_ms, CLOCK_SET_MS)):
             if synchronised or was_set:
                 self.may_lag, self._offset_min_ms = False, None
-        elif not lagged:  # it is wrong, whatever the system reports
+        # The wall clock is wrong, even if the system reports it as synchronised.
+        elif not lagged:
             self.may_lag, self.since = True, self.read(now_ns)
             self._offset_min_ms = self._offset_ms
         if self._offset_min_ms is not None:
@@ -155,12 +159,12 @@ class HybridClock:
         return behind_ms if lagged else 0
 
     def resume(self, now_ns: int) -> None:
-        """Continue after a boot. The wall clock was set before."""
+        """Resume the clock after a boot. Call `set_wall_clock` first."""
         now_ms, bound_ms = now_ns // MS, wall_ms_of(self.bound)
         stored, wall_offset_ms = self._stored_offset, self._wall_offset_ms
         is_old, since = self.may_lag, 0
         if stored and now_ms + stored.offset_ms >= bound_ms - CLOCK_STEP_MS:
-            # Only the program was restarted. If its clock was behind, that shows when it is next set.
+            # Only the process was restarted, not the machine. Any lag is detected when the clock is next set.
             known_offset_ms, since = stored.offset_ms, stored.since
             self.may_lag = is_old or since > 0
         else:
@@ -172,21 +176,21 @@ class HybridClock:
         self._present = self.read(now_ns)
         self.since = since or self._present
         if self.is_set_back(now_ns):
-            self.start_again()
+            self.restart_stamps()
         elif 0 < self._last >= self._present:
-            # Stamps just above the bound may have been given.
+            # Stamps just above the bound may already have been issued.
             self._last += BOUND_SLACK_MS << LOGICAL_BITS
 
     def is_set_back(self, now_ns: int) -> bool:
-        """Return whether the last stamp is so far ahead that counting on from it would take too long."""
+        """Return whether the last stamp is so far ahead that the current time would take too long to catch up."""
         return self.ahead_ms(self._last, now_ns) > CLOCK_BACK_MS
 
-    def start_again(self) -> None:
-        """Give stamps from the present on, in a new incarnation."""
+    def restart_stamps(self) -> None:
+        """Restart the stamps from the current time, for a new incarnation."""
         self._last = self.bound = self._next_ms_ns = 0
 
     def adopt(self, present: int, now_ns: int) -> int:
-        """Adopt a neighbour's present time if it is later and this clock may lag.
+        """Adopt a neighbour's current time if it is later and this clock may lag.
 
         Returns by how many ms this clock turns out to have been behind.
         """
@@ -198,11 +202,11 @@ class HybridClock:
 
     @property
     def last(self) -> int:
-        """Return the newest stamp given."""
+        """Return the newest stamp issued."""
         return self._last
 
     def tick(self, now_ns: int) -> int:
-        """Return a new stamp, greater than all given before."""
+        """Return a new stamp, greater than all earlier ones."""
         if now_ns < self._next_ms_ns:
             self._last += 1
             return self._last
@@ -213,9 +217,9 @@ class HybridClock:
         return self._last
 
     def tick_after(self, stamp: int, now_ns: int) -> int:
-        """Return a new stamp for a value that replaces one with `stamp`; it is greater than that.
+        """Return a new stamp greater than `stamp`, for a value that replaces the value with that stamp.
 
-        A stamp from far in the future does not move this clock: later stamps continue from the present.
+        A stamp far in the future does not move this clock: later stamps continue from the current time.
         """
         clock = self.tick(now_ns)
         if clock > stamp or stamp + 1 >= CLOCK_MAX:
@@ -225,14 +229,14 @@ class HybridClock:
         return stamp + 1
 
     def mark_large(self, stamp: int) -> int:
-        """Return a new stamp, just given, with the mark of a large value. It is up to a millisecond later."""
+        """Add `LARGE_MARK` to a stamp that was just issued. The result is up to a millisecond later."""
         marked = stamp | LARGE_MARK
         if stamp == self._last:
             self._last = marked
         return marked
 
     def read(self, now_ns: int) -> int:
-        """Return the present time as a stamp, without using it up."""
+        """Return the current time as a stamp, without advancing the clock."""
         return (now_ns // MS + self._offset_ms) << LOGICAL_BITS
 
     def ahead_ms(self, stamp: int, now_ns: int) -> int:
@@ -240,10 +244,10 @@ class HybridClock:
         return wall_ms_of(stamp) - (now_ns // MS + self._offset_ms)
 
     def bound_to_store(self, *, with_others: bool) -> int | None:
-        """Return the bound to store, or None. After a restart no stamp up to it is given again.
+        """Return the clock bound to store, or None. After a restart, no stamp up to the bound is issued again.
 
-        It is stored together with other changes (`with_others`), and otherwise at most every CLOCK_BOUND_MS, to reduce
-        disk writes. Fresh messages may have later stamps; a neighbour's hello then sets the clock.
+        To reduce disk writes, the bound is stored together with other changes (`with_others`), and otherwise at most
+        every CLOCK_BOUND_MS. Best-effort messages may have later stamps; a neighbour's hello then sets the clock.
         """
         if not with_others and self._last - self.bound < CLOCK_BOUND_MS << LOGICAL_BITS:
             return None

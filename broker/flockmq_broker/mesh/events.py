@@ -46,27 +46,28 @@ class Deliver(NamedTuple):
     incarnation: int
     messages: list[Message]
     rebuild: bool
-    """Whether this is history: it feeds the world model. Subscribers get only its retained values that are new here."""
+    """Whether the messages are history, which feeds the world. Subscribers get only the retained values among them that
+    are new to this device."""
     made_ns: int = 0
-    """When they were published, on this device's monotonic clock; 0 if they do not expire."""
+    """When the messages were published, on this device's monotonic clock; 0 if they do not expire."""
     late: bool = False
-    """Whether a neighbour has sent them again on request, so they may be older than what came before."""
+    """Whether a neighbour resent the messages on request, so they may be older than earlier deliveries."""
     header: Header | None = None
-    """Of the bundle that has brought them, or their last piece; None if they come from no stream."""
+    """The header of the bundle that carried the messages, or their last piece; None if they belong to no stream."""
 
 
 class Replaced(NamedTuple):
-    """Another device's value has replaced one on a guarded topic, or its will has replaced an own value.
+    """Another device replaced the retained value of a guarded topic, or its will replaced a value of this device.
 
-    Not reported if that was a large value which has not arrived, since nobody can restore it.
+    Not reported if the replaced value was a large value that had not arrived, since nobody could restore it.
     """
 
     topic: str
     payload: bytes
     former: Entry | None
-    """What was there; None: nothing was known. It may be a deletion."""
+    """The replaced entry, which may be a tombstone; None if the topic was unknown."""
     expires_ns: int | None
-    """When that would have expired, on this device's monotonic clock; None if it would not."""
+    """When the replaced value would have expired, on this device's monotonic clock; None if never."""
     is_will: bool = False
     """Whether the new value is a will."""
 
@@ -81,7 +82,7 @@ class Gap(NamedTuple):
 
 
 class ProtocolViolation(NamedTuple):
-    """A neighbour sent an invalid frame. It was dropped and counted."""
+    """A neighbour sent an invalid frame, which was dropped and counted."""
 
     peer: str
     reason: str
@@ -110,7 +111,7 @@ class NameSearchResult(NamedTuple):
 
     device: str
     boot: int
-    """The boot number of the device that wants a link."""
+    """The boot number of the device that requests a link."""
     name_taken: bool
 
 
@@ -118,7 +119,7 @@ class DuplicateName(NamedTuple):
     """Another device has this device's name."""
 
     peer: str
-    """The neighbour that reported it; empty if this device's own search found it."""
+    """The neighbour that reported the duplicate; empty if this device's own search found it."""
     must_leave: bool
     """Whether this device started later, and must close its links."""
 
@@ -136,7 +137,7 @@ Event = (
 
 
 class OwnBundle(NamedTuple):
-    """A stored kept bundle of this device. Deleted once a neighbour has it and enough newer ones are stored."""
+    """A persisted reliable bundle of this device. Deleted once a neighbour has it and enough newer ones are stored."""
 
     lane: int
     position: Position
@@ -145,16 +146,19 @@ class OwnBundle(NamedTuple):
 
 
 class RelayedBundle(NamedTuple):
-    """A stored kept bundle of another device; only where the relay log is on disk."""
+    """A persisted reliable bundle of another device. Used only if the relay log is on disk."""
 
     head: bytes
     body: bytes
     expires: int
-    """The hybrid clock at which it expires; 0 if it does not."""
+    """The hybrid clock at which the bundle expires; 0 if never."""
 
 
 class Changes(msgspec.Struct, omit_defaults=True):
-    """What the store must commit before this turn's events are processed. The journal stores the field names."""
+    """The changes that the store must commit before this turn's events are processed.
+
+    The field names are part of the journal format.
+    """
 
     incarnation: int | None = None
     clock_bound: int | None = None
@@ -162,7 +166,7 @@ class Changes(msgspec.Struct, omit_defaults=True):
     """Since when this device has taken part in the mesh; see `retained/horizon.py`."""
     clock_run: ClockOffset | None = None
     heard: dict[str, tuple[int, int]] = {}
-    """By device: incarnation and newest stamp; see `origin_clocks.py`."""
+    """By device: its incarnation and the newest stamp received from it; see `origin_clocks.py`."""
     own: list[OwnBundle] = []
     own_held: dict[int, Position] = {}
     """By lane: own bundles up to this position may be deleted, since a neighbour has them."""
@@ -172,14 +176,14 @@ class Changes(msgspec.Struct, omit_defaults=True):
     retained: dict[str, Entry | None] = {}
     """By topic; None deletes the entry, including its tombstone. Large values have placeholders here."""
     large: dict[str, Entry] = {}
-    """Large values by topic. A new value deletes the old one. Earlier releases, which could not send them, ignore this.
-    """
+    """Large values by topic. A new value deletes the old one. Earlier releases, which cannot send large values, ignore
+    this field."""
     proofs: dict[str, Proof] = {}
-    """By topic: the bundle that proves the present retained value. A new value deletes the old proof."""
+    """By topic: the signed bundle that proves the current retained value. A new value deletes the old proof."""
     relayed: list[RelayedBundle] = []
-    """In order of arrival; only where the relay log is on disk."""
+    """Relayed bundles in order of arrival. Used only if the relay log is on disk."""
     wills: list[int] = []
-    """Numbers of delivered wills that are not retained, by which copies are recognised."""
+    """Numbers of the delivered wills that are not retained, for deduplication."""
 
     def retain(self, topic: str, entry: Entry | None) -> None:
         """Store a retained value or its tombstone; None deletes the entry."""
@@ -191,7 +195,7 @@ class Changes(msgspec.Struct, omit_defaults=True):
         self.retained[topic] = entry
 
     def merge(self, newer: Changes) -> None:
-        """Merge later changes into these, which are not stored yet."""
+        """Merge later changes into these uncommitted changes."""
         self.incarnation = newer.incarnation if newer.incarnation is not None else self.incarnation
         self.clock_bound = newer.clock_bound if newer.clock_bound is not None else self.clock_bound
         if newer.known_since is not None:
@@ -239,7 +243,7 @@ class Restored:
     """The state that the store returns at boot. The defaults are those of a device without stored state."""
 
     incarnation: int = 1
-    """The incarnation of this boot: above all before it."""
+    """The incarnation of this boot, higher than all earlier ones."""
     clock_bound: int = 0
     known_since: int | None = None
     clock_run: ClockOffset | None = None
@@ -255,13 +259,13 @@ class Restored:
     proofs: dict[str, Proof] = field(default_factory=dict)
     """By topic: the bundles that prove retained values."""
     wills: list[int] = field(default_factory=list)
-    """The newest of `Changes.wills`, in order."""
+    """The most recent numbers from `MeshChanges.wills`, in order."""
     is_stored: bool = True
-    """Whether the incarnation is stored. Otherwise the disk could not be written at boot."""
+    """Whether the incarnation is persisted. False if the disk could not be written at boot."""
 
 
 class MeshFull(Exception):
-    """Raised by `publish` when a limit is reached. The text names it; the publisher may retry later."""
+    """Raised by `publish` when a limit is reached. The message names the limit; the publisher may retry later."""
 
 
 class MessageTooLong(MeshFull):

@@ -1,6 +1,6 @@
 """The limits and intervals of the mesh core, with the reason for each value.
 
-Names end in their unit. "Guess" marks values that have not been measured.
+Names end in their unit. Values that have not been measured are marked as estimates.
 """
 
 from typing import Final
@@ -10,212 +10,229 @@ MS: Final = 1_000_000
 
 # Messages, bundles and frames
 MESSAGE_BYTES_MAX: Final = 256 * 1024
-"""Payload of one message in a bundle. Releases 0.1.0 and 0.2.0 accept no more."""
+"""Maximum payload of one message in a bundle. Releases 0.1.0 and 0.2.0 accept no more."""
 LARGE_MESSAGE_BYTES_MAX: Final = 1024 * 1024
-"""Payload of a large message, which is sent in pieces: zigbee2mqtt's list of 200 devices, or a picture."""
+"""Maximum payload of a large message, which is sent in pieces: zigbee2mqtt's list of 200 devices, or an image."""
 PIECE_BYTES: Final = 60 * 1024
-"""One piece. Its bundle fits into a frame, so urgent messages overtake a large one after each piece."""
+"""Payload of one piece. Its bundle fits into a frame, so urgent messages can overtake after each piece."""
 PIECES_TURN_MAX: Final = 2
-"""Pieces that a device finishes in one turn, for all of its large messages together. Each takes 0.15 ms to encode,
-store and send (measured), and a turn about as long without any."""
+"""Pieces that a device finishes in one turn, over all its large messages. A piece takes 0.15 ms to encode, store and
+send (measured), about as long as a whole turn without pieces."""
 PIECES_PAUSE_MS: Final = 2
-"""Shortest time between two such turns, in which neighbours process the last pieces. With 1 ms, urgent messages beside
-them took up to a sixth longer (p99, three devices on two cores, measured). So a device publishes up to 60 MB/s."""
+"""Minimum time between two turns that finish pieces, so that neighbours can process the previous pieces. With 1 ms,
+concurrent urgent messages took up to a sixth longer (p99, three devices on two cores, measured). The pause limits a
+device to 60 MB/s."""
 PIECES_BYTES_MAX: Final = 180 * 1024
-"""Pieces that are on their way to a neighbour at once: three. With a frame before them, they are no longer than one
-message of MESSAGE_BYTES_MAX."""
+"""Bytes of pieces in flight to one neighbour: three pieces. Together with a preceding frame, they are no longer than
+one message of MESSAGE_BYTES_MAX."""
 PIECES_NEAR_BYTES_MAX: Final = 60 * 1024
-"""The same to a neighbour that has answered within PIECES_NEAR_MS: one, since the next need not wait long."""
+"""Bytes of pieces in flight to a near neighbour: one piece, since the next need not wait long."""
 PIECES_NEAR_MS: Final = 10
-"""At this round trip, one piece at a time makes 6 MB/s. Guess."""
+"""A neighbour that answers within this round trip is near. One piece per round trip then gives 6 MB/s. An estimate, not
+measured."""
 PIECES_NEAR_WAIT_MS: Final = 100
-"""How long its next piece waits for an answer. Guess."""
+"""How long the next piece for a near neighbour waits for the answer to a ping. An estimate, not measured."""
 PIECES_WAIT_MS: Final = 1_000
-"""How long further pieces wait for an answer, which a hub may lose. Guess."""
+"""How long further pieces for other neighbours wait for the answer to a ping, which a hub may lose. An estimate, not
+measured."""
 PIECE_AGE_MS: Final = 1_000
-"""How long ago the bundle of a piece claims to have been made. More than a clock may be set back by. Guess."""
+"""How far the bundle of a piece is backdated. More than a clock may be set back by. An estimate, not measured."""
 PIECES_FRESH_MS: Final = 10_000
-"""Lifetime of the pieces of a QoS 0 message, whose subscribers expect news. Guess."""
+"""Lifetime of the pieces of a QoS 0 message, whose subscribers expect recent data. An estimate, not measured."""
 TOPIC_CHARACTERS_MAX: Final = 1024
-"""MQTT allows 65,535 bytes, but real topics are far below a thousand, and retained maps store every topic."""
+"""Maximum topic length. MQTT allows 65,535 bytes, but real topics are far below a thousand, and retained maps store
+every topic."""
 LIFETIME_MS_MAX: Final = 2**32 - 1
-"""What the header of a bundle has room for."""
+"""The longest lifetime that fits into a bundle header."""
 PROPERTIES_BYTES_MAX: Final = 16 * 1024
-"""MQTT 5 properties of one message; AWS IoT accepts 8 KiB."""
+"""Maximum size of the MQTT 5 properties of one message; AWS IoT accepts 8 KiB."""
 BUNDLE_BYTES_MAX: Final = 64 * 1024
 """A bundle is finished early at this size. Throughput is already flat at 50 to 200 messages a bundle (measured)."""
 FRAME_BYTES_MAX: Final = 64 * 1024
-"""One MQTT publish between neighbours: about 0.5 ms on 1 Gbit/s, 50 ms on a 10 Mbit/s radio."""
+"""Maximum size of a frame, one MQTT publish between neighbours: about 0.5 ms on 1 Gbit/s, 50 ms on a 10 Mbit/s radio.
+"""
 ORIGIN_BYTES_MAX: Final = 32
 """Device ids are `[a-z0-9-]{1,32}` by the topic contract."""
 BUNDLE_MESSAGES_MAX: Final = 4096
-"""Bounds the work that one header can announce. 64 KiB hold about 4,000 of the smallest messages."""
+"""Messages in one bundle, to bound the work that a header can announce. 64 KiB hold about 4,000 of the smallest."""
 BODY_BYTES_MAX: Final = MESSAGE_BYTES_MAX + FRAME_BYTES_MAX
-"""One message of the largest size with its properties, or as many as fit into BUNDLE_BYTES_MAX, with their overhead."""
+"""Maximum size of a bundle body: one message of the largest size with its properties, or as many messages as fit into
+BUNDLE_BYTES_MAX, with their overhead."""
 COMPRESS_BYTES_MIN: Final = 256
-"""Two short JSON messages, which shrink to a half in 5 us (measured). A single one does not shrink."""
+"""Smallest body that is compressed: two short JSON messages, which shrink to half in 5 us (measured). A single message
+does not shrink."""
 PACKED_BODY_BYTES_MAX: Final = 2048
-"""Up to here, messages of flockmq's own topics are packed for each link, which halves a single one. Longer bodies
+"""Largest body with flockmq's own topics that is packed for each link, which halves a single message. Longer bodies
 shrink nearly as much when their origin compresses them."""
 COMPRESSION_RATIO_MAX: Final = 64
 """Limits how much a received byte can expand. Repetitive JSON reaches 5 to 15. LZ4 allows 255, which would let a few
 bytes cause more work than the same bytes in small bundles."""
 TAG_BYTES_MAX: Final = 256
-"""A key, a SHA-256 digest and a signature take 112 bytes; the rest is reserve."""
+"""Maximum size of an integrity tag. A key, a SHA-256 digest and a signature take 112 bytes; the rest is reserve."""
 CERTIFICATE_BYTES_MAX: Final = 4_096
-"""An origin's certificate in DER. With a few host names it has 600 bytes."""
+"""Maximum size of an origin's certificate in DER. With a few host names a certificate has 600 bytes."""
 
 # Certificates, replays and permissions
 PARKED_RECORDS_MAX: Final = 256
-"""Bundles that wait for their origin's certificate, for one round trip. Guess."""
+"""Bundles that wait for their origin's certificate, for one round trip. An estimate, not measured."""
 PARKED_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The same in bytes: a quarter of WAITING_BYTES_MAX."""
+"""Bytes of the bundles that wait for a certificate: a quarter of WAITING_BYTES_MAX."""
 CERTIFICATE_RETRY_MS: Final = 1_000
-"""Interval between requests for the same certificate to one neighbour: ten round trips over a radio. Guess."""
+"""Interval between requests for the same certificate to one neighbour: ten round trips over a radio. An estimate, not
+measured."""
 CERTIFICATE_REQUESTS_MAX: Final = 4_096
-"""Remembered certificate requests: those for 2,000 devices to two neighbours."""
+"""Certificate requests that are remembered: enough to ask two neighbours about 2,000 devices."""
 CERTIFICATES_PER_RECORD_MAX: Final = 16
 """Certificates in one record. Half a frame holds eight of the largest size, or sixty of the usual one."""
 REPLAY_MARGIN_MS: Final = 60_000
-"""A bundle that is past its lifetime by more than this is a replay. So is one stamped that long before this device
-joined. A device without the time sets its clock from its first neighbour, so only its earlier stamps are in the past.
-Guess."""
+"""A bundle counts as a replay if it is past its lifetime by more than this margin, or was stamped this long before this
+device joined. A device that does not know the time sets its clock from its first neighbour, so only its earlier stamps
+are in the past. An estimate, not measured."""
 
 REFUSED_ORIGINS_MAX: Final = 32
-"""Devices with refused messages that are counted by name; a person does not read more. Guess."""
+"""Origins whose refused messages are counted by name; nobody reads a longer list. An estimate, not measured."""
 
 # Streams and logs
 STREAMS_MAX: Final = 20_000
 """Streams, which are (origin, lane) pairs: 2,000 devices that use every lane. About 300 bytes each."""
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Kept bundles held for repair: 30 s of 5,000 messages a second at 200 bytes. A Pi Zero 2 has 512 MB."""
+"""Reliable bundles held for repair: 30 s of 5,000 messages a second at 200 bytes. A Pi Zero 2 has 512 MB."""
 LOG_STREAM_BYTES_MAX: Final = 8 * 1024 * 1024
-"""What one stream of another device may take of that while nobody is absent or behind: half of the 16 MB that one
-device may cost another. It covers the five seconds that a power cut may lose, at 1.6 MB a second."""
+"""Log quota for one stream of another device while no device is absent or behind: half of the 16 MB that one device may
+cost another. At 1.6 MB a second it covers the five seconds that a power cut may lose."""
 LOG_BUNDLES_MAX: Final = 50_000
 """Bundles in the log. Each costs about 250 bytes of objects, which LOG_BYTES_MAX does not include."""
 OWN_STORED_BYTES: Final = 1024 * 1024
-"""Own bundles kept on disk per lane although neighbours have them, in case those restart. About 6,000 obstacle updates,
-which a boot has to decode. Guess."""
+"""Bytes of own bundles per lane that stay on disk although neighbours have them, in case the neighbours restart. About
+6,000 obstacle updates, which a boot has to decode. An estimate, not measured."""
 OWN_STORED_BUNDLES: Final = 1_024
-"""The same in bundles."""
+"""The limit of OWN_STORED_BYTES as a number of bundles."""
 WAITING_BUNDLES_MAX: Final = 1_024
-"""Bundles of one stream that wait for a gap to close. Beyond this the farthest is dropped, and repair fetches it
-again."""
+"""Bundles in the reorder buffer of one stream, where they wait for a gap to close. Beyond this limit the bundle
+farthest ahead is dropped, and repair fetches it again."""
 WAITING_BYTES_MAX: Final = 8 * 1024 * 1024
-"""The same in bytes, over all streams. Guess: a quarter of the log."""
+"""Bytes in the reorder buffers of all streams: a quarter of the log. An estimate, not measured."""
 DUPLICATE_WINDOW: Final = 1_024
-"""How far a fresh or unicast bundle may lag behind the newest and still be recognised as a duplicate. Also the largest
-distance between unicast numbers in flight: four times UNICAST_FLIGHTS_MAX."""
+"""How far a best-effort or unicast bundle may lag behind the newest and still be recognised as a duplicate. Also the
+largest distance between unicast numbers in flight: four times UNICAST_FLIGHTS_MAX."""
 FRESH_TOPICS_MAX: Final = 10_000
 """Topics whose newest clock is remembered, so that an older value never follows a newer one: 1,000 devices with ten
 each, at 350 bytes."""
 CACHED_CHARACTERS_MAX: Final = 128
-"""Longer topics are rare. Tables that are limited by their number of topics do not keep them: each may take 4 KB."""
+"""Longest topic that is cached. Longer topics are rare and may take 4 KB each, so tables that are bounded by their
+number of topics do not keep them."""
 EXPECTED_MAX: Final = 1_024
-"""Retained values that arrived by reconciliation before the bundle that publishes them again. Beyond this, that bundle
-is not delivered. Guess."""
+"""Remembered retained values that arrived by reconciliation before the bundle that republishes them. Beyond this limit
+the bundle of a forgotten value is not delivered. An estimate, not measured."""
 WILLS_KNOWN_MAX: Final = 4_096
-"""Wills that are not retained, of which a second copy is recognised: eight times the clients of a device. Guess."""
+"""Non-retained wills remembered for deduplication: eight times the clients of a device. An estimate, not measured."""
 TOMBSTONE_MS: Final = 10 * 24 * 3600 * 1000
 """How long deletions are remembered. Edge devices may be off for days; Pekko also uses 10 days for durable data."""
 
 # Retained values. The first six limits are checked where a message is published, and hold for the whole fleet.
 RETAINED_TOPICS_MAX: Final = 20_000
-"""Topics of programs. Each takes about 700 bytes of objects (measured), so 14 MB in all."""
+"""Retained topics of user programs. Each takes about 700 bytes of objects (measured), so 14 MB in all."""
 RETAINED_BYTES_MAX: Final = 28 * 1024 * 1024
-"""The same in payload and topic bytes: a hundred pictures of 250 KB."""
+"""Payload and topic bytes of the retained values of user programs: a hundred images of 250 KB."""
 RETAINED_WRITER_BYTES_MAX: Final = 15 * 1024 * 1024
-"""What the programs of one device may take of the memory of others, with RETAINED_TOPIC_BYTES for each topic: 17,000
-topics with 200 bytes, or 60 pictures of 250 KB. So one device leaves room for the rest."""
+"""Quota for the retained values of one device's programs, which all other devices hold in memory. Each topic counts
+RETAINED_TOPIC_BYTES extra. Allows 17,000 topics with 200 bytes, or 60 images of 250 KB, so that one device leaves
+capacity for the others."""
 RETAINED_TOPIC_BYTES: Final = 700
-"""Objects of each topic (measured)."""
+"""Memory overhead of one retained topic (measured)."""
 RETAINED_OWN_TOPICS_MAX: Final = 16_000
-"""Topics of flockmq: 1,000 devices with twelve links, a count, a model and two tasks each."""
+"""Retained topics of flockmq itself: 1,000 devices with twelve links, a count, a model and two tasks each."""
 RETAINED_OWN_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The same in bytes, at 250 each."""
+"""Bytes of flockmq's own retained values, at 250 bytes each."""
 RETAINED_CONTROL_TOPICS_MAX: Final = 4_000
-"""Control topics: status and certificate of 1,000 devices and of as many removed ones; keys and models."""
+"""Retained control topics: status and certificate of 1,000 devices and of as many removed ones; keys and models."""
 RETAINED_CONTROL_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The same in bytes: certificates of 1 KB, a revocation list, and a dozen of the largest manifests."""
+"""Bytes of retained control values: certificates of 1 KB, a revocation list, and a dozen of the largest manifests."""
 RETAINED_WRITER_OWN_TOPICS_MAX: Final = 2_500
-"""What one device may publish of flockmq's topics, and of the control topics: 1,000 settings or certificates, and as
-many alerts or statuses. So its programs cannot leave the others without room, as for a revocation."""
+"""Quota for one device's retained values on flockmq's own topics, and separately on control topics: 1,000 settings or
+certificates, and as many alerts or statuses. It keeps one device's programs from using up the capacity that others
+need, for example for a revocation."""
 RETAINED_WRITER_OWN_BYTES_MAX: Final = 3 * 1024 * 1024
-"""The same in bytes."""
+"""The quota of RETAINED_WRITER_OWN_TOPICS_MAX in bytes."""
 RETAINED_GROWTH_SHARE: Final = 8
-"""Values that grow may exceed the byte limits by one part in this number. A new picture seldom has the size of the
-last."""
+"""An existing value that grows may exceed a byte limit by the limit divided by this number. A new image seldom has the
+same size as the previous one."""
 RETAINED_MERGED_TOPICS_MAX: Final = 2 * (
     RETAINED_TOPICS_MAX + RETAINED_OWN_TOPICS_MAX + RETAINED_CONTROL_TOPICS_MAX
 )
-"""Values in one map after a merge. Two parts of a fleet that both filled up during a network split lose nothing. 56 MB
-of objects; a Pi Zero 2 has 512. Beyond this the oldest value of a program is evicted, the same one on every device."""
+"""Values in one map after a merge. Two partitions of a fleet that both filled up during a network split lose nothing.
+The objects take 56 MB; a Pi Zero 2 has 512. Beyond this limit the oldest value of a user program is evicted, the same
+value on every device."""
 RETAINED_MERGED_BYTES_MAX: Final = (
     (2 * (RETAINED_BYTES_MAX + RETAINED_OWN_BYTES_MAX + RETAINED_CONTROL_BYTES_MAX))
     * (RETAINED_GROWTH_SHARE + 1)
     // RETAINED_GROWTH_SHARE
 )
-"""The same in bytes: 81 MiB."""
+"""Bytes in one map after a merge: 81 MiB."""
 RETAINED_ENTRIES_MAX: Final = 40_000
 """Values and tombstones together. Beyond this the oldest tombstone is dropped. Earlier releases use the same number,
 and maps must agree."""
 TOMBSTONES_MIN: Final = 10_000
-"""Tombstones that are kept however many values there are: a thousand a day."""
+"""Tombstones that are kept regardless of the number of values: a thousand a day."""
 PROOFS_BYTES_MAX: Final = (
     RETAINED_BYTES_MAX
     + RETAINED_OWN_BYTES_MAX
     + 400 * (RETAINED_TOPICS_MAX + RETAINED_OWN_TOPICS_MAX)
 )
-"""Bundles stored as proofs of retained values, with 400 bytes of overhead each. A value whose proof does not fit is not
-passed on until its origin publishes it again."""
+"""Bytes of the bundles stored as proofs of retained values, with 400 bytes of overhead each. A value whose proof does
+not fit is not forwarded until its origin publishes it again."""
 PROOFS_CONTROL_BYTES_MAX: Final = 2 * (
     RETAINED_CONTROL_BYTES_MAX + 400 * RETAINED_CONTROL_TOPICS_MAX
 )
-"""The same for control topics, which always need proofs; twice, for two merged parts of a fleet."""
+"""Bytes of the proofs for control topics, which always need proofs; doubled for two merged partitions of a fleet."""
 VALUE_REQUESTS_MAX: Final = 16
-"""Devices that are asked for large values without result before a pause. Guess."""
+"""Devices that are asked for large values without success before backing off. An estimate, not measured."""
 VALUE_ASKERS_MAX: Final = 64
 """Devices whose requests for large values are answered in one turn; the others ask again."""
 
 # Links
 OUTBOX_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Queued for one neighbour. Beyond this bundles are dropped, and repair fetches them again."""
+"""Bytes queued for one neighbour. Beyond this limit bundles are dropped, and repair fetches them again."""
 OUTBOX_BUNDLES_MAX: Final = 8_192
-"""The same in bundles."""
+"""Bundles queued for one neighbour."""
 BEHIND_BYTES: Final = 64 * 1024
-"""A neighbour is behind while more than this waits for it at the end of a turn: one frame. Newer values then replace
-older ones at QoS 0. On a link with 1 Mbit/s it takes half a second."""
+"""A neighbour is behind while more than this (one frame) is queued for it at the end of a turn. Newer values then
+replace older ones at QoS 0. A frame takes half a second on a link with 1 Mbit/s."""
 CONGESTED_BYTES: Final = 2 * 1024 * 1024
-"""Queued for one neighbour that reads. Beyond this publishers wait, and no credit is granted. Half of
-OUTBOX_BYTES_MAX."""
+"""Congestion threshold for the queue of a neighbour that still reads: half of OUTBOX_BYTES_MAX. Beyond it publishers
+wait, and no credit is granted."""
 CONGESTED_BUNDLES: Final = 4_096
-"""The same in bundles."""
+"""The congestion threshold as a number of bundles."""
 CLIENTS_BLOCKED_BYTES: Final = 2560 * 1024
-"""Beyond this MQTT clients are refused, which leaves room for this device's own messages. Between the two limits around
-it."""
+"""Backlog beyond which MQTT clients are refused, to reserve capacity for this device's own messages. Lies between
+CONGESTED_BYTES and PUBLISH_REFUSED_BYTES."""
 PUBLISH_REFUSED_BYTES: Final = 3 * 1024 * 1024
-"""Beyond this a kept publish is refused, before the full queue would drop bundles and leave them to repair."""
+"""Backlog beyond which a reliable publish is refused, before a full queue would drop bundles and leave them to repair.
+"""
 CREDIT_BYTES: Final = 1024 * 1024
-"""What a neighbour may send before it is granted more: 100 Mbit/s over a round trip of 80 ms."""
+"""Flow-control window: bytes that a neighbour may send before it needs more credit. 100 Mbit/s at an 80 ms round trip.
+"""
 CREDIT_STEP_BYTES: Final = 128 * 1024
 """The smallest amount of credit that is worth a record: two frames."""
 STALL_MS: Final = 2_000
-"""A neighbour that accepts nothing for this long gets no more bundles until it reads again. As LINK_TIMEOUT_MS."""
+"""A neighbour that accepts nothing for this long gets no more bundles until it reads again. Equals LINK_TIMEOUT_MS."""
 CONTROL_RECORDS_MAX: Final = 1_024
-"""Control records queued for one neighbour. One that sends requests without reading gets no further answers."""
+"""Control records queued for one neighbour. A neighbour that sends requests without reading gets no further answers."""
 CONTROL_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The same in bytes: twice a digest of STREAMS_MAX streams."""
+"""Bytes of the control records queued for one neighbour: twice a digest of STREAMS_MAX streams."""
 RECORDS_MAX: Final = 2_048
 """Records in one frame. Bounds the work of decoding it."""
 BAD_FRAMES_MAX: Final = 8
-"""Bad frames from a neighbour before its link is closed. One may be a bit error, eight are a fault. Guess."""
+"""Bad frames from a neighbour before its link is closed. One may be a bit error, eight are a fault. An estimate, not
+measured."""
 BAD_FRAMES_FORGET_MS: Final = 60_000
-"""The time window in which bad frames are counted. Guess."""
+"""The time window in which bad frames are counted. An estimate, not measured."""
 DIGEST_ENTRIES_MAX: Final = 1_024
 """Entries in one digest record, of about 40 bytes each. Further ones go into the next record."""
 FORMER_PEERS_MAX: Final = 16
-"""Neighbours without a link whose digests are remembered: more than a device has links. 150 bytes a stream. Guess."""
+"""Disconnected neighbours whose digests are remembered: more than a device has links. Costs 150 bytes a stream. An
+estimate, not measured.
+"""
 DIGESTS_RESENT_MAX: Final = 2
 """Digests that are sent again after a hash mismatch: the lost one, and the one that revealed the loss."""
 ENTRY_HASHES_MAX: Final = 4_096
@@ -230,21 +247,22 @@ RANGES_MAX: Final = 512
 RECONCILE_RECORD_BYTES: Final = 32 * 1024
 """Records of a reconciliation are closed at about this size: half a frame."""
 RECONCILE_DUE_MAX: Final = RETAINED_MERGED_TOPICS_MAX + TOMBSTONES_MIN
-"""Ranges, values and requests that wait for room in a frame to one neighbour: as many as a map has entries."""
+"""Ranges, values and requests that wait for space in a frame to one neighbour: as many as a map has entries."""
 RECONCILE_WORK_MAX: Final = 256 * 1024
-"""Ranges and topics that one neighbour may have compared within RECONCILE_WORK_MS. Two full reconciliations of the
-largest maps without a common entry take 200,000."""
+"""Ranges and topics that one neighbour may make this device compare within RECONCILE_WORK_MS. Two full reconciliations
+of the largest maps without a common entry take 200,000."""
 REQUEST_GAPS_MAX: Final = 16
 """Gaps of one stream that are requested at a time. Further ones follow when these are closed."""
 REQUESTS_UNANSWERED_MAX: Final = 6
-"""Requests that a neighbour may leave unanswered before its claim to have the bundles is ignored. Guess."""
+"""Requests that a neighbour may leave unanswered before its claim to have the bundles is ignored. An estimate, not
+measured."""
 IHAVE_ENTRIES_MAX: Final = 1_024
 """Announcements in one IHAVE record, of about 20 bytes each."""
 GRAFT_PRUNE_ORIGINS_MAX: Final = 1_024
 """Origins in one GRAFT_PRUNE record."""
 WORK_MAX: Final = 4_000_000
 """Steps of work that one neighbour may cause within WORK_MS, at 0.1 to 1 us each: twenty requests for a log of
-LOG_BUNDLES_MAX, or a hundred digests of STREAMS_MAX streams. Guess."""
+LOG_BUNDLES_MAX, or a hundred digests of STREAMS_MAX streams. An estimate, not measured."""
 WORK_REQUEST: Final = 500
 """Steps charged for a ping, a hello or another request: allows 800 a second, where two pings are usual."""
 WORK_RESEND: Final = 4
@@ -260,35 +278,36 @@ WORK_GRAFT: Final = 20
 many."""
 RECALL_MESSAGES_MAX: Final = 1_000
 """Messages of the stored log that are delivered in one turn after a boot: about 5 ms of decoding and of the agent's
-work. Guess."""
+work. An estimate, not measured."""
 TURN_BYTES_MAX: Final = 16 * 1024 * 1024
 """Bytes published in one turn. A publisher that never yields gets an error."""
 
 # Unicast
 ROUTES_MAX: Final = 20_000
-"""Devices with a known route: as many as may have streams, at about 200 bytes each."""
+"""Devices with a known route: as many as STREAMS_MAX, at about 200 bytes each."""
 UNICAST_HOPS_MAX: Final = 32
-"""Ends routing loops. Three times the diameter of a ring of 20; graphs of degree 6 reach thousands of devices in 6
-hops."""
+"""Hop limit, which ends routing loops. Three times the diameter of a ring of 20; graphs of degree 6 reach thousands of
+devices in 6 hops."""
 UNICAST_LIFETIME_MAX_MS: Final = 600_000
-"""Messages that may take longer than ten minutes should be published as kept, not sent as unicast."""
+"""Longest unicast lifetime. Messages that may take longer than ten minutes should be published on a reliable lane."""
 UNICAST_FLIGHTS_MAX: Final = 256
-"""Bundles in flight to one device. Guess: more simultaneous calls than one device can serve."""
+"""Bundles in flight to one device: more simultaneous calls than one device can serve. An estimate, not measured."""
 UNICAST_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The same in bytes: a large value, and as much for calls, which is a round trip of 50 ms at 20 MB/s."""
+"""Bytes in flight to one device: one large value, and as much again for calls, which is 20 MB/s at a 50 ms round trip.
+"""
 UNICAST_ALL_FLIGHTS_MAX: Final = 2_048
 """Bundles in flight to all devices, at about 1 KB of objects each."""
 UNICAST_ALL_BYTES_MAX: Final = 8 * 1024 * 1024
-"""The same in bytes. Guess: a quarter of the log."""
+"""Bytes in flight to all devices: a quarter of the log. An estimate, not measured."""
 UNICAST_DESTINATIONS_MAX: Final = 4_096
-"""Devices whose numbers and round trips are remembered. More than UNICAST_ALL_FLIGHTS_MAX, so at least one is idle and
-can be dropped."""
+"""Destinations whose sequence numbers and round trips are remembered. More than UNICAST_ALL_FLIGHTS_MAX, so at least
+one is idle and can be evicted."""
 UNICAST_SENDERS_MAX: Final = 4_096
-"""(origin, incarnation) pairs whose numbers a destination remembers, at about 400 bytes each."""
+"""(origin, incarnation) pairs for which a destination keeps a deduplication window, at about 400 bytes each."""
 UNICAST_RELAYED_MAX: Final = 4_096
-"""Relayed bundles that are remembered for the way back. Beyond this the origin relies on its time-out."""
+"""Relayed bundles whose return path is remembered. Beyond this limit the origin relies on its time-out."""
 UNICAST_RETRIES_MAX: Final = 16
-"""How often a bundle is sent again at once because a relay reports another route. Guess."""
+"""How often a bundle is sent again at once because a relay reports another route. An estimate, not measured."""
 
 # Searches for a device name
 NAME_QUERIES_MAX: Final = 1_024
@@ -296,9 +315,10 @@ NAME_QUERIES_MAX: Final = 1_024
 NAME_QUERY_HOPS_MAX: Final = 16
 """Links over which a query is flooded. In a graph of degree 4, 6 links reach a thousand devices."""
 NAME_QUERY_MS: Final = 500
-"""After this time an unanswered query is forwarded again if it is repeated. As ANSWER_S in `links/name_check.py`."""
+"""After this time an unanswered query is forwarded again if it is repeated. Equals ANSWER_S in
+`links/name_check.py`."""
 OWN_NAME_SEARCH_MS: Final = 1_000
-"""Shortest interval between searches for this device's own name. Guess."""
+"""Shortest interval between searches for this device's own name. An estimate, not measured."""
 
 # Time
 UNICAST_RESEND_FIRST_MS: Final = 500
@@ -307,62 +327,68 @@ UNICAST_RESEND_FIRST_MS: Final = 500
 UNICAST_RESEND_MIN_MS: Final = 100
 """Shortest retransmission time-out, since the destination may be busy for a turn. Linux TCP: 200 ms."""
 UNICAST_RESEND_MAX_MS: Final = 2_000
-"""Longest retransmission time-out, so that a new route is found soon. As LINK_TIMEOUT_MS. Guess."""
+"""Longest retransmission time-out, so that a new route is found soon. Equals LINK_TIMEOUT_MS. An estimate, not
+measured."""
 HOUSEKEEPING_MS: Final = 1_000
 """Interval of housekeeping: drops expired bodies from the log, and ends joining and rebuilding."""
 PING_INTERVAL_MS: Final = 500
-"""Interval of unanswered pings; answered ones go out half as often, and none while the neighbour sends. Two may be lost
-before LINK_TIMEOUT_MS."""
+"""Interval between pings while they are unanswered. Answered pings are sent half as often, and none while the neighbour
+sends frames. Two pings may be lost before LINK_TIMEOUT_MS."""
 RTT_INTERVAL_MS: Final = 5_000
-"""Interval at which the round trip to an active neighbour is measured; paths seldom change faster. Guess."""
+"""Interval at which the round trip to an active neighbour is measured; paths seldom change faster. An estimate, not
+measured."""
 LINK_TIMEOUT_MS: Final = 2_000
 """A link that is silent for this long is closed and dialled again. TCP alone would wait for minutes."""
 DIGEST_INTERVAL_MS: Final = 1_000
 """Initial interval of anti-entropy, with one random neighbour at a time. VerneMQ: 5 s; Scuttlebutt: 1 s; zenoh: 10
 s."""
 DIGEST_INTERVAL_MIN_MS: Final = 250
-"""Shortest interval, while digests reveal losses. A Pi handles four digests a second without noticeable load. Guess."""
+"""Shortest digest interval, used while digests reveal losses. A Pi handles four digests a second without noticeable
+load. An estimate, not measured."""
 DIGEST_INTERVAL_MAX_MS: Final = 2_000
-"""Longest interval, while nothing is missing or queues are long. The last message before a pause may wait this long for
-repair. Guess."""
+"""Longest digest interval, used while nothing is missing or queues are long. The last message before a pause may wait
+this long for repair. An estimate, not measured."""
 DIGEST_LINKS_MAX: Final = 3
-"""Neighbours in one round of digests while there are losses. Guess."""
+"""Neighbours in one round of digests while there are losses. An estimate, not measured."""
 REPAIR_DELAY_MS: Final = 40
-"""How long a gap may be mere reordering before it is requested. iroh's second Plumtree timer: 40 ms."""
+"""How long to wait before requesting a gap, which may be mere reordering. iroh's second Plumtree timer: 40 ms."""
 REPAIR_RETRY_MS: Final = 400
-"""An unanswered request goes to another neighbour after this time, or four round trips. Guess."""
+"""An unanswered request goes to another neighbour after this time, or four round trips. An estimate, not measured."""
 RECONCILE_SOON_MS: Final = 200
-"""Retained maps that differ are compared again after this time, when bundles in transit have arrived. Guess."""
+"""Retained maps that differ are compared again after this time, when bundles in transit have arrived. An estimate, not
+measured."""
 RECONCILE_LATE_MS: Final = 1_000
-"""After this time maps are reconciled even if a log could still supply the difference. Under steady load it always
-could."""
+"""After this time maps are reconciled even if a log could still supply the difference, which is always the case under
+steady load."""
 RECONCILE_PAUSE_MS: Final = 500
 """Shortest time between two reconciliations with a neighbour. Doubles while they achieve no lasting change."""
 RECONCILE_PAUSE_MAX_MS: Final = 16_000
-"""Longest time between them. Two maps that cannot agree cost about 1 KB in this time."""
+"""Longest time between two reconciliations. Two maps that cannot agree cost about 1 KB in this time."""
 RECONCILE_WORK_MS: Final = 10_000
 """The time window of RECONCILE_WORK_MAX."""
 WORK_MS: Final = 10_000
 """The time window of WORK_MAX."""
 VALUE_ANSWER_MS: Final = 2_000
-"""How long a device has to begin to send a large value that it was asked for. Devices of earlier releases never do.
-Guess."""
+"""Time-out for a device to start sending a requested large value. Devices of earlier releases never answer. An
+estimate, not measured."""
 VALUE_PIECE_MS: Final = 10_000
-"""How long it may take between two pieces, behind other traffic on a slow link. Guess."""
+"""Time-out between two pieces of a requested value, which may wait behind other traffic on a slow link. An estimate,
+not measured."""
 VALUE_DEADLINE_MS: Final = 60_000
 """How long a device tries to deliver a large value that was requested: 1 MiB at 150 kbit/s."""
 VALUE_PAUSE_MS: Final = 60_000
-"""The first pause after devices were asked in vain; each further one is twice as long. Guess."""
+"""Initial back-off after VALUE_REQUESTS_MAX devices were asked without success; it doubles each time. An estimate, not
+measured."""
 VALUE_PAUSE_MAX_MS: Final = 3_600_000
-"""The longest pause. The device that has the value may be off for days."""
+"""Maximum back-off. The device that has the value may be off for days."""
 IHAVE_DELAY_MS: Final = 80
 """Announcements (IHAVE) are collected for this long. That saves frames, and often the neighbour announces the bundle
-first. iroh: 5 ms. Guess."""
+first. iroh: 5 ms. An estimate, not measured."""
 IHAVE_FRESH_DELAY_MS: Final = 400
-"""The same for fresh telemetry. The next heartbeat comes soon, so a lost one seldom matters."""
+"""IHAVE delay for best-effort telemetry. The next heartbeat comes soon, so a lost one seldom matters."""
 IHAVE_FRESH_ALONE_MS: Final = 400
-"""After that, announcements of fresh telemetry wait this long for a frame that is sent anyway. A frame of their own
-costs both devices as much as two heartbeats."""
+"""After IHAVE_FRESH_DELAY_MS, announcements of best-effort telemetry wait this long to piggyback on another frame. A
+frame of their own costs both devices as much as two heartbeats."""
 GRAFT_TIMEOUT_MS: Final = 80
 """If an announced bundle does not arrive within this time, or three round trips, its tree is broken. iroh's first
 Plumtree timer."""
@@ -370,48 +396,53 @@ GRAFT_RETRY_MS: Final = 40
 """The next announcer is grafted after this time, or one round trip. iroh's second Plumtree timer."""
 OPTIMISE_HOPS: Final = 3
 """A lazy path that is shorter by this many links replaces the eager one. The Plumtree paper uses 7 among 10,000 nodes.
-Guess."""
+An estimate, not measured."""
 GAP_TIMEOUT_MS: Final = 5_000
-"""A gap is declared lost if its origin is a neighbour and has not been able to fill it for this long. Guess."""
+"""A gap is declared lost if its origin is a neighbour and has not been able to fill it for this long. An estimate, not
+measured."""
 GAP_TIMEOUT_AWAY_MS: Final = 15_000
-"""The same if the origin is no neighbour, since it may return after a network split. Later bundles of the stream wait
-meanwhile. Guess."""
+"""Gap time-out if the origin is not a neighbour, since it may return after a network split. Later bundles of the stream
+wait meanwhile. An estimate, not measured."""
 REBUILD_RETRY_MS: Final = 2_000
 """An unanswered request for history is repeated after this time."""
 REBUILD_REQUESTS_MAX: Final = 15
 """Requests for the history of one stream. Without a limit, bundles that logs drop meanwhile would be requested for
 ever. A bundle in three parts takes nine requests through a hub that loses every third frame and reorders the others."""
 JOIN_WAIT_MS: Final = 3_000
-"""A device without stored state waits this long for a neighbour with history before it treats bundles as new. Guess."""
+"""A device without stored state waits this long for a neighbour with history before it treats bundles as new. An
+estimate, not measured."""
 REBUILD_MS: Final = 60_000
-"""For this long after the first link of a boot, older bundles are accepted as history. Guess."""
+"""For this long after the first link of a boot, older bundles are accepted as history. An estimate, not measured."""
 CLOCK_SET_MS: Final = 1_767_225_600_000
-"""The first of January 2026. A clock that shows less has not been set, even if the kernel calls it synchronised."""
+"""1 January 2026. A clock that shows an earlier time has not been set, even if the kernel reports it as synchronised.
+"""
 CLOCK_OFF_MS: Final = 30_000
-"""A machine with a clock of its own is off for longer when it reboots. Without one, it is switched on at the time that
-it last saved, which is at most CLOCK_BOUND_MS and a shutdown after the last stamp stored. Guess."""
+"""Minimum downtime of a reboot, by which a machine without a real-time clock is recognised. Such a machine boots with
+the time that it last saved, which is at most CLOCK_BOUND_MS plus one shutdown after the last stored stamp. An estimate,
+not measured."""
 CLOCK_SAVED_MS: Final = 24 * 3600 * 1000
-"""A machine without a clock of its own saves the time each hour, so it may boot with one that is before its last stamp.
-If the difference is larger than this, the clock was ahead before. Guess."""
+"""A machine without a real-time clock saves the time each hour, so it may boot with a time before its last stamp. If
+the difference is larger than this, the clock was ahead before the boot. An estimate, not measured."""
 CLOCK_BACK_MS: Final = 60_000
-"""After a larger step back of the clock, stamps start again from the present. NTP and a summer of drift cause smaller
-ones. Guess."""
+"""If the clock steps back by more than this, stamps restart from the current time. NTP and a summer of drift cause
+smaller steps. An estimate, not measured."""
 CLOCK_STEP_MS: Final = 500
-"""Clocks that differ by less count as equal. Busy turns, slow links and NTP cause such differences. Guess."""
+"""Clocks that differ by less count as equal. Busy turns, slow links and NTP cause such differences. An estimate, not
+measured."""
 BOUND_SLACK_MS: Final = CLOCK_STEP_MS // 2
 """Stamps skipped after a boot with a wrong wall clock. A crash before the commit forgets the stamps of one turn, a
 power cut those not yet synced."""
 CLOCK_MAX: Final = 1 << 60
 """Stamps from other devices must be below this, which is the year 2527."""
 CLOCK_ADOPTED_MAX: Final = 1 << 59
-"""Clocks from the year 2248 on are not adopted: they would leave too little room below CLOCK_MAX."""
+"""Clocks from the year 2248 on are not adopted: they would leave too little headroom below CLOCK_MAX."""
 INCARNATION_KNOWN_MAX: Final = 1 << 31
 """The highest incarnation that a neighbour may claim to know. Half of the range remains for boots."""
 INCARNATION_STEP: Final = 64
-"""By how much the incarnation rises at a boot that stores it. The numbers in between are for boots that cannot, so each
-stored one is above all before it. Leaves 30 million boots."""
+"""Increase of the incarnation at a boot that can store it. The numbers in between are for boots that cannot, so each
+stored incarnation is higher than all earlier ones. Allows 30 million boots."""
 CLOCK_BOUND_MS: Final = 10_000
-"""The clock bound alone is written at most once in this time, since each write costs an SD card a 4 KB block."""
+"""Minimum interval between commits that contain only the clock bound, since each costs an SD card a 4 KB block."""
 
 assert BUNDLE_BYTES_MAX <= MESSAGE_BYTES_MAX
 assert PING_INTERVAL_MS * 3 < LINK_TIMEOUT_MS

@@ -1,11 +1,12 @@
-"""Derives the age of received bundles from the clocks of their origins.
+"""Derives the age of received bundles from the clocks of their origins, to detect delayed and replayed bundles.
 
-For each origin, the newest stamp and its time of arrival are known. A bundle with a newer stamp was published just
-now. An older one was published before the newest, by the difference of the two stamps. So a wrong clock makes no
-message look old, and delayed or replayed bundles are recognised.
+For each origin, the newest stamp and its time of arrival are tracked. A bundle with a newer stamp counts as published
+just now. A bundle with an older stamp is older than the newest by the difference of the two stamps. So a wrong clock
+makes no message look old, and delayed or replayed bundles are recognised.
 
-A clock that is set forward shows as a stamp that is newer than the elapsed time allows. Earlier stamps are then
-compared with the newest one before that. A clock that is set back continues from its last stamp (`clock.py`).
+A forward step of the origin's clock shows as a stamp that is newer than the elapsed time allows. Stamps from before the
+step are then compared with the newest stamp from before the step. After a backward step the origin continues from its
+last stamp (`clock.py`).
 
 Only the origin can create its stamps. Retained values may have stamps ahead of their origin's clock, so only bundles
 that expire are observed. Everything from an unknown origin counts as new.
@@ -24,16 +25,16 @@ if TYPE_CHECKING:
 __all__ = ["OriginClocks"]
 
 
-class _Newest(NamedTuple):
+class _NewestStamp(NamedTuple):
     """The newest stamp of an origin."""
 
     incarnation: int
     clock: int
     arrived_ns: int
     since: int
-    """The first stamp after its clock was set forward; 0 if it was not."""
-    before: _Newest | None
-    """The newest stamp before that."""
+    """The first stamp after the origin's clock stepped forward; 0 if it never did."""
+    before: _NewestStamp | None
+    """The newest stamp from before that step."""
 
     def age_ms(self, clock: int, now_ns: int) -> int:
         """Return how long before `now_ns` a bundle with this stamp was published."""
@@ -49,7 +50,7 @@ class OriginClocks:
 
     def __init__(self, heard: dict[str, tuple[int, int]], now_ns: int) -> None:
         self._newest = {
-            origin: _Newest(incarnation, clock, now_ns, 0, None)
+            origin: _NewestStamp(incarnation, clock, now_ns, 0, None)
             for origin, (incarnation, clock) in heard.items()
         }
         self._unstored: set[str] = set()
@@ -59,7 +60,7 @@ class OriginClocks:
         self._stored_ns = now_ns - REPLAY_MARGIN_MS * MS
 
     def observe(self, origin: str, incarnation: int, clock: int, now_ns: int) -> int:
-        """Note a stamp of a device. Returns its age in ms, by that device's clock."""
+        """Record a device's stamp, and return its age in ms by that device's clock."""
         newest = self._newest.get(origin)
         since, before = 0, None
         if newest is None:
@@ -73,7 +74,7 @@ class OriginClocks:
             since, before = newest.since, newest.before
             if newest.age_ms(clock, now_ns) < -REPLAY_MARGIN_MS:
                 since, before = clock, newest._replace(before=None)
-        self._newest[origin] = _Newest(incarnation, clock, now_ns, since, before)
+        self._newest[origin] = _NewestStamp(incarnation, clock, now_ns, since, before)
         self._unstored.add(origin)
         self.has_unstored = True
         self._last_arrival_ns = now_ns

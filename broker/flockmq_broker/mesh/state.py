@@ -1,7 +1,7 @@
 """The shared state of one mesh: streams, values, neighbours, and the events and changes of this turn.
 
-`Intake` updates it for bundles, `ControlHandler` for control records, and `Mesh` for the driver. State that only one
-part uses is kept there, such as the lazy sets in `Tree`.
+`BundleIntake` updates the state for bundles, `ControlHandler` for control records, and `Mesh` for the driver. State
+that only one component uses is kept in that component, such as the lazy sets in `BroadcastTrees`.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 __all__ = ["MeshStatistics", "RandomChoice", "RelayedUnicast", "State"]
 
 _BYTES_PER_BUNDLE: Final = CONGESTED_BYTES // CONGESTED_BUNDLES
-"""The size at which a small bundle counts, so that many small ones also show as congestion."""
+"""The minimum size that a queued bundle counts for, so that many small bundles also show as congestion."""
 
 
 class RandomChoice(Protocol):
@@ -72,7 +72,7 @@ class RelayedUnicast(NamedTuple):
     """A unicast bundle that this device has relayed."""
 
     source: str
-    """The neighbour that sent it; answers are returned there."""
+    """The neighbour that sent the bundle; answers are returned there."""
     next_hop: str
     hops: int
     expires_ns: int
@@ -89,7 +89,7 @@ class MeshStatistics:
     refused_tags: dict[str, int]
     """By reason: bundles refused for their tags, where the neighbour that sent them is not to blame."""
     refused_messages: dict[str, int]
-    """By origin: messages that it was not permitted to publish."""
+    """By origin: the number of messages that the origin was not permitted to publish."""
     last_refused_message: str
     flights: int
     """Unicast bundles of this device that are not acknowledged yet."""
@@ -121,20 +121,20 @@ class State:
         self.horizon = Horizon(restored.known_since, restored.clock_bound, now_ns)
         self.origin = Origin(device, restored.incarnation, self.clock, authenticator)
         self.log = Log()
-        self.all_are_there = False
+        self.all_devices_alive = False
         """Whether it is known that no device of the fleet is absent."""
         self.kept: dict[Stream, KeptStream] = {}
         """Reliable streams (QoS 1 and 2): delivered in order, exactly once."""
         self.fresh: dict[Stream, FreshStream] = {}
         """Best-effort streams (QoS 0)."""
         self.newest_clocks: OrderedDict[tuple[str, str, int], int] = OrderedDict()
-        """By topic (`shortened`), origin and incarnation: the clock of the newest fresh message delivered."""
+        """By topic (`shortened`), origin and incarnation: the clock of the newest best-effort message delivered."""
         self.origin_clocks = OriginClocks(restored.heard, now_ns)
         self.incarnations: dict[str, int] = {}
         """By origin: the highest known incarnation."""
         self.wills: OrderedDict[int, None] = OrderedDict.fromkeys(restored.wills)
-        """Numbers of the wills that were delivered and are not retained. Two neighbours of a lost device may publish
-        the same one."""
+        """Numbers of the delivered non-retained wills, for deduplication: two neighbours of a lost device may publish
+        the same will."""
         self.retained = RetainedMap()
         self.retained_local = RetainedMap()
         """Retained values of topics that stay on this device."""
@@ -166,7 +166,7 @@ class State:
         self.backlog_bytes = 0
         """The longest queue of a neighbour that still reads."""
         self.timers_changed = True
-        """Whether a timer may end sooner than known. Bundles that follow each other change none."""
+        """Whether the next timer may be earlier than last computed. Bundles that arrive in order change no timer."""
         self.suspects_duplicate_name = False
         """Whether a bundle arrived under this device's name that it did not publish."""
         self.incarnation_sent = False
@@ -180,7 +180,7 @@ class State:
     def purge_tombstones(self, now_ns: int) -> None:
         """Remove the tombstones that are older than the horizon."""
         clock = self.clock.read(now_ns)
-        # After a clock was years ahead, tombstones up to now are gone, but not those of the years to come.
+        # If the clock was years ahead, lower the floor again: past tombstones are purged, but future ones must be kept.
         self.retained.floor = min(self.retained.floor, clock)
         floor = self.horizon.floor(clock, now_ns)
         for topic in self.retained.purge(floor):
@@ -191,15 +191,16 @@ class State:
         for topic in self.retained.expire(now_ns):
             self.changes.retain(topic, self.retained.get(topic))
             if (proof := self.retained.proof(topic)) is not None:
-                self.changes.proofs[topic] = proof  # the store drops it with the old value
+                self.changes.proofs[topic] = proof  # the store drops the proof with the old value
         for topic in self.retained_local.expire(now_ns):
             self.retained_local.drop(topic)  # no other device could bring the value back
 
     def retained_lifetime(self, topic: str, properties: bytes, lifetime_ms: int, clock: int) -> int:
-        """Return the lifetime of a retained publish. Its properties still say when it expires.
+        """Return the bundle lifetime for a retained publish. The value's properties still hold its expiry.
 
-        It is 0 if the value needs a proof, since bundles that expire prove nothing, or if its stamp is ahead of the
-        clock, since the stamps of bundles that expire show that to others (`origin_clocks.py`).
+        The lifetime is 0 if the value needs a proof, since a bundle that expires cannot be a proof. It is also 0 if the
+        stamp is ahead of the clock, since other devices infer this device's clock from the stamps of bundles that
+        expire (`origin_clocks.py`).
         """
         authenticator = self.authenticator
         needs_proof = authenticator is not None and authenticator.needs_proof(topic)
@@ -207,7 +208,7 @@ class State:
         return 0 if is_ahead or (properties and needs_proof) else lifetime_ms
 
     def made_ns(self, message: Message, now_ns: int) -> int:
-        """Return when a message was published by its stamp, on the monotonic clock; 0 if it has no expiry interval."""
+        """Return a message's publish time on the monotonic clock, derived from its stamp; 0 if it does not expire."""
         if not expiry_ms(message.properties):
             return 0
         return now_ns + min(0, self.clock.ahead_ms(message.clock, now_ns)) * MS
@@ -222,7 +223,7 @@ class State:
         self.kept[stream] = KeptStream(position, rebuild=self.rebuilding)
         if self.rebuilding:
             self.rebuild.note(stream)
-        # Bundles that waited may have left the log already.
+        # Bundles that were waiting in the reorder buffer may have been evicted from the log already.
         self.log.floors[stream] = max(position, self.log.floors.get(stream, position))
         self.note_incarnation(stream[0], position[0])
         self.mark_advanced(stream)
@@ -231,17 +232,17 @@ class State:
         """Note that a stream's position has changed."""
         self.vector.changed[stream] = None
         kept = self.kept[stream]
-        is_whole = kept.position >= kept.large[1]  # unless a large message has begun
+        is_whole = kept.position >= kept.large[1]  # no large message is in progress
         self.changes.passed[stream] = kept.position if is_whole else kept.position_to_store
 
     def on_peer_established(self, now_ns: int) -> None:
-        """Note that a neighbour has introduced itself."""
+        """Record that a neighbour's hello has arrived."""
         self.incarnation_sent = True
         if self.rebuilding and self.rebuild_until_ns is None:
             self.rebuild_until_ns = now_ns + REBUILD_MS * MS
 
     def has_room(self, stream: Stream) -> bool:
-        """Return whether a stream is known, or there is room for a new one."""
+        """Return whether a stream is known, or a new stream would stay within STREAMS_MAX."""
         return (
             stream in self.kept
             or stream in self.fresh
@@ -249,7 +250,7 @@ class State:
         )
 
     def note_incarnation(self, origin: str, incarnation: int) -> None:
-        """Note an origin's incarnation. When full, drops the oldest entry, which its streams still show."""
+        """Record an origin's incarnation. A full table evicts its oldest entry, which the streams still show."""
         if incarnation > self.incarnations.get(origin, 0):
             if origin not in self.incarnations and len(self.incarnations) >= STREAMS_MAX:
                 del self.incarnations[next(iter(self.incarnations))]
@@ -291,20 +292,23 @@ class State:
             self.events.append(CloseLink(peer.name, reason))
 
     def add_to_log(self, stored: Stored) -> None:
-        """Add a kept bundle to the log. Streams that lose an old bundle for it get a higher floor."""
+        """Add a reliable bundle to the log. Streams whose old bundles are evicted get a higher floor."""
         for stream in self.log.add(stored):
             if stream in self.kept:
                 self.vector.changed[stream] = None
         if stored.header.origin == self.device:
             return
-        if self.all_are_there and self.log.is_heavy(stored.stream):
-            self._lighten_log(stored.stream)
+        if self.all_devices_alive and self.log.is_over_quota(stored.stream):
+            self._trim_log(stored.stream)
         if self.keeps_relayed:
             expires = 0 if stored.expires_ns is None else self.clock.read(stored.expires_ns)
             self.changes.relayed.append(RelayedBundle(stored.head, stored.body, expires))
 
-    def _lighten_log(self, stream: Stream) -> None:
-        """Let one device not fill the log with bundles that nobody lacks. A link that went down may return."""
+    def _trim_log(self, stream: Stream) -> None:
+        """Evict a stream's bundles beyond its quota if all neighbours have them, so one device cannot fill the log.
+
+        Nothing is evicted while a former neighbour is remembered, since its link may return.
+        """
         kept = self.kept.get(stream)
         if kept is None or len(self.former_peers):
             return
@@ -312,11 +316,11 @@ class State:
         for peer in self.peers.values():
             if peer.name != stream[0]:
                 upto = min(upto, peer.progress.entries.get(stream, (START, START))[0])
-        self.log.lighten(stream, upto)
+        self.log.trim(stream, upto)
         self.vector.changed[stream] = None
 
     def store_proofs(self, stored: Stored, messages: list[Message]) -> None:
-        """Store a bundle as the proof of its retained value, if neighbours need one to accept the value.
+        """Store a bundle as the proof of its retained value, if neighbours need a proof to accept the value.
 
         Only bundles with a single message are stored, so that a proof costs no more than its value. Origins put such
         values into bundles of their own (`spread/origin.py`).
@@ -334,17 +338,17 @@ class State:
                     self.changes.proofs[message.topic] = proof
 
     def measure_backlog(self) -> bool:
-        """Update `backlog_bytes`, the longest queue of a neighbour that reads. Returns whether that is congestion."""
-        most_bytes = 0
+        """Update `backlog_bytes`, the longest queue of a neighbour that reads. Return whether it is congested."""
+        longest_bytes = 0
         for peer in self.peers.values():
             outbox = peer.outbox
             if outbox.count and not peer.suspended:
                 small_bytes = outbox.count * _BYTES_PER_BUNDLE
-                most_bytes = max(most_bytes, outbox.size_bytes, small_bytes)
-        if most_bytes < self.backlog_bytes:
-            self.timers_changed = True  # there may be room to grant credit
-        self.backlog_bytes = most_bytes
-        return most_bytes >= CONGESTED_BYTES
+                longest_bytes = max(longest_bytes, outbox.size_bytes, small_bytes)
+        if longest_bytes < self.backlog_bytes:
+            self.timers_changed = True  # there may be capacity to grant credit
+        self.backlog_bytes = longest_bytes
+        return longest_bytes >= CONGESTED_BYTES
 
     def deliver(
         self,

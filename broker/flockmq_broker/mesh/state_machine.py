@@ -1,20 +1,22 @@
-"""The sans-I/O core of a device's mesh: takes publishes and frames, returns deliveries, frames and changes to store.
+"""The sans-I/O core of a device's mesh: accepts publishes and frames; returns deliveries, frames and changes to store.
 
 The driver works in turns. `publish` and `receive` change state at once. At the end of a turn the driver calls
 `finish_bundles`, writes `frames_to_send` to each link, commits `take_changes()`, processes the `events`, and then
-acknowledges. This order is the guarantee: nothing is delivered or acknowledged before what must survive is stored.
+acknowledges. This order guarantees that nothing is delivered or acknowledged before its state is persisted.
 
-Frames need not wait for the disk. A device that fails between the two has sent bundles that it forgets. Its own bundles
-were not acknowledged, and its next incarnation continues where its disk ends. Bundles of others are requested again,
-since their position is stored with the delivery. Only if `must_store_before_sending` is set, changes are committed
-before frames are sent: a client repeats a message at QoS 2 that the device has forgotten, and its neighbours would take
-that for another one.
+Frames need not wait for the disk. A device that fails between sending and committing forgets bundles that it has sent.
+That is safe: its own bundles were not acknowledged, and its next incarnation continues from its stored state. Bundles
+of other devices are requested again, since their position is stored with the delivery. Changes are committed before
+frames are sent only if `must_store_before_sending` is set: a client would repeat a QoS 2 message that the device has
+forgotten, and the neighbours would treat the repetition as a new message.
 
-A new bundle is logged (if kept), forwarded to the other neighbours, and delivered to this device's subscribers once all
-before it in its stream have been.
+A new bundle is logged (if its lane is reliable), forwarded to the other neighbours, and delivered to this device's
+subscribers once all earlier bundles of its stream have been delivered.
 
-Assumes one driver, a monotonic `now_ns`, and a `RandomChoice` as the only source of randomness. On failure: a
-neighbour's errors become events and counters; an exception from this module is a bug in it.
+In identifiers throughout the mesh, `kept` means reliable (QoS 1 and 2) and `fresh` means best-effort (QoS 0).
+
+Assumes one driver, a monotonic `now_ns`, and a `RandomChoice` as the only source of randomness. A neighbour's errors
+become events and counters; an exception from this module is a bug.
 """
 
 from __future__ import annotations
@@ -112,7 +114,7 @@ class Mesh:
         self._intake = Intake(self._state, self._tree, guard)
         self.wills = self._intake.wills
         self.events = self._state.events
-        """What the driver has to process, in order."""
+        """The events that the driver has to process, in order."""
         self._reconciler = Reconciler(self._state, self._intake, guard)
         self._control_handler = ControlHandler(
             self._state, self._intake, self._tree, guard, self._reconciler
@@ -120,14 +122,14 @@ class Mesh:
         self._missing_values = MissingValues(self._state, self._intake, guard)
         self._unicast = Unicast(self._state, guard, self._name_search, self._missing_values)
         self._open_bytes = 0
-        self._once_only = False  # whether a message at QoS 2 may not be stored yet
+        self._has_unstored_qos2 = False  # whether a message at QoS 2 may not be stored yet
         self.must_store_before_sending = False
         """Whether changes must be committed before this turn's frames are sent; set by `finish_bundles`.
 
         An incarnation must never be used twice, and a digest must not claim bundles that a crash would lose.
         """
         self.is_congested = False
-        """Whether a neighbour that still reads has such a long queue that publishers should wait."""
+        """Whether publishers should wait, because a neighbour that still reads has a long queue."""
         self._next_timer_ns = 0
         self._is_set_back = False
         self._local_open: list[Message] = []
@@ -159,12 +161,12 @@ class Mesh:
             self.retained.pass_time(slept_ms)
             self.retained_local.pass_time(slept_ms)
         self._control_handler.on_clock_corrected(behind_ms, now_ns)
-        self._start_again_if_set_back(now_ns)
+        self._restart_if_clock_set_back(now_ns)
 
-    def _start_again_if_set_back(self, now_ns: int) -> None:
-        """Start a new incarnation if the clock was set back, so that stamps may start again from the present.
+    def _restart_if_clock_set_back(self, now_ns: int) -> None:
+        """Start a new incarnation if the clock was set back, so that stamps can restart from the current time.
 
-        Not while messages wait that have later stamps: `finish_bundles` tries it again.
+        This is postponed while messages with later stamps are waiting; `finish_bundles` then tries again.
         """
         state = self._state
         self._is_set_back = state.clock.is_set_back(now_ns)
@@ -174,7 +176,7 @@ class Mesh:
             and not (state.origin.open or state.origin.full)
             and all(flight.stored is not None for flight in state.flights.in_flight())
         ):
-            state.clock.start_again()
+            state.clock.restart_stamps()
             state.start_incarnation(self.incarnation + 1)
 
     def publish(
@@ -200,19 +202,19 @@ class Mesh:
             topic: A valid topic name.
             payload: At most LARGE_MESSAGE_BYTES_MAX (see `check_size`). An empty retained payload deletes the value.
             now_ns: Monotonic time.
-            qos: 0 is fresh, 1 and 2 are kept. Unicast uses at least 1.
-            retained: Whether it becomes the topic's retained value.
+            qos: 0 is best-effort, 1 and 2 are reliable. Unicast uses at least 1.
+            retained: Whether the message becomes the topic's retained value.
             priority: 0 control, 1 urgent, 2 normal, 3 telemetry, 4 bulk.
-            lifetime_ms: 0 if it does not expire.
-            rank: Compared before the clock when retained values are ordered. A deletion takes the old value's rank.
-            local: Whether it stays on this device.
-            to: The destination of a unicast message, which needs a lifetime and may end as `Undelivered`.
-            via: The mark of the bridge that it came through, below 2**28; 0 for none.
-            properties: Its MQTT 5 properties, at most PROPERTIES_BYTES_MAX.
-            will: The number of a client's will, below 2**63; 0: it is none.
+            lifetime_ms: 0 if the message does not expire.
+            rank: Compared before the clock when retained values are ordered. A deletion inherits the old rank.
+            local: Whether the message stays on this device.
+            to: The destination of a unicast message, which needs a lifetime and may end as `UndeliveredMessage`.
+            via: The mark of the bridge that the message came through, below 2**28; 0 for none.
+            properties: The MQTT 5 properties, at most PROPERTIES_BYTES_MAX.
+            will: The number of a client's will, below 2**63; 0 if the message is not a will.
 
         Raises:
-            MeshFull: A limit is reached, and the message was not accepted.
+            MeshFullError: A limit is reached, and the message was not accepted.
             ValueError: The topic needs `local`; or unicast is retained, or has an invalid lifetime or destination.
         """
         state = self._state
@@ -220,10 +222,10 @@ class Mesh:
             raise ValueError(f"{topic!r} must not leave its device")
         size = estimate_body_bytes(topic, payload, properties)
         open_bytes = self._open_bytes + size
-        crowded = open_bytes > TURN_BYTES_MAX or state.backlog_bytes >= PUBLISH_REFUSED_BYTES
-        if crowded or size > TOPIC_CHARACTERS_MAX:  # a smaller message is within all limits
+        is_overloaded = open_bytes > TURN_BYTES_MAX or state.backlog_bytes >= PUBLISH_REFUSED_BYTES
+        if is_overloaded or size > TOPIC_CHARACTERS_MAX:  # a smaller message is within all limits
             check_size(topic, payload, may_be_large=local or (priority > _URGENT and not to))
-            self._check_room(size, kept=not (local or to) and (qos > 0 or is_large(payload)))
+            self._check_capacity(size, kept=not (local or to) and (qos > 0 or is_large(payload)))
         if to:
             check_unicast(to, lifetime_ms, retained=retained)
             qos = max(qos, 1)
@@ -240,7 +242,7 @@ class Mesh:
             state.flights.add(to, priority, message, size, now_ns)
             return clock
         self._open_bytes = open_bytes
-        self._once_only |= qos > 1
+        self._has_unstored_qos2 |= qos > 1
         lane = priority << 1 | (KEPT if qos else 0)
         if local or to:
             self._add_local(message, now_ns)
@@ -263,15 +265,15 @@ class Mesh:
     def _retained_rank(
         self, topic: str, payload: bytes, properties: bytes, rank: int, *, local: bool
     ) -> int:
-        """Check the room for a retained publish, and return its rank; a deletion takes that of the old value."""
+        """Check the quota for a retained publish, and return its rank. A deletion inherits the old value's rank."""
         held = self._state.retained_local if local else self._state.retained
         if not held.has_room(topic, payload, properties):
             raise MeshFull("the retained map is full; delete topics by an empty retained publish")
-        present = None if payload else held.get(topic)
-        return rank if present is None else present.rank
+        current = None if payload else held.get(topic)
+        return rank if current is None else current.rank
 
-    def _check_room(self, size: int, *, kept: bool) -> None:
-        """Raise MeshFull if there is no room for a message; `kept` is set if all devices keep it."""
+    def _check_capacity(self, size: int, *, kept: bool) -> None:
+        """Raise MeshFullError if there is no capacity for a message; `kept` is set for a reliable broadcast."""
         if self._open_bytes + size > TURN_BYTES_MAX:
             raise MeshFull(f"more than {TURN_BYTES_MAX} bytes published in one turn")
         backlog_bytes = self._state.backlog_bytes
@@ -282,11 +284,11 @@ class Mesh:
             )
 
     def receive(self, name: str, data: bytes, now_ns: int) -> None:
-        """Process a frame from a neighbour: pass each record to the part that handles it. Never raises.
+        """Process a frame from a neighbour: dispatch each record to its handler. Never raises.
 
-        Frames count only while their link is up and not about to be closed. Before a neighbour's hello, all other
-        records are ignored. An invalid record ends its frame. It is counted and reported as an event, and too many of
-        them close the link.
+        Frames are processed only while their link is up and not about to be closed. Before a neighbour's hello, all
+        other records are ignored. An invalid record discards the rest of its frame, and is counted and reported as an
+        event. Too many invalid records close the link.
         """
         state = self._state
         peer = state.peers.get(name)
@@ -302,7 +304,7 @@ class Mesh:
         try:
             for kind, body in frame.decode_frame(data):
                 self._receive_record(peer, kind, body, now_ns)
-                if state.peers[name].closing:  # the rest may be as expensive to check
+                if state.peers[name].closing:  # the other records may be just as costly to check
                     return
         except FrameInvalid as error:
             state.report_bad_frame(peer, str(error), now_ns)
@@ -323,7 +325,7 @@ class Mesh:
             credit = peer.credit
             credit.received_bytes += frame.RECORD_BYTES + len(body)
             if credit.received_bytes >= credit.low_at_bytes:
-                self._state.timers_changed = True  # it may need more
+                self._state.timers_changed = True  # the neighbour may need more credit
             if kind == frame.PACKED:
                 kind, body = unpack(body)
         if kind == frame.BUNDLE:
@@ -356,10 +358,11 @@ class Mesh:
                 self._state.report_bad_frame(sender, str(error), now_ns)
 
     def finish_bundles(self, now_ns: int, turn: int = 0) -> int:
-        """End the turn: bundle the published messages, queue them for the neighbours, and deliver them here.
+        """End the turn: bundle the published messages, queue them for the neighbours, and deliver them locally.
 
-        Large messages take several turns. `turn` is the number of this one. Returns the first one with a message that
-        is not complete yet; 0: there is none. What was published in it and later must not be acknowledged.
+        `turn` is the number of this turn. Large messages take several turns, so this returns the number of the first
+        turn with an unfinished message, or 0 if there is none. Messages published in that turn or later must not be
+        acknowledged yet.
         """
         state = self._state
         if state.suspects_duplicate_name:
@@ -381,13 +384,13 @@ class Mesh:
                 unfinished_turn = state.origin.unfinished_turn
                 state.timers_changed = True
         if self._is_set_back:
-            self._start_again_if_set_back(now_ns)
+            self._restart_if_clock_set_back(now_ns)
         if self._recall.pending:
             self._recall.deliver_some()
         self.is_congested = state.measure_backlog()
         changes = state.changes
         self.must_store_before_sending = (
-            self._once_only or changes.incarnation is not None or bool(changes.relayed)
+            self._has_unstored_qos2 or changes.incarnation is not None or bool(changes.relayed)
         )
         return unfinished_turn
 
@@ -419,7 +422,7 @@ class Mesh:
             self._tree.forget_peer(name)
 
     def search_name(self, device: str, boot: int, now_ns: int) -> None:
-        """Search for another device with the name of one that wants a link; a `NameSearchResult` event follows."""
+        """Search the mesh for a duplicate of a connecting device's name; a `NameSearchResult` event follows."""
         self._name_search.search(device, boot, now_ns)
 
     def cancel_name_search(self, device: str, boot: int) -> None:
@@ -436,7 +439,7 @@ class Mesh:
         return self._name_search.boot_of(name)
 
     def takes_direct(self, name: str) -> bool:
-        """Return whether a neighbour takes direct messages: it has answered, and is newer than release 0.1.0."""
+        """Return whether a neighbour accepts direct messages: it has answered a ping, and is newer than 0.1.0."""
         peer = self._state.peers.get(name)
         return peer is not None and peer.rtt_ns is not None and self.boot_of(name) != 0
 
@@ -466,7 +469,7 @@ class Mesh:
         return any(peer.accepts_bundles for peer in self._state.peers.values())
 
     def raise_incarnation_above(self, incarnation: int) -> None:
-        """Start an incarnation above this one, to refute a report about it, unless the current one is higher."""
+        """Move to an incarnation above the given one to refute a report about it, unless already above it."""
         if self.incarnation <= incarnation <= INCARNATION_KNOWN_MAX:
             self._state.start_incarnation(incarnation + 1)
 
@@ -485,17 +488,19 @@ class Mesh:
         return self._next_timer_ns
 
     def set_all_there(self, *, are_there: bool) -> None:
-        """Say whether every device of the fleet is alive. Only then the log keeps less of one that publishes much."""
-        self._state.all_are_there = are_there
+        """Set whether every device of the fleet is alive. The log's per-stream quota applies only then."""
+        self._state.all_devices_alive = are_there
 
     def hurry(self) -> None:
-        """Make no pauses between the pieces of large messages any more, since the device stops."""
+        """Stop pausing between the pieces of large messages, because the device is shutting down."""
         self._state.origin.pauses = False
 
     def take_changes(self) -> Changes | None:
         """Return the changes that must be committed before this turn's events are processed; None if there are none."""
         state, changes = self._state, self._state.changes
-        self._once_only = self._once_only and bool(state.origin.full)  # large messages
+        self._has_unstored_qos2 = self._has_unstored_qos2 and bool(
+            state.origin.full
+        )  # large messages
         if state.origin_clocks.has_unstored:
             changes.heard = state.origin_clocks.take_unstored()
         has_others = changes != _NO_CHANGES
@@ -568,9 +573,9 @@ class Mesh:
         self._state.expire_retained(now_ns)
 
     def has_room_for_clients(self, *, kept: bool) -> bool:
-        """Return whether MQTT clients may publish. The remaining room is reserved for this device's own programs.
+        """Return whether MQTT clients may publish. The remaining capacity is reserved for this device's programs.
 
-        Fresh messages are refused first, since clients need no acknowledgement for them.
+        Best-effort messages are refused first, since clients need no acknowledgement for them.
         """
         limit_bytes = CLIENTS_BLOCKED_BYTES if kept else CONGESTED_BYTES
         return self._state.backlog_bytes + self._open_bytes < limit_bytes
@@ -580,19 +585,19 @@ class Mesh:
         return last_arrivals(self._state, topic)
 
     def clock(self, now_ns: int) -> int:
-        """Return the present time as a hybrid clock stamp."""
+        """Return the current time as a hybrid clock stamp."""
         return self._state.clock.read(now_ns)
 
     def positions(self) -> dict[tuple[str, int], tuple[int, int]]:
-        """Return the position in each kept stream."""
+        """Return the position in each reliable stream."""
         return {stream: kept.position for stream, kept in self._state.kept.items()}
 
     def push_to_all(self) -> None:
-        """Send this device's next bundles to each neighbour itself, so that none depends on a relay that may fail."""
+        """Push this device's next bundles directly to every neighbour, so none depends on a relay that may fail."""
         self._tree.push_to_all(self._state.device)
 
     def has_values_of(self, name: str, now_ns: int) -> bool:
-        """Return whether a neighbour's last digest showed the same retained values. If not, it is asked again."""
+        """Return whether a neighbour's last digest showed the same retained values. If not, request a new digest."""
         peer = self._state.peers.get(name)
         if peer is None or not peer.progress.digests_received:
             return False
@@ -601,7 +606,10 @@ class Mesh:
         return not peer.exchange.difference
 
     def is_passed_on(self, now_ns: int) -> bool:
-        """Return whether a neighbour has all that this device has published. Those that may have it are asked."""
+        """Return whether some neighbour has everything that this device has published.
+
+        Requests a digest from the neighbours that may have caught up since their last one.
+        """
         state = self._state
         own = [each for each in state.kept.items() if each[0][0] == state.device]
         for peer in state.peers.values():

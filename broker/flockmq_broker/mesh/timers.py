@@ -1,8 +1,8 @@
-"""Runs everything that the mesh does by time, and finds the earliest next timer.
+"""Runs all timed work of the mesh, and finds the earliest next timer.
 
 Neighbours come first (time-outs, pings, stalls, announcements, credit), then digests, repair, retained maps and
-unicast. Housekeeping runs every HOUSEKEEPING_MS. Each part knows its own next timer; the driver has only one, for the
-earliest.
+unicast. Housekeeping runs every HOUSEKEEPING_MS. Each component knows its own next timer; the driver keeps a single
+timer, for the earliest of them.
 
 The driver calls `run_due` soon after `next_due_ns`. A late call delays the work, but breaks no guarantee and closes no
 link.
@@ -114,9 +114,9 @@ class Timers:
         """Return when to call `run_due` next."""
         state = self._state
         next_ns = min(self.next_digest_ns, self._next_housekeeping_ns)
-        room_bytes = CONGESTED_BYTES - state.backlog_bytes
+        free_bytes = CONGESTED_BYTES - state.backlog_bytes
         for peer in state.peers.values():
-            next_ns = peer.next_due_ns(room_bytes, next_ns)
+            next_ns = peer.next_due_ns(free_bytes, next_ns)
         if state.origin.full:  # there are large messages
             next_ns = min(next_ns, state.origin.piece_due_ns)
         for at_ns in (state.repair.next_ns(), self._tree.next_ns(), state.flights.next_ns()):
@@ -129,7 +129,7 @@ class Timers:
         state = self._state
         was_paused = now_ns - self._next_housekeeping_ns > _PAUSED_NS
         for peer in state.peers.values():
-            if was_paused:  # it may have sent frames meanwhile
+            if was_paused:  # the neighbour may have sent frames meanwhile
                 peer.last_received_ns = now_ns
             if now_ns - peer.last_received_ns >= LINK_TIMEOUT_MS * MS:
                 hint = "" if peer.established else " from the start; is it a flockmq device?"
@@ -159,10 +159,10 @@ class Timers:
             self._run_housekeeping(now_ns)
 
     def _grant(self, peer: Peer) -> None:
-        """Grant a neighbour more credit, unless another one that reads has a long queue."""
-        room_bytes = CONGESTED_BYTES - self._state.backlog_bytes
-        if peer.credit.should_grant(room_bytes):
-            peer.credit.grant(room_bytes)
+        """Grant a neighbour more credit, unless another neighbour that reads has a long queue."""
+        free_bytes = CONGESTED_BYTES - self._state.backlog_bytes
+        if peer.credit.should_grant(free_bytes):
+            peer.credit.grant(free_bytes)
             peer.send_record(frame.encode_credit(peer.credit.granted_bytes))
 
     def _schedule_digests(self, now_ns: int) -> None:
@@ -181,17 +181,17 @@ class Timers:
         repair_ns = state.repair.next_ns()
         if repair_ns is None or now_ns < repair_ns:
             return
-        todo = state.repair.due(now_ns)
-        for name, rows in todo.ranges.items():
+        actions = state.repair.due(now_ns)
+        for name, rows in actions.ranges.items():
             for request in state.repair.pages(rows):
                 state.peers[name].send(request)
-        for origin, name in todo.grafts:
+        for origin, name in actions.grafts:
             self._tree.graft(origin, state.peers[name])
-        for stream, position in todo.lost:
+        for stream, position in actions.lost:
             self._intake.skip_gap(stream, position, now_ns)
 
     def _count_steady(self) -> None:
-        """Count what steady links could not hide, and the seconds in which more waited than one carries in a second."""
+        """Count the records too long for a steady link, and the seconds in which its backlog exceeds one second."""
         counters, late = self._state.counters, False
         for peer in self._state.peers.values():
             if peer.steady_bytes:

@@ -1,1 +1,1 @@
-"""MQTT packets as bytes, and a client for third-party brokers."""
+"""The MQTT packet codec, and a client for third-party brokers."""

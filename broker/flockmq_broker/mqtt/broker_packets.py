@@ -15,7 +15,7 @@ from flockmq_broker.mqtt.reason_codes import SUCCESS
 __all__ = ["Connack", "Disconnect", "read_connack", "read_disconnect", "read_puback", "read_suback"]
 
 NO_LIMIT: Final = 0xFFFFFFFF
-"""Longer than any packet."""
+"""A maximum packet size above that of any packet."""
 
 _CONNACK: Final = frozenset(
     {
@@ -46,41 +46,41 @@ class Connack(NamedTuple):
     reason_code: int = SUCCESS
     session_present: bool = False
     receive_maximum: int = 0xFFFF
-    """How many messages at QoS 1 it accepts before it acknowledges one."""
+    """The number of unacknowledged QoS 1 messages that the broker accepts."""
     packet_bytes_max: int = NO_LIMIT
-    """The longest packet that it accepts, with its header."""
+    """The longest packet that the broker accepts, with its header."""
     retain_available: bool = True
-    """Whether it accepts retained messages."""
+    """Whether the broker accepts retained messages."""
     maximum_qos: int = 2
-    """The highest QoS at which it accepts messages."""
+    """The highest QoS at which the broker accepts messages."""
     reason: str = ""
-    """Its reason string, if any."""
+    """The broker's reason string, if any."""
     has_identifiers: bool = True
-    """Whether it supports subscription identifiers."""
+    """Whether the broker supports subscription identifiers."""
 
 
 class Disconnect(NamedTuple):
-    """Why a broker disconnects."""
+    """The reason in a broker's DISCONNECT."""
 
     reason_code: int = SUCCESS
     reason: str = ""
-    """Its reason string, if any."""
+    """The broker's reason string, if any."""
 
 
 def read_connack(body: bytes) -> Connack:
     """Parse a CONNACK of MQTT 5."""
     if len(body) < 3:
         raise MalformedPacket("an incomplete CONNACK")
-    found = properties.parse_properties(properties.take_block(body, 2)[0], _CONNACK)
+    values = properties.parse_properties(properties.take_block(body, 2)[0], _CONNACK)
     return Connack(
         body[1],
         body[0] == 1,
-        properties.number_of(found, properties.RECEIVE_MAXIMUM, 0xFFFF),
-        properties.number_of(found, properties.MAXIMUM_PACKET_SIZE, NO_LIMIT),
-        properties.number_of(found, properties.RETAIN_AVAILABLE, 1) == 1,
-        properties.number_of(found, properties.MAXIMUM_QOS, 2),
-        str(found.get(properties.REASON_STRING, "")),
-        properties.number_of(found, properties.SUBSCRIPTION_ID_AVAILABLE, 1) == 1,
+        properties.number_of(values, properties.RECEIVE_MAXIMUM, 0xFFFF),
+        properties.number_of(values, properties.MAXIMUM_PACKET_SIZE, NO_LIMIT),
+        properties.number_of(values, properties.RETAIN_AVAILABLE, 1) == 1,
+        properties.number_of(values, properties.MAXIMUM_QOS, 2),
+        str(values.get(properties.REASON_STRING, "")),
+        properties.number_of(values, properties.SUBSCRIPTION_ID_AVAILABLE, 1) == 1,
     )
 
 
@@ -98,5 +98,5 @@ def read_disconnect(body: bytes) -> Disconnect:
     """Parse a broker's DISCONNECT."""
     if len(body) < 2:
         return Disconnect(body[0] if body else SUCCESS)
-    found = properties.parse_properties(properties.take_block(body, 1)[0], _DISCONNECT)
-    return Disconnect(body[0], str(found.get(properties.REASON_STRING, "")))
+    values = properties.parse_properties(properties.take_block(body, 1)[0], _DISCONNECT)
+    return Disconnect(body[0], str(values.get(properties.REASON_STRING, "")))

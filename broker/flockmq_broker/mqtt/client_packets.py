@@ -1,8 +1,10 @@
-"""Parses the bodies of what clients send, except PUBLISH (`packets.py`). MQTT 3.1.1 is version 5 without properties.
+"""Parses the bodies of client packets, except PUBLISH (`packets.py`).
 
-Assumes: the fixed header was checked. On failure: `MalformedPacket`, with the reason code for a client of MQTT 5. A
-valid CONNECT that is not accepted has the return code to refuse it with. A valid filter that is too long or too deep is
-refused later, in the SUBACK. Source: MQTT 3.1.1 and 5.0 (OASIS), section 3.
+MQTT 3.1.1 is parsed as version 5 without properties.
+
+Assumes: the fixed header was checked. On failure: `MalformedPacket`, with the reason code for an MQTT 5 client. A valid
+CONNECT that must be refused is returned with its return code. A valid filter that is too long or too deep is refused
+later, in the SUBACK. Source: MQTT 3.1.1 and 5.0 (OASIS), section 3.
 """
 
 from collections.abc import Container, Iterator
@@ -24,14 +26,14 @@ REFUSED_UNAVAILABLE: Final = 3
 REFUSED_CREDENTIALS: Final = 4
 REFUSED_NOT_AUTHORIZED: Final = 5
 
-# By protocol name: MQTT 3.1.1 and 5, and MQTT 3.1, which old microcontrollers use.
+# Protocol levels by protocol name: MQTT 3.1.1 and 5, and MQTT 3.1, which old microcontrollers use.
 _LEVELS: Final = {b"MQTT": (4, 5), b"MQIsdp": (3,)}
-# The highest bit of the level, which Mosquitto's bridges set. They want nothing back of what they publish, and RETAIN
-# as it was published.
+# The highest bit of the protocol level, which Mosquitto's bridges set. A bridge receives none of its own messages, and
+# gets RETAIN as it was published.
 _BRIDGE: Final = 0x80
 
 NEVER_S: Final = 0xFFFFFFFF
-"""A session expiry interval: the session does not expire."""
+"""The session expiry interval that means that the session never expires."""
 MQTT_PACKET_BYTES_MAX: Final = 268_435_460
 """The longest packet that MQTT allows."""
 
@@ -82,7 +84,7 @@ class FieldReader:
         return int.from_bytes(self.take(count), "big")
 
     def field(self) -> bytes:
-        """Return binary data with a length."""
+        """Return length-prefixed binary data."""
         return self.take(self.number(2))
 
     def text(self) -> str:
@@ -126,7 +128,7 @@ class FieldReader:
 
 
 class ConnectOptions(NamedTuple):
-    """What an MQTT 5 client asks for in its CONNECT."""
+    """The options in an MQTT 5 client's CONNECT."""
 
     session_expiry_s: int = 0
     receive_maximum: int = 0xFFFF
@@ -134,7 +136,7 @@ class ConnectOptions(NamedTuple):
     topic_aliases_max: int = 0
     wants_response_information: bool = False
     authentication_method: bool = False
-    """Whether it wants enhanced authentication."""
+    """Whether the client requests enhanced authentication."""
     wants_problem_information: bool = True
 
 
@@ -145,8 +147,8 @@ class Will(NamedTuple):
     payload: bytes
     qos: int
     retained: bool
-    properties: bytes = b""  # of MQTT 5, for subscribers
-    delay_s: int = 0  # after the client is lost
+    properties: bytes = b""  # encoded MQTT 5 properties, for subscribers
+    delay_s: int = 0  # the will delay, counted from the loss of the client
 
     @property
     def size_bytes(self) -> int:
@@ -174,7 +176,7 @@ def parse_connect(body: bytes) -> Connect:
     """Parse a CONNECT.
 
     Raises:
-        MalformedPacket: Section 3.1 demands to close the connection.
+        MalformedPacket: Section 3.1 requires the connection to be closed.
     """
     reader = FieldReader(body)
     protocol = reader.field()
@@ -236,17 +238,17 @@ def parse_connect(body: bytes) -> Connect:
 
 def _read_connect_options(fields: FieldReader) -> ConnectOptions:
     """Read the properties of a CONNECT."""
-    found = fields.properties(_CONNECT)
-    if properties.AUTHENTICATION_DATA in found and properties.AUTHENTICATION_METHOD not in found:
+    values = fields.properties(_CONNECT)
+    if properties.AUTHENTICATION_DATA in values and properties.AUTHENTICATION_METHOD not in values:
         raise MalformedPacket("authentication data without a method", PROTOCOL_ERROR)
     return ConnectOptions(
-        properties.number_of(found, properties.SESSION_EXPIRY, 0),
-        properties.number_of(found, properties.RECEIVE_MAXIMUM, 0xFFFF),
-        properties.number_of(found, properties.MAXIMUM_PACKET_SIZE, MQTT_PACKET_BYTES_MAX),
-        properties.number_of(found, properties.TOPIC_ALIAS_MAXIMUM, 0),
-        bool(found.get(properties.REQUEST_RESPONSE_INFORMATION)),
-        properties.AUTHENTICATION_METHOD in found,
-        properties.number_of(found, properties.REQUEST_PROBLEM_INFORMATION, 1) > 0,
+        properties.number_of(values, properties.SESSION_EXPIRY, 0),
+        properties.number_of(values, properties.RECEIVE_MAXIMUM, 0xFFFF),
+        properties.number_of(values, properties.MAXIMUM_PACKET_SIZE, MQTT_PACKET_BYTES_MAX),
+        properties.number_of(values, properties.TOPIC_ALIAS_MAXIMUM, 0),
+        bool(values.get(properties.REQUEST_RESPONSE_INFORMATION)),
+        properties.AUTHENTICATION_METHOD in values,
+        properties.number_of(values, properties.REQUEST_PROBLEM_INFORMATION, 1) > 0,
     )
 
 
@@ -257,8 +259,8 @@ def read_subscribe(body: bytes, *, mqtt5: bool) -> Iterator[tuple[str, int]]:
         MalformedPacket: There is no filter, or a filter, an option or a property is invalid.
     """
     fields = FieldReader(body[2:])
-    found = fields.properties(_SUBSCRIBE) if mqtt5 else {}
-    identifier = properties.number_of(found, properties.SUBSCRIPTION_ID, 0) << IDENTIFIER_SHIFT
+    values = fields.properties(_SUBSCRIBE) if mqtt5 else {}
+    identifier = properties.number_of(values, properties.SUBSCRIPTION_ID, 0) << IDENTIFIER_SHIFT
     if not fields.more():
         raise MalformedPacket("a SUBSCRIBE without a filter", PROTOCOL_ERROR)
     while fields.more():
@@ -306,8 +308,8 @@ def read_disconnect(body: bytes, *, mqtt5: bool) -> tuple[int, int | None]:
     reason_code = fields.number(1) if mqtt5 and fields.more() else SUCCESS
     expiry_s = None
     if mqtt5 and fields.more():
-        found = fields.properties(_DISCONNECT)
-        if properties.SESSION_EXPIRY in found:
-            expiry_s = properties.number_of(found, properties.SESSION_EXPIRY, 0)
+        values = fields.properties(_DISCONNECT)
+        if properties.SESSION_EXPIRY in values:
+            expiry_s = properties.number_of(values, properties.SESSION_EXPIRY, 0)
     fields.end("a DISCONNECT")
     return reason_code, expiry_s

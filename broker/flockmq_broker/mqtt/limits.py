@@ -6,15 +6,16 @@ KIB: Final = 1024
 MIB: Final = 1024 * 1024
 
 # Topic names and filters. MQTT allows 65,535 bytes. Topics of the contract have at most 200, and a topic is a key in
-# several tables. The levels limit the depth of the trie. Both are generous guesses.
+# several tables. The levels limit the depth of the trie. Both values are generous estimates.
 TOPIC_BYTES_MAX: Final = 1024
 TOPIC_LEVELS_MAX: Final = 64
 
-# zigbee2mqtt's list of 200 devices, or a picture. As LARGE_MESSAGE_BYTES_MAX in `flockmq_broker/mesh/limits.py`.
+# Enough for zigbee2mqtt's list of 200 devices, or an image. Equal to LARGE_MESSAGE_BYTES_MAX in
+# `flockmq_broker/mesh/limits.py`.
 MESSAGE_BYTES_MAX: Final = MIB
 
 # The properties of one MQTT 5 message. AWS IoT accepts 8 KiB. They are parsed in one go, which takes 1 ms for 16 KiB of
-# the shortest.
+# the shortest possible properties.
 PROPERTIES_BYTES_MAX: Final = 16 * KIB
 
 # A client id is a key in several tables and appears in logs. The standard demands at least 23 bytes.
@@ -24,9 +25,9 @@ CLIENT_ID_BYTES_MAX: Final = 256
 # client that is not authenticated may use no more memory.
 CONNECT_BYTES_MAX: Final = 80 * KIB
 
-# The body of an accepted PUBLISH: topic length, topic, packet id and payload. A longer one, up to MQTT's 256 MB, is
-# read to its end and dropped: a client that is disconnected within it would send it again for ever. None of it is kept,
-# and it is read at the pace of all clients.
+# The body of an accepted PUBLISH: topic length, topic, packet id and payload. A longer body, up to MQTT's 256 MB, is
+# read to its end and dropped, since a client that is disconnected in mid-packet would resend it for ever. None of it is
+# buffered, and it is read within the time slice of all clients.
 PACKET_BYTES_MAX: Final = MESSAGE_BYTES_MAX + TOPIC_BYTES_MAX + 4
 
 # The body of any other packet: a SUBSCRIBE with 20,000 filters of 50 bytes. Some clients, such as mqtt.js, send all

@@ -24,7 +24,8 @@ KEEP_ALIVE_S: Final = 30
 """Sent in CONNECT, and enforced by the embedded broker. The mesh, hubs and bridges detect silence far earlier."""
 UNSENT_LOW_BYTES: Final = 16 * 1024
 UNSENT_HIGH_BYTES: Final = 32 * 1024
-"""Well below what a node writes ahead, so that it is always notified when there is room again."""
+"""The write buffer's high watermark. It is well below what a node writes ahead, so the node is always notified when the
+buffer drains."""
 
 
 class PacketConnection(asyncio.Protocol, abc.ABC):

@@ -58,7 +58,7 @@ DISCONNECT_PACKET: Final = b"\xe0\x00"
 
 SUBACK_REFUSED: Final = 0x80
 UNKNOWN_ALIAS: Final = -1
-"""Stands for the topic alias of a PUBLISH that may have one behind the properties that are read."""
+"""Stands for a topic alias that a PUBLISH may have in the part of its properties that was not read."""
 PROPERTIES_BYTES_KEPT: Final = PROPERTIES_BYTES_MAX + 4
 """The longest properties that are parsed, with their length."""
 
@@ -75,14 +75,14 @@ _FIRST_BYTES_31: Final = _FIRST_BYTES | frozenset(b"\x6a\x8a\xaa")
 
 
 class UnfitPublish(MalformedPacket):
-    """A valid PUBLISH whose topic or message is too long for this broker."""
+    """A well-formed PUBLISH whose topic, properties or payload exceed this broker's limits."""
 
     def __init__(self, reason: str, packet_id: int = 0, topic: str = "") -> None:
         super().__init__(reason)
         self.packet_id = packet_id
-        """For the acknowledgement, without which the client would send it again for ever."""
+        """The packet id for the acknowledgement, without which the client would resend the message for ever."""
         self.topic = topic
-        """Its topic, if only the message is too long."""
+        """The topic, unless the topic itself is too long."""
 
 
 @lru_cache(maxsize=1024)
@@ -204,7 +204,7 @@ def encode_suback(packet_id: int, codes: bytes, *, mqtt5: bool = False, reason: 
 
 
 def encode_unsuback(packet_id: int, codes: bytes, *, mqtt5: bool) -> bytes:
-    """Encode an UNSUBACK. Only in MQTT 5 it has the reason code for each filter."""
+    """Encode an UNSUBACK. Only MQTT 5 has a reason code for each filter."""
     return _numbered(UNSUBACK << 4, packet_id, codes if mqtt5 else b"", mqtt5=mqtt5)
 
 
@@ -243,7 +243,7 @@ def encode_publish(
     retained: bool = False,
     duplicate: bool = False,
 ) -> bytes:
-    """Encode a PUBLISH; `packet_id` (1 to 65,535) counts at QoS 1 and 2 only."""
+    """Encode a PUBLISH. `packet_id` (1 to 65,535) is used only at QoS 1 and 2."""
     flags = qos << 1 | retained | duplicate << 3
     return publish_frame(flags, string_field(topic), payload, packet_id)
 
@@ -286,8 +286,8 @@ def decode_topic(data: bytes) -> str:
     """Decode the topic of a PUBLISH or a will.
 
     Raises:
-        UnfitPublish: Too long or too deep.
-        MalformedPacket: Empty, not UTF-8, or with NUL or a wildcard.
+        OversizedPublishError: The topic is too long or too deep.
+        MalformedPacket: The topic is empty, not UTF-8, or contains NUL or a wildcard.
     """
     if not data:
         raise MalformedPacket("an empty topic")
@@ -315,14 +315,14 @@ def read_publish(
     Returns topic, payload, packet id (0 at QoS 0), and the properties that subscribers get.
 
     Args:
-        flags: Of the fixed header.
+        flags: The flags of the fixed header.
         body: The rest of the packet.
         resolve: Returns the topic for topic and alias (`topic_aliases.py`); None for MQTT 3.1.1.
-        skipped: Whether the packet was too long, and only the first PROPERTIES_BYTES_KEPT after its packet id are here.
+        skipped: Whether the packet was too long, so that `body` ends PROPERTIES_BYTES_KEPT after its packet id.
 
     Raises:
-        UnfitPublish: The topic, the properties or the payload are too long.
-        MalformedPacket: It breaks section 3.3.
+        OversizedPublishError: The topic, the properties or the payload are too long.
+        MalformedPacket: The packet violates section 3.3.
     """
     packet_id, size, passed_on = 0, 0, b""
     try:
@@ -336,8 +336,8 @@ def read_publish(
         elif end > len(body):
             raise MalformedPacket("an incomplete PUBLISH")
         if resolve is not None:
-            size, end = body[end], end + 1  # of the properties
-            if size >= 128 and 0 < body[end] < 128:  # decoded here to save a call, as most are
+            size, end = body[end], end + 1  # the length of the properties
+            if size >= 128 and 0 < body[end] < 128:  # two bytes: inlined to save a call
                 size, end = size & 127 | body[end] << 7, end + 1
             elif size >= 128:
                 size, end = properties.decode_variable(body, end - 1)
@@ -390,11 +390,11 @@ def parse_packet_id(body: bytes) -> int:
 
 
 class PacketParser:
-    """Splits a byte stream into packets. Iterate over `packets` with what was read, or `feed` it for later.
+    """Splits a byte stream into packets. Pass received data to `packets`, or `feed` it for later.
 
     Iteration may stop at any packet, and continue with a new call of `packets`. Only the end of a packet that spans
-    reads is copied twice. Of a PUBLISH that is too long only the topic and the packet id are kept, if it may be skipped
-    (see `allow`).
+    reads is copied twice. If skipping is enabled (see `allow`), only the topic and packet id of an oversized PUBLISH
+    are kept.
     """
 
     __slots__ = (
@@ -415,24 +415,24 @@ class PacketParser:
     def __init__(self, body_bytes_max: int = PACKET_BYTES_MAX) -> None:
         self._body_bytes_max = body_bytes_max
         self.has_rest = False
-        """Whether there is more than the packets that were returned."""
+        """Whether there is unparsed data beyond the packets that were returned."""
         self._buffer = b""
-        self._position = 0  # of the next packet in _buffer
+        self._position = 0  # offset of the next packet in _buffer
         self._chunks: list[bytes] = []  # read, and not yet part of _buffer
         self._chunks_bytes = 0
         self._needed_bytes = 0  # size of the incomplete packet, as far as it is known
-        self._first_bytes = _FIRST_BYTES  # that a packet may start with
+        self._first_bytes = _FIRST_BYTES  # the valid first bytes of a packet
         self._skips_oversized = False
         self._oversized: tuple[int, bytes] | None = None  # flags and head of a skipped PUBLISH
-        self._skip_bytes = 0  # that are still to arrive of it
-        self._properties_bytes = 0  # that are kept of it
+        self._skip_bytes = 0  # bytes of the skipped PUBLISH that have yet to arrive
+        self._properties_bytes = 0  # bytes of properties to keep from a skipped PUBLISH
 
     def allow(
         self, body_bytes_max: int, *, properties_bytes: int = 0, mqtt31: bool = False
     ) -> None:
-        """Set the longest body of a PUBLISH, and skip longer ones from now on.
+        """Set the maximum body size of a PUBLISH, and skip longer ones from now on.
 
-        Of a skipped PUBLISH, `properties_bytes` after the packet id are kept as well.
+        A skipped PUBLISH also keeps the first `properties_bytes` after its packet id.
         """
         self._body_bytes_max = body_bytes_max
         self._properties_bytes = properties_bytes
@@ -533,7 +533,7 @@ class PacketParser:
     def _skip_oversized(self, start: int, body: int, length: int) -> bool:
         """Keep the topic and packet id of a PUBLISH that is too long, and skip the rest.
 
-        Returns whether it is complete.
+        Returns whether the whole packet has arrived.
         """
         buffer = self._buffer
         end_of_head = body + 2

@@ -83,28 +83,28 @@ _NOT_ZERO: Final = {SUBSCRIPTION_ID, RECEIVE_MAXIMUM, MAXIMUM_PACKET_SIZE}
 OF_MESSAGE: Final = frozenset(
     {PAYLOAD_FORMAT, MESSAGE_EXPIRY, CONTENT_TYPE, RESPONSE_TOPIC, CORRELATION_DATA, USER_PROPERTY}
 )
-"""What is passed on to subscribers."""
+"""The properties of a message that are forwarded to subscribers."""
 
-_KNOWN_BYTES_MAX: Final = 256
-"""Longer properties are parsed each time."""
+_CACHED_BYTES_MAX: Final = 256
+"""The longest property block that is cached. Longer ones are parsed each time."""
 
 Value = int | str | bytes
 
 
-class _KnownBlock(NamedTuple):
-    """Valid properties that were passed on as they came, and how to recognise others that differ only in texts."""
+class _CachedBlock(NamedTuple):
+    """A validated property block, with masks that recognise blocks which differ only in user property texts."""
 
     block: bytes
     texts: int
-    """1 in each byte that belongs to a text of a user property, 0 in the others."""
+    """An integer with 1 in each byte that belongs to the text of a user property, and 0 in the other bytes."""
     mask: int
-    """The highest bit of these bytes, and all bits of the others."""
+    """The highest bit of each text byte, and all bits of the other bytes."""
     masked: int
-    """The block without its texts."""
+    """The block without its texts, for comparison."""
 
 
-_known_blocks: Final[dict[int, _KnownBlock]] = {}
-"""By length, the last one of each. A publisher's messages mostly differ in texts such as a trace id, if at all."""
+_block_cache: Final[dict[int, _CachedBlock]] = {}
+"""The last validated block of each length. A publisher's messages mostly differ only in texts such as a trace id."""
 
 
 @lru_cache(maxsize=1024)
@@ -153,7 +153,7 @@ def take_block(data: bytes, at: int) -> tuple[bytes, int]:
 
 
 def with_length(block: bytes) -> bytes:
-    """Put the length before encoded properties."""
+    """Prefix encoded properties with their length."""
     return encode_variable(len(block)) + block
 
 
@@ -175,7 +175,7 @@ def parse_properties(block: bytes, allowed: Container[int]) -> dict[int, Value]:
     """Parse the properties of a packet other than PUBLISH. User properties are checked and left out.
 
     Raises:
-        MalformedPacket: One is not allowed here, invalid, or there twice.
+        MalformedPacket: A property is not allowed in this packet, invalid, or duplicated.
     """
     found: dict[int, Value] = {}
     at = 0
@@ -211,27 +211,27 @@ def number_of(found: dict[int, Value], identifier: int, default: int) -> int:
 def parse_message_properties(block: bytes) -> tuple[bytes, int]:
     """Parse the properties of a PUBLISH from a client.
 
-    Returns what subscribers get, with the message expiry interval first, and the topic alias, or 0.
+    Returns the properties for subscribers, with the message expiry interval first, and the topic alias, or 0.
 
     Raises:
-        MalformedPacket: One is not allowed there, invalid, or there twice.
+        MalformedPacket: A property is not allowed in a PUBLISH, invalid, or duplicated.
     """
-    known = _known_blocks.get(len(block))
-    if known is not None:
-        last, texts, mask, masked = known
+    cached = _block_cache.get(len(block))
+    if cached is not None:
+        last, texts, mask, masked = cached
         # ASCII is valid UTF-8, and subtracting 1 from a NUL sets its highest bit.
         if block == last or (
             block.isascii() and int.from_bytes(block, "big") - texts & mask == masked
         ):
             return block, 0
     found = _parse_message_properties(block)
-    if len(block) <= _KNOWN_BYTES_MAX and found == (block, 0):
-        _known_blocks[len(block)] = _recognise(block)
+    if len(block) <= _CACHED_BYTES_MAX and found == (block, 0):
+        _block_cache[len(block)] = _cache_entry(block)
     return found
 
 
 def find_topic_alias(block: bytes) -> int:
-    """Return the topic alias in the beginning of properties that are too long; 0 if it is not there."""
+    """Return the topic alias from the truncated start of oversized properties; 0 if it is not there."""
     at = 0
     try:
         while at < len(block):
@@ -239,13 +239,13 @@ def find_topic_alias(block: bytes) -> int:
             value, at = _read_value(block, at)
             if block[start] == TOPIC_ALIAS and isinstance(value, int):
                 return value
-    except MalformedPacket:  # the last one is incomplete
+    except MalformedPacket:  # the last property is truncated
         pass
     return 0
 
 
-def _recognise(block: bytes) -> _KnownBlock:
-    """Find the texts of user properties in valid properties."""
+def _cache_entry(block: bytes) -> _CachedBlock:
+    """Build the cache entry for valid properties, by locating the texts of their user properties."""
     found, at = bytearray(len(block)), 0
     while at < len(block):
         start, (_, at) = at, _read_value(block, at)
@@ -256,14 +256,14 @@ def _recognise(block: bytes) -> _KnownBlock:
             found[value:at] = b"\1" * (at - value)
     texts = int.from_bytes(found, "big")
     mask = (1 << 8 * len(block)) - 1 - 0x7F * texts
-    return _KnownBlock(block, texts, mask, int.from_bytes(block, "big") - texts & mask)
+    return _CachedBlock(block, texts, mask, int.from_bytes(block, "big") - texts & mask)
 
 
 def parse_will_properties(block: bytes) -> tuple[bytes, int]:
     """Parse the properties of a will. Returns those that subscribers get, and the will delay in seconds.
 
     Raises:
-        MalformedPacket: One is not allowed there, invalid, or there twice.
+        MalformedPacket: A property is not allowed in a will, invalid, or duplicated.
     """
     delay_s, at, message = 0, 0, bytearray()
     while at < len(block):
@@ -326,7 +326,8 @@ def _skip_user_properties(block: bytes, at: int) -> int:
         at = len(block) + 1
     if at > len(block):
         raise MalformedPacket("an incomplete property")
-    # ASCII is valid UTF-8. The length of a text below 256 bytes has one zero, and there is a NUL if there are more.
+    # Fast path: ASCII is valid UTF-8. The length of a text below 256 bytes has one zero byte, so any further zero is a
+    # NUL in a text.
     run = block[start:at]
     if long or not run.isascii() or run.count(0) != texts:
         _check_user_properties(run)
@@ -342,7 +343,7 @@ def _check_user_properties(run: bytes) -> None:
 
 
 def _read_value(block: bytes, at: int) -> tuple[Value, int]:
-    """Read the property that starts at `at`. Returns its value, and where it ends; of a user property the text."""
+    """Read the property that starts at `at`. Return its value (for a user property, its text) and where it ends."""
     kind = _TYPES.get(block[at])
     if kind is None:
         raise MalformedPacket(f"unknown property {block[at]:#04x}")

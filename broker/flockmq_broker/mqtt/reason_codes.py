@@ -31,4 +31,4 @@ OF_RETURN_CODE: Final = {
     4: WRONG_CREDENTIALS,
     5: NOT_AUTHORIZED,
 }
-"""By return code of a CONNACK of MQTT 3.1.1."""
+"""The MQTT 5 reason code for each CONNACK return code of MQTT 3.1.1."""

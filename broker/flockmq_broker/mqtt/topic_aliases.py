@@ -14,7 +14,7 @@ from flockmq_broker.mqtt.reason_codes import PROTOCOL_ERROR, TOPIC_ALIAS_INVALID
 _ALIAS: Final = bytes((properties.TOPIC_ALIAS,))
 _NO_TOPIC: Final = b"\0\0"
 _SHORT_BYTES: Final = 5
-"""A topic field of this length is as long as an alias."""
+"""Topic fields up to this length are no longer than an alias, and so get none."""
 _TOO_LONG: Final = b"?" * (TOPIC_BYTES_MAX + 1)
 """Stands for any topic over the limit, whose messages are dropped."""
 
@@ -33,7 +33,7 @@ class IncomingAliases:
             MalformedPacket: The alias is unknown or over the limit, or there is neither a topic nor an alias.
         """
         if alias == packets.UNKNOWN_ALIAS:
-            self._topics.clear()  # any of them may have changed
+            self._topics.clear()  # the unread alias may have redefined any of them
             return topic
         if not alias:
             raise MalformedPacket("neither a topic nor a topic alias", PROTOCOL_ERROR)
@@ -52,10 +52,10 @@ NO_ALIASES: Final = IncomingAliases(0)
 
 
 class OutgoingAliases:
-    """The aliases that this broker sets. The first topics get one, and keep it.
+    """The aliases that this broker sets. The first topics sent get an alias each, and keep it.
 
     Args:
-        aliases_max: The most that the client accepts.
+        aliases_max: The maximum number of aliases that the client accepts.
         packet_bytes_max: The longest packet that the client accepts.
     """
 

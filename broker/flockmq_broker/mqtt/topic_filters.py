@@ -1,4 +1,4 @@
-"""Checks of topics and topic filters. Source: MQTT 3.1.1, section 4.7."""
+"""Validation of topics and topic filters. Source: MQTT 3.1.1, section 4.7."""
 
 from itertools import zip_longest
 from typing import Final

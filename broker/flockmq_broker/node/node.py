@@ -1,10 +1,10 @@
-"""One device of the mesh: connects the mesh, its links, an embedded broker and a store, and is the API for programs.
+"""The node: wires together the mesh, its links, an embedded broker and a store, and is the API for programs.
 
-Decides: nothing of the protocol. `publisher.py` takes what programs and MQTT clients of this device publish,
+This module makes no protocol decisions. `publisher.py` handles publishes of this device's programs and MQTT clients,
 `links/manager.py` receives from neighbours, and `turn.py` sends, stores, delivers and acknowledges.
 
-Assumes: one event loop, which all methods are called in. On failure: while the disk cannot be written, the node goes on
-without acknowledging anything, reports it in its statistics, and tries again with the next turn.
+All methods must be called in one event loop. While the disk cannot be written, the node keeps running without
+acknowledging anything, reports the fault in its statistics, and retries in the next turn.
 """
 
 from __future__ import annotations
@@ -63,17 +63,17 @@ class Node:
 
     Args:
         device: This device's id.
-        store: Where its state is kept.
-        host: Address that its broker listens on.
-        port: Port; 0 picks a free one.
-        websocket_port: Port for MQTT over WebSocket; None: not offered.
+        store: Persists the node's state.
+        host: The address that the broker listens on.
+        port: The MQTT port; 0 picks a free one.
+        websocket_port: The port for MQTT over WebSocket; None: not offered.
         tls: Where to listen for TLS, and which certificates to accept; None: no TLS, and links are plain MQTT.
-        users: Who may connect to its broker with name and password; None: names are ignored.
-        plugins: amqtt's authentication and topic-access plugins for plain clients: options by the path of the class.
+        users: The accounts that may connect with name and password; None: user names are ignored.
+        plugins: amqtt's authentication and topic-access plugins for plain clients, as options by class path.
         neighbours: Devices to dial.
-        hubs: Third-party brokers at which to meet other devices.
+        hubs: Third-party brokers through which to link with other devices.
         bridges: Foreign brokers whose own clients are joined to the mesh.
-        durability: What a publish survives once it is acknowledged.
+        durability: The kind of failure that an acknowledged publish survives.
         seed: Seeds the random choices (digest partners, back-off); by default drawn from the system.
     """
 
@@ -145,7 +145,7 @@ class Node:
             self._commits,
             self._problems,
         )
-        self._moving = self._let_sessions_move(store.log.values)
+        self._moving = self._set_up_migration(store.log.values)
         if hubs or bridges:
             from flockmq_broker.bridge.connection import Bridge  # noqa: PLC0415 - most devices have none
             from flockmq_broker.bridge.hubs.hub import Hub  # noqa: PLC0415 - the same
@@ -153,10 +153,11 @@ class Node:
         self._bridges = [Bridge(device, at, self, random, secured=bool(tls)) for at in bridges]
         self.watch_links(self._on_link)
         self.callers: dict[str, Callable[..., Awaitable[Any]]] = {}
-        """By site: `Calls.call` of the first `Calls` of this node, with which its bridges fetch readings."""
+        """By site: the `call` method of this node's first `Calls`. Bridges use it to fetch missed readings."""
         self._tasks: list[asyncio.Task[None]] = []
         self.old_values: set[int] | None = None
-        """Clocks of retained values that a bridge finds at its broker, however old, for whoever sets and empties it."""
+        """If a set is assigned, bridges add the clocks of retained values that they found at their foreign broker,
+        which may be arbitrarily old. Whoever assigns the set must also empty it."""
 
     # Start and stop.
 
@@ -164,7 +165,7 @@ class Node:
         """Open the listeners and dial the neighbours.
 
         Raises:
-            PortInUse: Another program listens there.
+            PortInUse: Another program listens on one of the addresses.
         """
         self.border.look(starts=True)
         self._moving.start()
@@ -219,12 +220,12 @@ class Node:
 
     @property
     def clients(self) -> EmbeddedBroker:
-        """The broker of this device's MQTT clients. After its `route`, call `request_flush`."""
+        """The embedded broker that serves this device's MQTT clients. After its `route`, call `request_flush`."""
         return self._broker
 
     @property
     def admission(self) -> Admission:
-        """What decides who may use this device, for other servers on it."""
+        """The admission policy of this device, for use by its other servers."""
         return self._broker.admission
 
     def set_all_there(self, *, are_there: bool) -> None:
@@ -232,7 +233,7 @@ class Node:
         self._mesh.set_all_there(are_there=are_there)
 
     def keep_no_copies(self) -> None:
-        """Keep no copies of neighbours' sessions, since this node is only a visitor."""
+        """Stop holding replicas of neighbours' sessions. Meant for a node that joins the mesh only briefly."""
         self._moving.keeps_copies = False
 
     def judge_again(self) -> None:
@@ -247,7 +248,7 @@ class Node:
     ) -> None:
         """Call back with every message that the mesh delivers, own ones included, in batches and in order.
 
-        With `prefixes`, only with those whose topics begin with one of them. The others then cost next to nothing.
+        With `prefixes`, only messages whose topics begin with one of them are passed. The rest cost next to nothing.
         """
         self._turn.subscribe(callback, prefixes)
 
@@ -260,7 +261,7 @@ class Node:
         self._turn.watch_undelivered(callback)
 
     def watch_events(self, callback: Callable[[Event], None]) -> None:
-        """Call back with each event of the mesh before it is routed. What that logs is in the turn's commit."""
+        """Call back with each mesh event before it is routed. What the callback logs joins the turn's commit."""
         self._turn.event_watchers.append(callback)
 
     def watch_syncs(self, callback: Callable[[float], None]) -> None:
@@ -273,7 +274,10 @@ class Node:
         return self._turn.closed
 
     def report_jobs(self) -> None:
-        """Store which jobs of work queues are done, and tell each neighbour. Now: the program may block or die next."""
+        """Store which work-queue jobs are done, and report them to each neighbour.
+
+        This happens immediately, because the program may block or die next.
+        """
         if self.has_stopped:
             return
         if self.has_neighbours():
@@ -300,12 +304,12 @@ class Node:
             payload: At most 1 MiB, and 256 KiB for unicast and topics of high priority. Bytes and text are sent as they
                 are, and anything else as JSON.
             qos: 0, 1 or 2. Ignored for topics whose QoS the topic contract fixes.
-            retained: Whether to retain it, unless the contract decides. A value that does not fit into the retained map
-                reaches subscribers, but not those that subscribe later.
-            via: The mark of the bridge that it came in through.
+            retained: Whether to retain the message, unless the contract decides. A value that does not fit into the
+                retained map reaches current subscribers only.
+            via: The mark of the bridge through which the message entered.
             deadline_ms: How long to try to deliver unicast, at most 600,000.
-            properties: Its MQTT 5 properties for subscribers, encoded (flockmq_broker/mqtt/properties.py).
-            will: The number of a client's will; 0: it is none.
+            properties: The encoded MQTT 5 properties for subscribers (flockmq_broker/mqtt/properties.py).
+            will: The number of the client's will that this message is; 0 for other messages.
 
         Raises:
             Refused: A limit is reached; try again later.
@@ -335,8 +339,9 @@ class Node:
     ) -> int:
         """Publish a message as `publish_nowait` does, and return once it is stored.
 
-        It then survives a power cut, unless `durability` says less. Waits while a neighbour that reads is far behind,
-        and for a while if a reader of the delivery log is that gets this topic.
+        The message then survives a power cut, unless `durability` is weaker. This method applies back pressure: it
+        waits while a responsive neighbour is far behind, and for a limited time if a delivery-log reader of this topic
+        is far behind.
 
         Raises:
             StoreFailed: The disk could not be written.
@@ -368,7 +373,7 @@ class Node:
         return self._mesh.incarnation
 
     def rise_above(self, incarnation: int) -> None:
-        """Start an incarnation above this one, unless the current one is."""
+        """Start a new incarnation above `incarnation`, unless the current one is already higher."""
         self._mesh.raise_incarnation_above(incarnation)
         self.request_flush()
 
@@ -378,7 +383,7 @@ class Node:
         return self._mesh.joining
 
     def statistics(self) -> NodeStatistics:
-        """Return what was counted so far."""
+        """Return the node's counters and current problems."""
         commits, problems, retained = self._commits, self._problems, self._mesh.retained
         return NodeStatistics(
             mesh=self._mesh.statistics(),
@@ -402,26 +407,26 @@ class Node:
         )
 
     def progress(self) -> Progress:
-        """Return how far this node has come."""
+        """Return the node's replication progress, for checking whether two nodes have converged."""
         mesh = self._mesh
         neighbours = frozenset(filter(mesh.is_established, self.links.reachable()))
         return Progress(neighbours, mesh.positions(), mesh.retained.hash)
 
     def has_values_of(self, neighbour: str) -> bool:
-        """Return whether this node is known to have a neighbour's retained values. If not, that is asked."""
+        """Return whether this node is known to have a neighbour's retained values. If not, request a new digest."""
         self.request_flush()
         return self._mesh.has_values_of(neighbour, time.monotonic_ns())
 
     def is_passed_on(self) -> bool:
-        """Return whether a neighbour has all that this device has published. If that is not known, it is asked."""
+        """Return whether a neighbour has all that this device has published. If unknown, query the neighbours."""
         self.request_flush()
         return self.links.is_all_written() and self._mesh.is_passed_on(time.monotonic_ns())
 
     async def trace(self, topic: str) -> Answer:
-        """Return what this device does with messages on a topic, and why somebody does not get them.
+        """Report how this device routes messages on a topic, and why a receiver does not get them.
 
         Raises:
-            TopicError: It is no valid topic name.
+            TopicError: The topic name is invalid.
         """
         from flockmq_broker.node.tracing.trace import trace_topic  # noqa: PLC0415 - rarely needed
 
@@ -434,7 +439,7 @@ class Node:
         return list_clients(self._broker.sessions.values())
 
     def writers_of(self, topic: str) -> list[str]:
-        """Return which of this device's clients have published on a topic lately."""
+        """Return this device's clients that have recently published on a topic."""
         return writers_of(self._broker.sessions.values(), topic)
 
     # For bridges, and other parts that act like a client.
@@ -459,7 +464,7 @@ class Node:
         self._schedule.request()
 
     def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
-        """Return what a client gets when it subscribes: retained values, and those of `show_current`."""
+        """Return the initial values for a new subscription: retained values, and those from `show_current`."""
         return self._publisher.retained_matching(topic_filter)
 
     def retained_properties(self, topic: str) -> bytes:
@@ -471,7 +476,7 @@ class Node:
         self._publisher.find_current = find
 
     def retained_entry(self, topic: str) -> Entry | None:
-        """Return a retained value with its version, also one that stays on this device; None if there never was one."""
+        """Return a retained value with its version, including device-local values; None if there never was one."""
         return self._mesh.retained.get(topic) or self._mesh.retained_local.get(topic)
 
     def retained_value(self, topic: str) -> bytes | None:
@@ -479,11 +484,11 @@ class Node:
         return entry.payload if (entry := self._mesh.retained.get(topic)) else None
 
     def retained_clock(self, topic: str) -> int:
-        """Return when a retained value that all devices share was written; 0 if there never was one."""
+        """Return the hybrid clock of a retained value that all devices share; 0 if there never was one."""
         return entry.clock if (entry := self._mesh.retained.get(topic)) else 0
 
     def awaits_value(self, topic: str) -> bool:
-        """Return whether there is a large retained value that has not arrived here yet."""
+        """Return whether the topic has a large retained value whose payload has not arrived here yet."""
         return topic in self._mesh.retained.missing
 
     def retained_entries(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
@@ -497,16 +502,16 @@ class Node:
 
     @property
     def known_wills(self) -> KnownWills:
-        """What the mesh knows about wills. Programs of release 0.3.0 may read it."""
+        """The wills known to the mesh. Programs written for release 0.3.0 may read this property."""
         return self._publisher.known_wills
 
     def has_neighbours(self) -> bool:
-        """Return whether there is a link now."""
+        """Return whether at least one link is up."""
         return self._publisher.links > 0
 
-    # Inside.
+    # Internals.
 
-    def _let_sessions_move(self, stored: dict[str, bytes]) -> Moving:
+    def _set_up_migration(self, stored: dict[str, bytes]) -> Moving:
         router, problems = self._broker.router, self._problems
         saved = self._commits.saved
         host = Host(router, self._mesh, stored, self._turn.settle, saved, lambda: problems.gaps)

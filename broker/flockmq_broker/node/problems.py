@@ -1,4 +1,4 @@
-"""Remembers and logs what went wrong at one device: the last problem, losses, closed links.
+"""Records and logs the faults of one node: the last problem, lost messages, closed links.
 
 A repeated problem is logged once.
 """
@@ -24,19 +24,19 @@ __all__ = ["Problems"]
 logger = get_logger(__name__)
 
 NAMESAKE_S: Final = 15.0
-"""How long another device with this one's name is reported after its last attempt to link. It tries every 5 s."""
+"""How long a duplicate node id stays reported after the other device's last attempt to link. It retries every 5 s."""
 RENAME: Final = (
     "give {} a name of its own: --name of `flockmq broker`, or device in device.toml, with a certificate of that name "
     "if the fleet has identities (`flockmq fleet enroll`)"
 )
 SAMPLED: Final = 20
-"""Of so many retained topics, one is looked at to find out who fills the map: 20,000 take 5 ms to sort."""
+"""One in this many retained topics is sampled to find what fills the map: sorting 20,000 takes 5 ms."""
 LOG_S: Final = 60.0
 """Minimum time between log lines about values that did not fit, since a program may publish many."""
 
 
 class Problems:
-    """The problems of one device."""
+    """The recorded faults of one node."""
 
     def __init__(self, device: str) -> None:
         self.last_problem = self.last_gap = ""
@@ -45,14 +45,14 @@ class Problems:
         self.closed_links: dict[str, str] = {}
         """Why each link was closed, by neighbour, the newest last."""
         self.last_not_retained = ""
-        """The last topic whose value did not fit."""
+        """The last topic whose value did not fit into the retained map."""
         self.not_retained_count = 0
-        """Retained values of this device that did not fit."""
+        """Number of this device's values that did not fit into the retained map."""
         self._logged = 0
         self._log_s = -LOG_S
         self._device = device
-        self._namesake = ""
-        self._namesake_s = 0.0
+        self._duplicate_text = ""
+        self._duplicate_s = 0.0
 
     def report(self, text: str) -> None:
         """Log a fault of a neighbour or the disk."""
@@ -66,7 +66,7 @@ class Problems:
         return time.monotonic() - self._last_s if self.last_problem else None
 
     def report_namesake(self, event: DuplicateName) -> None:
-        """Report that another device has this one's name."""
+        """Report a duplicate node id: another device uses this device's name."""
         source = f" (reported by {event.peer})" if event.peer else ""
         if event.must_leave:
             text = f"another device called {self._device} is there already{source}, so this one gets no links"
@@ -74,17 +74,17 @@ class Problems:
         else:
             text = f"another device called {self._device} asks for links{source}, and gets none while this one is up"
             text = f"{text}; {RENAME.format('that one')}"
-        self._namesake, self._namesake_s = text, time.monotonic()
+        self._duplicate_text, self._duplicate_s = text, time.monotonic()
         self.report(text)
 
     @property
     def name_problem(self) -> str:
-        """Describes the other device with this one's name, and what to do; empty if there is none."""
-        is_recent = time.monotonic() - self._namesake_s < NAMESAKE_S
-        return self._namesake if is_recent else ""
+        """A description of the duplicate node id, with the remedy; empty if there is none."""
+        is_recent = time.monotonic() - self._duplicate_s < NAMESAKE_S
+        return self._duplicate_text if is_recent else ""
 
     def report_not_retained(self, topic: str) -> None:
-        """Count a retained value of this device that did not fit."""
+        """Count a value of this device that did not fit into the retained map."""
         self.last_not_retained = topic
         self.not_retained_count += 1
         now_s = time.monotonic()
@@ -105,9 +105,9 @@ class Problems:
         if programs.topics * 10 > programs.topics_max * 9 or (
             programs.size_bytes * 10 > programs.bytes_max * 9
         ):
-            some = islice(values.items(), 0, None, SAMPLED)
+            sample = islice(values.items(), 0, None, SAMPLED)
             crowd = crowd_of(
-                topic for topic, value in some if value.payload and share_of(topic) == PROGRAMS
+                topic for topic, value in sample if value.payload and share_of(topic) == PROGRAMS
             )
         return RetainedStatistics(
             shares, self.not_retained_count, self.last_not_retained, values.discarded, crowd

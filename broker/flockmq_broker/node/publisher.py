@@ -1,19 +1,19 @@
-"""Stands between the embedded broker and the mesh: publishes, delivers to MQTT sessions, and finds retained values.
+"""Adapter between the embedded broker and the mesh: publishes, delivers to MQTT sessions, and finds retained values.
 
-Decides: whether there is room, and whether other devices would accept the message. The topic contract decides how it is
-sent (`topics/contract.py`).
+This module checks capacity, and whether other devices would accept a message. The topic contract decides how the
+message is sent (`topics/contract.py`).
 
-This device's own publishes at QoS 0 and 1 go to its sessions at once, just as frames go to neighbours before the
-commit: until it is acknowledged, a publisher repeats a message anyway, and QoS 1 allows duplicates. Everything that
-must first be decided or stored waits until the mesh delivers it at the end of the turn: retained values (an older one
-is not delivered), QoS 2, and all messages of other devices. Once one own message of a turn waits, later ones wait as
-well, which keeps the order.
+This device's own publishes at QoS 0 and 1 go to its sessions immediately, just as frames go to neighbours before the
+commit. This is safe because a publisher repeats an unacknowledged message anyway, and QoS 1 allows duplicates.
+Everything that must first be decided or stored is deferred until the mesh delivers it at the end of the turn: retained
+values (an outdated value is not delivered), QoS 2, and all messages of other devices. Once one own message of a turn is
+deferred, all later ones are deferred too, which preserves their order.
 
-A client's QoS 0 message that only sessions of this device can receive bypasses the mesh. It is fresh, so no device asks
-for it later.
+A client's QoS 0 message bypasses the mesh if only this device's sessions can receive it. Such a message is best-effort,
+so no device requests it later.
 
-The mesh must deliver own messages with the clock that `Mesh.publish` returned. It does so at the end of the turn in
-which they were published, unless they wait for a large one.
+The mesh must deliver own messages with the clock that `Mesh.publish` returned. It delivers them at the end of the turn
+in which they were published, unless they are queued behind a large message.
 """
 
 from __future__ import annotations
@@ -56,13 +56,13 @@ FindCurrent: TypeAlias = "Callable[[str], Iterable[tuple[str, bytes, int]]]"
 _LOCAL: Final = Route.LOCAL
 _UNICAST: Final = Route.UNICAST
 _CONTROL: Final = Priority.CONTROL
-"""Bound here because a member of an enumeration takes 70 ns to look up, and each publish needs these."""
+"""Cached because looking up an enum member takes 70 ns, and each publish needs these three."""
 _CONTRACT: Final = ("flock/", "mesh/")
 """For these topics the topic contract decides QoS and route, not the client."""
 
 
 class Publisher:
-    """Publishes for the programs and clients of one node; it is the `Ingress` of the broker that it serves.
+    """Publishes for the programs and clients of one node, and implements `Ingress` for its embedded broker.
 
     `authenticator` is None in a fleet without identities.
     """
@@ -81,15 +81,15 @@ class Publisher:
         self._problems = problems
         self._authenticator = authenticator
         self._routed: set[int] = set()
-        """Clocks of own messages that sessions already have."""
-        self._waits = False
-        """Whether an own message of this turn waits for its end, and so all later ones."""
+        """Clocks of own messages that were already routed to sessions."""
+        self._is_deferring = False
+        """Whether an own message was deferred to the end of this turn. All later ones are then deferred too."""
         self.has_published = False
         """Whether `on_turn_end` has anything to do."""
         self.find_current: FindCurrent = lambda _: ()
-        """What clients get beside the retained values when they subscribe."""
+        """Supplies the values that new subscribers get in addition to retained values."""
         self.on_compared: Callable[[str, int], None] = lambda *_: None
-        """Called with topic and clock of a retained value that has come by comparing maps, before it is delivered."""
+        """Called with topic and clock of a retained value that arrived by anti-entropy, before it is delivered."""
         self.links = 0
         """How many neighbours are linked."""
         self.listeners = 0
@@ -149,10 +149,11 @@ class Publisher:
             refusal = TooLong if isinstance(error, MessageTooLong) else Refused
             raise refusal(str(error)) from None
         if retained and not payload and route is _LOCAL:
-            self._mesh.retained_local.drop(topic)  # no other device could bring the value back
+            # No tombstone is needed, since no other device could bring the value back.
+            self._mesh.retained_local.drop(topic)
         self.has_published = True
-        if self._waits or retained or qos > 1 or unicast or not self._filters.count:
-            self._waits = True
+        if self._is_deferring or retained or qos > 1 or unicast or not self._filters.count:
+            self._is_deferring = True
         else:
             self._routed.add(clock)
             source = self._device, clock, False
@@ -171,28 +172,28 @@ class Publisher:
         will: int = 0,
     ) -> int:
         """Publish for an MQTT client: see `Ingress.client_publish`."""
-        is_only_here = not (qos or retained or self.links or self.listeners or self._waits)
+        is_only_here = not (qos or retained or self.links or self.listeners or self._is_deferring)
         if is_only_here and not topic.startswith(_CONTRACT):
             self._broker.route(topic, payload, 0, properties=properties)
             return 0
         if not self._mesh.has_room_for_clients(kept=qos > 0) and not topic.startswith("local/"):
-            # Clients that do not wait for acknowledgements must leave room for this device's own messages.
+            # Reserve capacity for this device's own messages, since clients may not wait for acknowledgements.
             raise Refused("a neighbour is far behind; publish when it has caught up")
         return self.publish(
             topic, payload, qos, retained=retained, properties=properties, will=will
         )
 
     def _check_signed(self, topic: str, payload: bytes, rank: int) -> None:
-        """Raise `NotBelieved` if other devices would not accept a message with priority control."""
+        """Raise `NotBelieved` if other devices would reject this control-priority message."""
         if reason := refusal_of(self._authenticator, self._device, topic, payload, rank):
             raise NotBelieved(reason)
 
     def _has_room(
         self, topic: str, payload: bytes, properties: bytes, qos: int, via: int, *, local: bool
     ) -> bool:
-        """Return whether a value can be retained. If not, delete the value before it, which is now outdated."""
+        """Return whether a value fits into the retained map. If not, delete the topic's previous, outdated value."""
         values = self._mesh.retained_local if local else self._mesh.retained
-        # Without any link, it costs no other device anything.
+        # Without links, the value costs other devices nothing, so it is not charged to a writer.
         writer = self._device if self.links else ""
         if values.has_room(topic, payload, properties, writer):
             return True
@@ -201,10 +202,10 @@ class Publisher:
             self.publish(topic, b"", qos, retained=True, via=via)
         return False
 
-    # What else the broker asks: see `Ingress`.
+    # The rest of the `Ingress` protocol.
 
     def retained_matching(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
-        """Return what a client gets when it subscribes."""
+        """Return the initial values for a new subscription."""
         self._mesh.expire_retained(time.monotonic_ns())
         maps, site = (self._mesh.retained, self._mesh.retained_local), self._broker.site
         values = [v for each in maps for v in retained_values(each, topic_filter, site=site)]
@@ -212,9 +213,9 @@ class Publisher:
 
     def retained_properties(self, topic: str) -> bytes:
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
-        for held in (self._mesh.retained, self._mesh.retained_local):
-            if topic in held:
-                return held.current_properties(topic, time.monotonic_ns())
+        for values in (self._mesh.retained, self._mesh.retained_local):
+            if topic in values:
+                return values.current_properties(topic, time.monotonic_ns())
         return b""
 
     def retained_count(self) -> int:
@@ -223,7 +224,7 @@ class Publisher:
 
     @property
     def known_wills(self) -> KnownWills:
-        """What the mesh knows about wills."""
+        """The wills known to the mesh."""
         return self._mesh.wills
 
     def clock(self) -> int:
@@ -231,23 +232,25 @@ class Publisher:
         return self._mesh.clock(time.monotonic_ns())
 
     def has_neighbours(self) -> bool:
-        """Return whether there is a link now."""
+        """Return whether at least one link is up."""
         return self.links > 0
 
     # Called at the end of each turn.
 
     def deliver(self, event: Deliver) -> None:
-        """Deliver to this device's sessions what the mesh delivers, unless they have it already."""
+        """Route the messages of a mesh event to this device's sessions, except those that were routed early."""
         if event.rebuild:
             if event.incarnation and self._filters.count:  # 0: values from this device's disk
                 self._deliver_new_values(event)
             return
-        route, is_heard = self._broker.route, self._filters.count > 0
+        route, has_subscribers = self._broker.route, self._filters.count > 0
         routed = self._routed if event.origin == self._device else ()
         for message in event.messages:
             if not event.incarnation:
                 self.on_compared(message.topic, message.clock)
-            if not is_heard and message.topic != CLIENTS_TOPIC:  # which the broker itself reads
+            if (
+                not has_subscribers and message.topic != CLIENTS_TOPIC
+            ):  # the broker itself reads this topic
                 continue
             if message.clock in routed:
                 self._routed.discard(message.clock)
@@ -267,7 +270,10 @@ class Publisher:
             )
 
     def _deliver_new_values(self, history: Deliver) -> None:
-        """Deliver the present retained values of a history: the mesh leaves out those that this device has had."""
+        """Deliver the retained values in replayed history that are still current.
+
+        The mesh has already left out values that this device had before.
+        """
         for message in history.messages:
             entry = self._mesh.retained.get(message.topic) if message.retained else None
             if entry is not None and entry.version == (message.rank, message.clock, history.origin):
@@ -284,8 +290,8 @@ class Publisher:
                 )
 
     def on_turn_end(self, *, unfinished: bool = False) -> None:
-        """Reset for the next turn. While own messages are `unfinished`, those that sessions have are remembered."""
+        """Reset for the next turn. While own messages are `unfinished`, remember which were already routed."""
         if not unfinished:
-            self._waits = self.has_published = False
+            self._is_deferring = self.has_published = False
         if not unfinished or not self._filters.count:
             self._routed.clear()

@@ -1,11 +1,13 @@
-"""The border of a site: what its mesh has on topics of other sites does not come from there.
+"""Site filter: hides local publishes on another site's topics while this site has a gateway.
 
-Programs may publish on any topic, such as `flock/v1/north/...` in the south. As long as a mesh has a gateway, only that
-speaks for other sites, and nobody on any device gets such messages (`EmbeddedBroker.keep_to`).
+Programs may publish on any topic, for example on `flock/v1/north/...` at the site `south`. While a mesh has a gateway,
+only the gateway may supply messages of other sites, so such local publishes are delivered on no device
+(`EmbeddedBroker.keep_to`).
 
-A gateway says that it is one in its retained wishes, on `flock/v1/{site}/wanted/{device}`, and repeats that twice a
-day. This counts for a day. So a mesh whose gateways were removed for good uses all names again, and a site that closes
-at night stays as it was. All devices decide by the same retained values and their clocks.
+A gateway announces its role in its retained subscription interests, on `flock/v1/{site}/wanted/{device}`, and repeats
+the announcement twice a day. An announcement is valid for a day. A mesh whose gateways were removed for good can thus
+use all topics again, while a site that closes at night keeps its filter. All devices decide from the same retained
+values and their own clocks.
 """
 
 from __future__ import annotations
@@ -29,14 +31,15 @@ if TYPE_CHECKING:
 __all__ = ["SITE_LEVELS", "STAYS_IN_SITE", "Border", "find_gateways", "must_repeat"]
 
 VALID_MS: Final = 24 * 3_600_000
-"""How long a gateway's word counts."""
+"""How long a gateway's announcement is valid."""
 REPEAT_MS: Final = VALID_MS // 2
-LOOK_S: Final = 1.0
-"""How often a broker looks for gateways. Devices look at once when one says something."""
-LOOK_SHARE: Final = 0.001
-"""The largest share of the processor that looking may take. With 16,000 topics a look takes 4 ms (measured)."""
+POLL_S: Final = 1.0
+"""Polling interval for gateway announcements. Full devices also check as soon as an announcement arrives."""
+POLL_CPU_SHARE: Final = 0.001
+"""Maximum share of CPU time for polling. With 16,000 topics one poll takes 4 ms (measured)."""
 SITE_LEVELS: Final = 3
-"""Levels up to the site. A subscriber must name them: in place of the site, a wildcard means the own one."""
+"""Topic levels up to and including the site. A subscriber must spell them out: a wildcard in place of the site matches
+only the local site."""
 STAYS_IN_SITE: Final = frozenset(
     {
         "call",
@@ -56,27 +59,27 @@ STAYS_IN_SITE: Final = frozenset(
         "other",
     }
 )
-"""Topics of programs, and classes that are of no use elsewhere, that people publish at the backbone themselves, or that
-stay in their site."""
+"""Topic classes that are never exported to other sites: programs' own topics, and classes that are useless at remote
+sites, that people publish at the backbone themselves, or that must stay in their site."""
 _PREFIX: Final = "flock/v1/"
 
 
-class _Wanted(msgspec.Struct):
+class _Interests(msgspec.Struct):
     joins: bool = False
 
 
-_decode: Final = msgspec.json.Decoder(_Wanted).decode
+_decode: Final = msgspec.json.Decoder(_Interests).decode
 
 
 def find_gateways(values: RetainedMap, clock: int, site: str = "") -> dict[str, set[str]]:
-    """Return the gateways that a mesh has now, by site.
+    """Return the mesh's current gateways, by site.
 
     Args:
         values: The mesh's retained values.
-        clock: The hybrid clock.
-        site: The only site that counts; empty: all.
+        clock: The current hybrid clock.
+        site: Restricts the search to one site; empty: all sites.
     """
-    found: dict[str, set[str]] = {}
+    by_site: dict[str, set[str]] = {}
     for topic, entry in values.beginning_with(f"{_PREFIX}{site}/wanted/" if site else _PREFIX):
         if (
             "/wanted/" in topic
@@ -85,23 +88,23 @@ def find_gateways(values: RetainedMap, clock: int, site: str = "") -> dict[str, 
             and _joins(entry.payload)
         ):
             names = parse(topic)
-            found.setdefault(names["site"], set()).add(names["device"])
-    return found
+            by_site.setdefault(names["site"], set()).add(names["device"])
+    return by_site
 
 
-def must_repeat(said: int, clock: int) -> bool:
-    """Return whether a gateway has to say again that it is one, by the hybrid clocks of the last time and of now."""
-    return clock - said >= REPEAT_MS << LOGICAL_BITS
+def must_repeat(announced: int, clock: int) -> bool:
+    """Return whether a gateway's announcement is due for renewal. Both arguments are hybrid clocks."""
+    return clock - announced >= REPEAT_MS << LOGICAL_BITS
 
 
 class Border:
-    """The border around one device.
+    """Turns the site filter of one device on and off as gateways appear and disappear.
 
     Args:
         values: The mesh's retained values.
-        broker: The device's MQTT sessions.
+        broker: The device's embedded broker.
         clock: Returns the hybrid clock.
-        flush: Ends the turn with a flush.
+        flush: Requests a flush at the end of the turn.
     """
 
     def __init__(
@@ -112,35 +115,39 @@ class Border:
         flush: Callable[[], None],
     ) -> None:
         self.site = ""
-        """The device's site; empty: that of the gateways, if all are of one."""
+        """The device's site. If empty, the gateways' site is used, provided that they all have the same."""
         self.gateways: set[str] = set()
-        """The devices that speak for other sites."""
+        """The devices that currently import messages from other sites."""
         self.show: Callable[[str, bytes, int], None] = lambda *_: None
-        """Called with topic, payload and QoS of what programs of this process have to forget, or may have again."""
+        """Called with topic, payload and QoS of each retained value that becomes hidden (empty payload) or visible
+        again, so that programs in this process can follow."""
         self._values = values
         self._broker = broker
         self._clock = clock
         self._flush = flush
 
     async def keep(self) -> None:
-        """Look for gateways until cancelled."""
+        """Poll for gateways until cancelled."""
         while True:
             began_s = time.thread_time()
             self.look()
-            await asyncio.sleep(max(LOOK_S, (time.thread_time() - began_s) / LOOK_SHARE))
+            await asyncio.sleep(max(POLL_S, (time.thread_time() - began_s) / POLL_CPU_SHARE))
 
     def look(self, *, starts: bool = False) -> None:
-        """Find out whether the mesh has a gateway now. When the device `starts`, its clients have nothing wrong."""
-        found = find_gateways(self._values, self._clock(), self.site)
-        own = next(iter(found)) if len(found) == 1 else ""
-        self.gateways = found.get(own, set())
+        """Check whether the mesh has a gateway, and update the filter.
+
+        When the device `starts`, its clients have received nothing yet, so no retained values are retracted or resent.
+        """
+        by_site = find_gateways(self._values, self._clock(), self.site)
+        own = next(iter(by_site)) if len(by_site) == 1 else ""
+        self.gateways = by_site.get(own, set())
         before = self._broker.site
         if own == before:
             return
         self._broker.keep_to("")
         for topic, entry in self._values.beginning_with(_PREFIX):
             if not starts and entry.payload and is_of_other_site(topic, own or before):
-                # Clients may have it: take it back, or give it again.
+                # Clients may already have this value: retract it, or resend it when the filter is lifted.
                 payload = b"" if own else entry.payload
                 self._broker.route(topic, payload, entry.qos)
                 self.show(topic, payload, entry.qos)

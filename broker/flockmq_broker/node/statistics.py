@@ -1,4 +1,4 @@
-"""What `Node.statistics` and `Node.progress` return."""
+"""The result types of `Node.statistics` and `Node.progress`."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ __all__ = ["NodeStatistics", "Progress", "RetainedStatistics"]
 
 
 class Progress(NamedTuple):
-    """How far a node has come: enough to tell whether two agree."""
+    """A node's replication progress: enough to tell whether two nodes have converged."""
 
     neighbours: frozenset[str]
-    """Those whose links are up at both ends."""
+    """The neighbours whose links are established at both ends."""
     positions: dict[Stream, Position]
-    """In each stream of kept messages: up to which all are delivered."""
+    """For each reliable stream: the position up to which all messages are delivered."""
     retained: int
     """The fingerprint of the retained values."""
 
@@ -31,20 +31,20 @@ class RetainedStatistics(NamedTuple):
     """How full the retained map is, and which values did not fit."""
 
     shares: tuple[Share, Share, Share]
-    """Of programs, of flockmq itself, and of control messages."""
+    """Usage of the three quotas: for programs, for flockmq itself, and for control messages."""
     not_retained: int
-    """Values of this device that did not fit."""
+    """Number of this device's values that did not fit."""
     last_not_retained: str
-    """The topic of the last of them."""
+    """The topic of the last value that did not fit."""
     gave_way: int
-    """Values that were dropped when parts of the fleet were joined."""
+    """Number of values that were discarded when partitions of the fleet merged."""
     crowd: str
-    """Who has most topics of programs, if these are nearly full."""
+    """The prefix that most topics of programs share, if their quota is nearly used up; otherwise empty."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeStatistics:
-    """What a node has counted since its start."""
+    """A node's counters since its start, and its current problems."""
 
     mesh: MeshStatistics
     broker: BrokerStatistics
@@ -54,22 +54,22 @@ class NodeStatistics:
     """Disk syncs that acknowledgements waited for; each covers all turns before it."""
     syncs_failed: int
     store_problem: str
-    """Why nothing can be stored now; empty: it can."""
+    """Why nothing can be stored at present; empty if the store works."""
     damaged_files: tuple[str, ...]
     """The paths of damaged state files that are kept."""
     gaps: int
     """Losses that no neighbour could repair."""
     last_gap: str
-    """Describes the last of them."""
+    """Describes the last such loss."""
     retained: RetainedStatistics
     last_problem: str
     """Describes the last fault of a neighbour or the disk."""
     last_problem_ago_s: float | None
-    """Seconds since it was; None if there was none."""
+    """Seconds since the last problem; None if there was none."""
     name_problem: str
-    """Says that another device has this one's name, and what to do; empty if there is none."""
+    """A description of a duplicate node id, with the remedy; empty if there is none."""
     dial_failures: dict[str, str]
-    """Why the last attempt failed, by neighbour that is dialled and has no direct link."""
+    """Why the last attempt failed, for each dialled neighbour without a direct link."""
     closed_links: dict[str, str]
     """Why this device last closed its link to a neighbour, by neighbour, the newest last."""
     hubs: tuple[HubStatistics, ...]

@@ -1,12 +1,13 @@
-"""The turns of a node's event loop: when one ends, and what happens then.
+"""The turns of a node's event loop: when a turn ends, and the flush that ends it.
 
 Everything that arrives during a turn is flushed together, in the order that the mesh's guarantees depend on: finish
-bundles, send, store, deliver, acknowledge (`Turn`). `TurnSchedule` alone decides when: after something has changed, at
-once or after a brief pause, and otherwise when a timer of the mesh is due. Bridges send as links do, before the store.
+bundles, send, store, deliver, acknowledge (`Turn`). Bridges send at the same point as links, before the store.
+`TurnSchedule` alone decides when to flush: after a change, either immediately or after a brief batching pause, and
+otherwise when a timer of the mesh is due.
 
-Assumes: everything that changes something calls `TurnSchedule.request`. On failure: when the disk cannot be written,
-everything but acknowledging goes on, and the next turn tries again (`store/commits.py`). An exception in a subscriber
-is logged, and its message is lost to that subscriber only.
+All code that changes state must call `TurnSchedule.request`. When the disk cannot be written, everything except
+acknowledging continues, and the next turn retries (`store/commits.py`). An exception in a subscriber is logged, and
+only that subscriber loses the message.
 """
 
 from __future__ import annotations
@@ -47,38 +48,40 @@ __all__ = ["PAUSE_S", "Turn", "TurnSchedule"]
 logger = get_logger(__name__)
 
 FEW_MESSAGES: Final = 32
-"""After a turn with more, receivers do not get the processor at once. Messages come in crowds then, and cost less if
-more of them are handled together."""
+"""After a turn with more messages than this, the CPU is not yielded to receivers. Messages are then arriving in bursts,
+and cost less when more of them are handled together."""
 PAUSE_S: Final = 0.001
-"""The shortest delay that the event loop's timers support."""
+"""Length of a batching pause: the shortest delay that the event loop's timers support."""
 MESSAGES_PER_TURN_MIN: Final = 3
-"""A turn, or a pause, pays for itself with this many messages. Guess."""
+"""Messages per turn at which the cost of a turn, or of a pause, is worthwhile. The value is an estimate."""
 FLUSH_SHARE_MIN: Final = 0.25
-"""Pauses are tried when ending turns takes this share of a processor. A device that gets less of it is slow, and
-so has many messages in each turn anyway. Guess."""
+"""Pauses are tried when flushes take this share of a CPU. A device that cannot get this much CPU is slow, and so has
+many messages in each turn anyway. The value is an estimate."""
 PACE_KEPT_MIN: Final = 0.6
-"""Pauses stay while messages arrive at this share of the pace before them; the rest is chance. Guess."""
+"""Pauses continue while the message rate stays above this share of the rate without pauses. The margin allows for
+random variation, and is an estimate."""
 PAUSES_PER_GROUP: Final = 16
-"""Turns with pauses before they are evaluated."""
+"""Number of paused turns that are evaluated together."""
 GROUPS_MAX: Final = 256
-"""Groups of pauses that paid, 5 s in all, before some turns run without."""
+"""Maximum number of successful groups in a row (5 s in all) before some turns run without pauses."""
 TURNS_MIN: Final = 32
-"""Turns without pauses before they are tried."""
+"""Minimum back-off, in turns, before pauses are tried."""
 TURNS_MAX: Final = 8_192
-"""The same after pauses that did not pay: a group in so many turns costs 2 % where a turn takes 0.1 ms."""
+"""Maximum back-off, in turns, after pauses that did not pay off. One group per this many turns costs 2 % if a turn
+takes 0.1 ms."""
 
 
 class TurnSchedule:
-    """Schedules the ends of turns, and measures the last ones.
+    """Schedules the end of each turn, with adaptive batching based on measurements of recent turns.
 
-    A device that uses much of a processor to end turns with few messages each starts to wait PAUSE_S before a flush.
-    Each message sent alone costs a bundle, a write and a commit on every device that it passes. Messages that share a
-    turn cost half of that or less, for a delay of a millisecond.
+    A device that spends much CPU time on flushing turns with few messages starts to pause for PAUSE_S before each
+    flush. A message that is sent alone costs a bundle, a write and a commit on every device that it passes. Messages
+    that share a turn cost half of that or less, for a delay of a millisecond.
 
-    Turns are evaluated in groups, since a steady publisher is sometimes late with one message and then quick with more.
-    If fewer messages arrive with pauses than just before, a publisher is waiting for answers, and pauses are not tried
-    again soon. A small such publisher beside a large stream may go unnoticed. Now and then a group runs without pauses
-    to check. After a quiet moment messages do not wait, except for the first few after a crowd. A wrong guess costs a
+    Turns are evaluated in groups, since even a steady publisher is sometimes late with one message and then quick with
+    more. If the message rate drops with pauses, a publisher is waiting for answers, and the schedule backs off. A small
+    publisher of this kind may go unnoticed beside a large stream. Now and then a group runs without pauses as a check.
+    After an idle moment messages are not delayed, except for the first few after a burst. A wrong decision costs a
     millisecond.
     """
 
@@ -90,27 +93,27 @@ class TurnSchedule:
         self.due: asyncio.Handle | None = None
         """The scheduled end of this turn."""
         self.closed = False
-        """Whether nothing is scheduled any more."""
+        """Whether scheduling has stopped."""
         self.pauses = False
         """Whether the next turn is to wait for PAUSE_S."""
-        self._waits = False
-        """Whether `due` waits for it. The handles of uvloop do not tell."""
+        self._due_has_pause = False
+        """Whether `due` includes a pause. uvloop's handles do not reveal this."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_ns = 0
-        self._needed = TURNS_MIN
-        self._pace = 0.0
+        self._backoff_turns = TURNS_MIN
+        self._unpaused_rate = 0.0
         """Messages per nanosecond before the pauses."""
         self._groups = 0
-        self._calm = 0
-        """Turns since the last pause that were not crowded."""
+        self._quiet_turns = 0
+        """Turns since the last pause in which the load did not call for batching."""
         self._since_ns = 0
-        self._turns = self._messages = self._spent_ns = 0  # since then
+        self._turns = self._messages = self._spent_ns = 0  # totals since `_since_ns`
 
     def request(self) -> None:
         """End this turn soon."""
         if self.due is None and not self.closed:
             loop = asyncio.get_running_loop()
-            self._waits = self.pauses
+            self._due_has_pause = self.pauses
             if self.pauses:
                 self.due = loop.call_later(PAUSE_S, self.end_turn)
             else:
@@ -118,10 +121,10 @@ class TurnSchedule:
 
     def ends_at_once(self) -> bool:
         """Return whether the end of this turn is due without a pause."""
-        return self.due is not None and not self._waits
+        return self.due is not None and not self._due_has_pause
 
     def wake_at(self, due_ns: int, now_ns: int) -> None:
-        """Call `on_timer` at this time, instead of an earlier or later one."""
+        """Call `on_timer` at `due_ns`, replacing any timer that is already set."""
         if self._timer is not None:
             self._timer.cancel()
         if not self.closed:
@@ -133,62 +136,62 @@ class TurnSchedule:
         self.on_timer()
 
     def close(self) -> None:
-        """Schedule nothing any more."""
+        """Stop scheduling."""
         self.closed = True
         if self._timer is not None:
             self._timer.cancel()
 
     def on_turn_end(self, now_ns: int, spent_ns: int, messages: int, timer_ns: int) -> None:
-        """Record the end of each turn.
+        """Record the end of a turn, and decide whether the next turns pause.
 
         Args:
-            now_ns: When it began.
-            spent_ns: Its processor time.
-            messages: How many were delivered here. Unicast that only leaves or passes never waits for more.
+            now_ns: When the flush began.
+            spent_ns: The CPU time of the flush.
+            messages: Messages delivered on this device. Unicast that is only sent or relayed never causes pauses.
             timer_ns: When the next timer of the mesh is due.
         """
-        # A later one is set when this one fires, which is cheaper.
+        # A postponed timer is only re-armed when the current timer fires, which is cheaper.
         if self._timer is None or timer_ns < self._timer_ns:
             self.wake_at(timer_ns, now_ns)
         self._turns += 1
         self._messages += messages
         self._spent_ns += spent_ns
-        if self._turns < (PAUSES_PER_GROUP if self.pauses else self._needed):
+        if self._turns < (PAUSES_PER_GROUP if self.pauses else self._backoff_turns):
             return
         few = self._messages < MESSAGES_PER_TURN_MIN * self._turns
         taken_ns = max(1, now_ns - self._since_ns)
-        pace = self._messages / taken_ns
+        rate = self._messages / taken_ns
         if self.pauses:
-            pays = not few and pace > PACE_KEPT_MIN * self._pace
-            self._needed = TURNS_MIN if pays else min(2 * self._needed, TURNS_MAX)
-            self._calm = 0
+            pays = not few and rate > PACE_KEPT_MIN * self._unpaused_rate
+            self._backoff_turns = TURNS_MIN if pays else min(2 * self._backoff_turns, TURNS_MAX)
+            self._quiet_turns = 0
             self._groups += 1
             self.pauses = pays and self._groups < GROUPS_MAX
         elif few and self._spent_ns > FLUSH_SHARE_MIN * taken_ns:
             self.pauses = True
-            self._pace = pace
+            self._unpaused_rate = rate
             self._groups = 0
         else:
-            self._calm += self._turns
-            # Not sooner: a publisher that sends in bursts is calm between them.
-            if self._calm >= TURNS_MAX:
-                self._needed, self._calm = TURNS_MIN, 0
+            self._quiet_turns += self._turns
+            # Reset the back-off only this late, because a bursty publisher is quiet between bursts.
+            if self._quiet_turns >= TURNS_MAX:
+                self._backoff_turns, self._quiet_turns = TURNS_MIN, 0
         self._since_ns = now_ns
         self._turns = self._messages = self._spent_ns = 0
 
 
 class Turn:
-    """The turns of one node.
+    """Runs the flush at the end of each turn of one node.
 
     Args:
         device: This device's id, for the log.
         schedule: Decides when a turn ends.
-        mesh: Gives the frames to send and the messages to deliver.
+        mesh: Supplies the frames to send and the messages to deliver.
         links: The neighbours to send to.
         broker: The MQTT sessions.
         publisher: Delivers from the mesh to these sessions.
         commits: Stores what a turn changed.
-        problems: Where problems are reported.
+        problems: Records faults.
     """
 
     def __init__(
@@ -216,17 +219,17 @@ class Turn:
         commits.is_turn_due = schedule.ends_at_once
         self._subscribers: list[tuple[Callable[[list[Delivered]], None], tuple[str, ...]]] = []
         self._prefixes: tuple[str, ...] = ()
-        """How the topics begin that any of the subscribers wants."""
+        """The topic prefixes of all subscribers together."""
         self._undelivered_watchers: list[Callable[[Undelivered], None]] = []
         self.event_watchers: list[Callable[[Event], None]] = []
         """See `Node.watch_events`."""
         self._congestion_ended = asyncio.Event()
         self._messages = self._last_messages = 0
-        """How many messages this turn and the last one have delivered."""
+        """Number of messages delivered in this turn and in the previous turn."""
         self._to_clients = 0
-        """How many messages clients had been sent when they last got the processor."""
+        """The count of messages sent to clients at the last CPU yield."""
         self._events: list[Event] = []
-        """Those of this turn that concern programs or links; they wait for its commit."""
+        """This turn's events for programs or links. They are handled after the commit."""
 
     @property
     def closed(self) -> bool:
@@ -248,7 +251,7 @@ class Turn:
         self._undelivered_watchers.append(callback)
 
     async def wait_while_congested(self) -> None:
-        """Return when no neighbour that reads is far behind, or the node stops."""
+        """Return when no responsive neighbour is far behind, or the node stops."""
         while self._mesh.is_congested and not self.closed:
             await self._congestion_ended.wait()
 
@@ -258,15 +261,15 @@ class Turn:
         self._congestion_ended.set()
 
     def finish(self) -> None:
-        """End turns until all that was published is sent and stored, large messages included, since the node stops."""
+        """Flush until all published messages, including large ones, are sent and stored. Used when the node stops."""
         self._mesh.hurry()
         self.flush()
         while self._commits.unfinished_turn:
             self.flush()
 
     def settle(self) -> bool:
-        """End the turn if it has messages. Return whether sessions then have exactly what the mesh has passed."""
-        for _ in range(2):  # programs may publish what they are given
+        """Flush pending messages. Return whether sessions now have exactly the messages that the mesh has delivered."""
+        for _ in range(2):  # programs may publish in reaction to the first flush
             if self._publisher.has_published or self._mesh.events:
                 self.flush()
         return not (self._publisher.has_published or self._mesh.events)
@@ -286,7 +289,8 @@ class Turn:
             if self._broker.log.group:  # so that a bridge sends now, too
                 self._broker.log.log_group()
             self._let_receivers_run()
-        committed = self._store() and committed  # a failed sync is reported only once
+        # A failed sync is reported only once, so keep the first result.
+        committed = self._store() and committed
         congested = mesh.is_congested
         self._broker.flush(
             TurnResult(
@@ -311,18 +315,18 @@ class Turn:
         spent_ns = time.thread_time_ns() - began_ns
         schedule.on_turn_end(now_ns, spent_ns, messages, mesh.next_timer())
 
-    # Inside.
+    # Internals.
 
     def _let_receivers_run(self) -> None:
-        """Let programs run first that were just sent messages: clients, or neighbours.
+        """Yield the CPU to processes that were just sent messages: clients or neighbours.
 
-        Linux often lets a program that waits for data continue on the processor that has just sent it. It then waits
-        until this device has stored the message and given it to its agent. On two cores that took a third of the time
-        that a message needed from client to client (measured at 200 a second).
+        Linux often wakes a process that waits for data on the CPU that sent the data. The receiver then waits until
+        this device has stored the message and passed it to its agent. On two cores that took a third of the
+        client-to-client latency (measured at 200 messages a second).
 
-        If another program wants the processor, too, it may go first. So this is called only after messages were sent,
-        and once for all receivers. With such a program on each core, messages take as long as without this (measured).
-        If nobody waits, it takes 0.3 us.
+        An unrelated process that wants the CPU may also run first. So this is called only after messages were sent, and
+        once for all receivers. With such a process on each core, latency is the same as without yielding (measured). If
+        no process is waiting, the call takes 0.3 us.
         """
         self._to_clients = self._counters.messages_out
         if self._last_messages <= FEW_MESSAGES:
@@ -399,7 +403,7 @@ class Turn:
     def _on_timer(self) -> None:
         now_ns = time.monotonic_ns()
         if (due_ns := self._mesh.next_timer()) > now_ns:
-            self._schedule.wake_at(due_ns, now_ns)  # it was postponed, so no turn is needed
+            self._schedule.wake_at(due_ns, now_ns)  # the timer was postponed, so no turn is needed
         else:
             self._mesh.handle_timer(now_ns)
             self.flush()

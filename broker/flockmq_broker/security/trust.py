@@ -1,14 +1,14 @@
 """Decides who may connect to a device over TLS: members of its fleet whose certificates are valid now.
 
-Decides: TLS verifies that the fleet's authority signed a certificate, and for which purpose (`identity/tls.py`). Dates
-and revocations are checked here, after the handshake (`identity/member.py` explains by which time). Refused connections
-are counted by reason.
+TLS verifies that the fleet's authority signed a certificate, and for which purpose (`identity/tls.py`). Dates and
+revocations are checked here, after the handshake (`identity/member.py` explains which time is used). Refused
+connections are counted by reason.
 
-Assumes: a folder with `ca.pem`, `own.pem` and `own.key`, as `flockmq fleet enroll` and `flockmq fleet issue` create it,
-on a disk that only this device writes. So a revocation list that was verified once is not verified again after a
-restart. The device checks that the three files match by a handshake with itself, in memory. On failure:
-`IdentityUnusable` at the start, with advice. An invalid renewed certificate or revocation list raises
-`CertificateInvalid` and changes nothing.
+The identity folder must contain `ca.pem`, `own.pem` and `own.key`, as `flockmq fleet enroll` and `flockmq fleet issue`
+create them, and is assumed to be on a disk that only this device writes. So a revocation list that was verified once is
+not verified again after a restart. The device checks that the three files match by a handshake with itself, in memory.
+An unusable folder raises `IdentityUnusable` at the start, with advice. An invalid renewed certificate or revocation
+list raises `InvalidCertificateError` and changes nothing.
 """
 
 from __future__ import annotations
@@ -71,16 +71,16 @@ _NEIGHBOURS_MAX: Final = 256
 
 
 class TlsAt(NamedTuple):
-    """The address where a device accepts TLS connections, and what it trusts there."""
+    """The settings of a device's TLS listener: its address, and what it trusts."""
 
     trust: Trust
     host: str
     port: int
-    """0: any free port."""
+    """The TCP port; 0 for any free port."""
     seals: BundleAuthenticator | None = None
-    """Creates and checks the tags of bundles; None: bundles have no tags."""
+    """The bundle authenticator, which creates and checks integrity tags; None if bundles have no tags."""
     steady_kbit_s: int | None = None
-    """What each link sends all the time; None: only what there is to send."""
+    """The constant rate to which each link is padded; None for no padding."""
 
 
 class TrustStatistics(NamedTuple):
@@ -90,20 +90,20 @@ class TrustStatistics(NamedTuple):
     name: str
     role: str
     standing: str
-    """Validity of the device's own certificate: a value of `Standing`."""
+    """Validity of the device's own certificate: a value of `CertificateStatus`."""
     days_left: float
-    """Until the device's own certificate expires; negative: since it expired."""
+    """Days until the device's own certificate expires; negative once it has expired."""
     revocations: int
     """Number of the newest revocation list received; 0: none."""
     revoked: int
-    """Certificates in that list."""
+    """The number of revoked certificates."""
     graced: int
     """Connections accepted with an expired certificate in its grace period."""
     refused: dict[str, int]
     """Refused connections, by reason."""
     last_refused: str
     expiring: tuple[str, ...]
-    """A sentence for each certificate that needs to be renewed soon."""
+    """A warning for each certificate that needs to be renewed soon."""
 
 
 class Trust:
@@ -122,13 +122,13 @@ class Trust:
         self._directory = directory
         self.clock = moment
         self.neighbours_ms: Callable[[], int] = lambda: 0
-        """Returns the time by the neighbours' clocks; `Credentials` sets it."""
+        """Returns the time by the neighbours' clocks; `CredentialUpdater` sets it."""
         self.server = tls_context(ssl.PROTOCOL_TLS_SERVER)
         self.client = tls_context(ssl.PROTOCOL_TLS_CLIENT)
         self._contexts = [self.server, self.client]
-        """Those that present this device's certificate."""
+        """The TLS contexts that present this device's certificate."""
         self._host_names: frozenset[str] | None = None
-        """None: not read yet."""
+        """Cache for `host_names`; None until it is first read."""
         self._revocations = Revocations(directory)
         self._certificate_unsaved = False
         self.expiry = ExpiryWatch()
@@ -162,11 +162,11 @@ class Trust:
         return certificate_time(self.clock(), self.signed_ms, self.neighbours_ms())
 
     def latest_ms(self) -> int:
-        """Return the time by which people are warned. A clock that nothing synchronises may well be right."""
+        """Return the time used for expiry warnings. It is not capped, since an unsynchronised clock may be right."""
         return max(self.moment().now_ms, self.clock().now_ms)
 
     def standing(self, certificate: Certificate) -> Standing:
-        """Return whether the certificate of a member is valid now, and take note if it expires soon."""
+        """Return the current status of a member's certificate, and record the certificate if it expires soon."""
         moment = self.moment()
         standing = judge(certificate, self._revocations.serials, moment)
         if standing.counts:
@@ -190,7 +190,7 @@ class Trust:
         )
 
     def expiring(self) -> tuple[str, ...]:
-        """Return a sentence for each certificate that needs to be renewed soon, with the command to type."""
+        """Return a warning for each certificate that needs to be renewed soon, with the renewal command."""
         moment, revoked = self.moment(), self._revocations.serials
         return self.expiry.notices(
             self.certificate,
@@ -200,7 +200,7 @@ class Trust:
         )
 
     def seals(self, strength: Strength) -> BundleAuthenticator:
-        """Return what creates and checks the tags of this device's bundles.
+        """Return the authenticator that creates and checks the integrity tags of this device's bundles.
 
         Raises:
             IdentityUnusable: The files of the identity do not match.
@@ -226,7 +226,7 @@ class Trust:
     # Connections.
 
     def server_for_browsers(self) -> ssl.SSLContext:
-        """Return a context like `server` that also accepts clients without a certificate, and follows renewals."""
+        """Return a context like `server` that also accepts clients without a certificate. Renewals update it."""
         context = tls_context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         self._configure(context, self._own_pem)
@@ -234,9 +234,9 @@ class Trust:
         return context
 
     def client_for_brokers(self) -> ssl.SSLContext:
-        """Return a context for a broker whose certificate the fleet's authority has signed; it follows renewals.
+        """Return a context for a broker whose certificate the fleet's authority has signed. Renewals update it.
 
-        The broker is no member of the fleet, so its host name is checked.
+        The broker is not a member of the fleet, so its host name is checked.
         """
         context = tls_context(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -246,7 +246,7 @@ class Trust:
         return context
 
     def admit(self, fields: Mapping[str, Any] | None, where: str) -> Holder:
-        """Return who has connected, if its certificate is valid now.
+        """Return the identity and certificate of a connected peer, if the certificate is valid now.
 
         Args:
             fields: The certificate, verified by TLS, as `getpeercert` returns it.
@@ -274,11 +274,11 @@ class Trust:
         who = f"{identity.role} {identity.name} at {where}"
         if identity.fleet != self.identity.fleet:
             raise self._refuse(f"belongs to fleet {identity.fleet}", who)
-        if identity.role is Role.DEVICE and not certificate.fits(self.certificate):
+        if identity.role is Role.DEVICE and not certificate.may_share_site(self.certificate):
             raise self._refuse(f"belongs to site {certificate.site}", who)
         standing = self.standing(certificate)
         if not standing.counts:
-            raise self._refuse(standing.value, who, self._doubt_clock(standing))
+            raise self._refuse(standing.value, who, self._clock_advice(standing))
         self._graced += standing is Standing.GRACE
         self.signed_ms = max(self.signed_ms, certificate.not_before_ms)
         return Holder(identity, certificate)
@@ -320,7 +320,7 @@ class Trust:
         """Count a neighbour that connected without TLS; for programs with their own listener."""
         return self.refuse_link(None, where)
 
-    def _doubt_clock(self, standing: Standing) -> str:
+    def _clock_advice(self, standing: Standing) -> str:
         """Return advice if a certificate may be refused only because this device's clock is wrong."""
         own = self.clock()
         trusted = own.synchronised and self.standing(self.certificate).counts
@@ -332,7 +332,7 @@ class Trust:
         known = reason in self._refused or len(self._refused) < _REASONS_MAX
         self._refused[reason if known else "other reasons"] += 1
         error = NotAdmitted(reason, who, advice)
-        # A refused neighbour retries twice a second, without end.
+        # Log only changes, since a refused neighbour retries twice a second indefinitely.
         if str(error) != self._last_refused:
             logger.info("refused a connection: %s", error)
         self._last_refused = str(error)
@@ -344,7 +344,7 @@ class Trust:
         """Return the fields of a device's certificate.
 
         Raises:
-            CertificateInvalid: The fleet's authority has not signed it.
+            InvalidCertificateError: The fleet's authority has not signed it.
         """
         from flockmq_broker.security.identity.certificates import verify_member  # noqa: PLC0415 - saves many commands 12 MB
 
@@ -355,7 +355,7 @@ class Trust:
         """Use a renewed certificate from now on; return False if it is not newer than the one in use.
 
         Raises:
-            CertificateInvalid: It is not for this device's key, or the fleet's authority did not sign it.
+            InvalidCertificateError: It is not for this device's key, or the fleet's authority did not sign it.
             SecretUnusable: It is in use, but cannot be stored; the next call tries again.
         """
         if self._use_newer(pem):
@@ -371,8 +371,8 @@ class Trust:
         """Trust a renewed certificate of the same authority; return False if it is not newer than the known one.
 
         Raises:
-            CertificateInvalid: It has another key, or is no authority's.
-            SecretUnusable: It cannot be stored.
+            InvalidCertificateError: The certificate has another key, or is not an authority's.
+            SecretUnusable: The certificate cannot be stored.
         """
         from flockmq_broker.security.identity.certificates import is_renewed_authority  # noqa: PLC0415 - saves many commands 12 MB
 
@@ -387,29 +387,36 @@ class Trust:
     def _use_newer(self, pem: bytes) -> bool:
         """Use a renewed certificate if it is newer than the one in use; otherwise return False."""
         try:
-            # Any device may append certificates to a renewed one, and this device would send them with each handshake.
+            # Use only the first block: any device could append certificates, which this device would then send with
+            # each handshake.
             pem = first_block(pem_blocks(pem, CERTIFICATE))
             if pem == self._own_pem:
                 return False
-            found = self.verify_member(pem)
+            verified = self.verify_member(pem)
             is_useless = (
-                found.not_after_ms <= self.certificate.not_after_ms
-                or found.serial in self._revocations.serials
+                verified.not_after_ms <= self.certificate.not_after_ms
+                or verified.serial in self._revocations.serials
             )
-            if is_useless and found.identity == self.identity and found.fits(self.certificate):
-                return False  # its key may be that of a device which this one has replaced
-            found = self._verify_own(pem)
+            if (
+                is_useless
+                and verified.identity == self.identity
+                and verified.may_share_site(self.certificate)
+            ):
+                return False  # the key may belong to a device that this device has replaced
+            verified = self._verify_own(pem)
         except (ssl.SSLError, CertificateInvalid) as error:
             raise CertificateInvalid(
                 f"it does not match this device's key or authority: {error}"
             ) from None
-        if found.identity != self.identity:
-            raise CertificateInvalid(f"it belongs to {found.identity.role} {found.identity.name}")
+        if verified.identity != self.identity:
+            raise CertificateInvalid(
+                f"it belongs to {verified.identity.role} {verified.identity.name}"
+            )
         if is_useless:
             return False
         self._present(pem)
-        self.certificate = found
-        self.signed_ms = max(self.signed_ms, found.not_before_ms)
+        self.certificate = verified
+        self.signed_ms = max(self.signed_ms, verified.not_before_ms)
         return True
 
     def adopt_revocations(self, pem: bytes, site: str = "") -> bool:
@@ -420,19 +427,19 @@ class Trust:
             site: The device's site; empty: any, for programs that belong to none.
 
         Raises:
-            CertificateInvalid: They are for another site, or the fleet's authority did not sign them.
+            InvalidCertificateError: They are for another site, or the fleet's authority did not sign them.
             SecretUnusable: They apply, but cannot be stored; the next call tries again.
         """
         return self._revocations.adopt(pem, site_uri(self.identity.fleet, site) if site else "")
 
     @property
     def revocations_pem(self) -> str:
-        """The revocation lists that other devices have to know; empty: none."""
+        """The revocation lists to forward to other devices; empty if there are none."""
         return self._revocations.pem
 
-    def revocations_are_told_by(self, pem: bytes) -> bool:
-        """Return whether a text has all revocations that other devices have to know."""
-        return self._revocations.are_told_by(pem)
+    def revocations_are_covered_by(self, pem: bytes) -> bool:
+        """Return whether the lists in `pem` contain all revocations that this device would forward."""
+        return self._revocations.are_covered_by(pem)
 
     # Files.
 
@@ -448,7 +455,7 @@ class Trust:
         self._read_key()
         try:
             self._present(read_pem(certificate, CERTIFICATE))
-            found = self._verify_own(self._own_pem)
+            verified = self._verify_own(self._own_pem)
         except PermissionError as error:
             raise IdentityUnusable(
                 f"{error.filename} cannot be read: {error.strerror}; run this as the user who owns the identity folder"
@@ -458,11 +465,11 @@ class Trust:
                 f"{authority.name}, {certificate.name} and {KEY_FILE} in {self._directory} do not match: {error}; "
                 f"{advice}"
             ) from None
-        self.signed_ms = max(self.signed_ms, found.not_before_ms)
-        return found
+        self.signed_ms = max(self.signed_ms, verified.not_before_ms)
+        return verified
 
     def _present(self, pem: bytes) -> None:
-        """Show this certificate in new connections."""
+        """Present this certificate in new connections."""
         for context in self._contexts:
             self._configure(context, pem)
         self._own_pem = pem

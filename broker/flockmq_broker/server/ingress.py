@@ -1,8 +1,8 @@
 """The interface between the embedded broker and the node.
 
-Decides: the calls in both directions. The node's publisher handles what clients do (`Ingress`), its links what
-neighbours do (`LinkIngress`). Assumes: one event loop; every call is synchronous. On failure: `Refused` and
-`NotBelieved` are the only exceptions that a call may raise; any other one is a defect.
+Decides: the calls in both directions. The node's publisher handles clients' requests (`Ingress`), and its links handle
+neighbours' connections (`LinkIngress`). Assumes: one event loop; every call is synchronous. On failure: a call may
+raise only `Refused` or `NotBelieved`; any other exception is a defect.
 """
 
 from collections import Counter
@@ -13,33 +13,34 @@ from flockmq_broker.server.links.padding import Rhythm
 
 
 class TurnResult(NamedTuple):
-    """How a turn of the node's event loop ended, which decides which acknowledgements may be written."""
+    """The outcome of a turn of the node's event loop, which determines the acknowledgements that may be written."""
 
     committed: bool = True
     """Whether everything published so far is stored. If not, acknowledgements of QoS 1 and 2 wait until it is."""
     congested: bool = False
     """Whether the mesh is behind, so that publishers must wait for their acknowledgements."""
     turn: int = 0
-    """The number of this turn; it never falls."""
+    """The number of this turn; it never decreases."""
     durable: int = 0
     """The last turn whose publishes may be acknowledged."""
     problem: str = ""
-    """Why nothing can be stored, for the commands that are disconnected; empty if it can."""
+    """The storage error, which is sent to flockmq's commands when they are disconnected; empty if storing works."""
     unfinished: bool = False
-    """Whether a large message that was published here is not complete yet, and those behind it wait."""
+    """Whether a large local publish is still incomplete, so that later messages wait behind it."""
 
 
 class Pipe(Protocol):
     """This device's end of a link to a neighbour."""
 
     ahead_bytes: int
-    """How many unsent bytes it takes before the mesh keeps the rest."""
+    """The number of unsent bytes that the pipe buffers before the mesh holds back further frames."""
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes written that the kernel has not accepted; 0 on a closed pipe.
+        """Written bytes that the kernel has not accepted yet; 0 on a closed pipe.
 
-        If it was above `Limits.link_unsent_bytes_low`, `Ingress.request_flush` is called when half of that is left.
+        Once this has exceeded `Limits.link_unsent_bytes_low`, `Ingress.request_flush` is called when it falls to half
+        of that limit.
         """
 
     def send(self, frames: list[bytes]) -> None:
@@ -49,31 +50,31 @@ class Pipe(Protocol):
         """
 
     def close(self) -> None:
-        """Close the connection; `LinkIngress.link_detached` follows. Harmless when closed."""
+        """Close the connection; `LinkIngress.link_detached` follows. Idempotent."""
 
     def keep_rhythm(self, rhythm: Rhythm) -> bool:
-        """Write at this rhythm from now on. Return False if that is impossible, as at a hub."""
+        """Switch to constant-rate padding. Return False if that is impossible, as on a link through a hub."""
 
 
 class KnownWills(Protocol):
-    """What the mesh knows about wills, and about the values that they replace."""
+    """The mesh's knowledge of published wills, and of the retained values that they replace."""
 
     @property
     def guarded_topics(self) -> Counter[str]:
-        """Topics for which `EmbeddedBroker.on_replaced` is called, and how often each is needed.
+        """The topics for which `EmbeddedBroker.on_replaced` is called, with reference counts.
 
-        It is also called if another device's will replaces a value that this device has published.
+        That method is also called if another device's will replaces a value that this device has published.
         """
 
     def published(self, topic_hash: int) -> int:
         """Return the clock of a topic's retained value, or of its deletion; 0 if another device has published it."""
 
     def has(self, topic: str, payload: bytes, number: int) -> bool:
-        """Return whether another device has published a will, and nothing has replaced it."""
+        """Return whether another device has published this will, and nothing has replaced it since."""
 
 
 class Ingress(Protocol):
-    """What the broker needs of the node. `Publisher` implements it."""
+    """The node's interface for the broker's clients. `Publisher` implements it."""
 
     def client_publish(
         self,
@@ -87,10 +88,9 @@ class Ingress(Protocol):
     ) -> int:
         """Publish a client's message or will, after the broker has checked that it is allowed.
 
-        Returns the clock with which `EmbeddedBroker.route` gets it later; 0 if it got it at once.
-
-        `properties` are those of MQTT 5 that subscribers get, encoded. `will` is the number of a will, by which devices
-        recognise copies.
+        Returns the clock with which the message reaches `EmbeddedBroker.route` later; 0 if it was routed at once.
+        `properties` are the encoded MQTT 5 properties for subscribers. `will` is the id of a will, by which devices
+        recognise duplicates.
 
         Local sessions receive messages only through `EmbeddedBroker.route`. The acknowledgement of QoS 1 and 2 waits
         for `EmbeddedBroker.flush`.
@@ -109,7 +109,7 @@ class Ingress(Protocol):
 
     @property
     def known_wills(self) -> KnownWills:
-        """What the mesh knows about wills."""
+        """The mesh's knowledge of published wills."""
 
     def retained_count(self) -> int:
         """Return the number of retained messages."""
@@ -118,14 +118,14 @@ class Ingress(Protocol):
         """Return the hybrid clock, which orders the messages of all devices."""
 
     def has_neighbours(self) -> bool:
-        """Return whether there is a link now, which clients must leave time for."""
+        """Return whether any link is up, in which case clients must leave it a share of the event loop."""
 
     def request_flush(self) -> None:
         """Schedule one `EmbeddedBroker.flush` at the end of this turn, however often this is called."""
 
 
 class LinkIngress(Protocol):
-    """What the broker needs of the node's links. `Links` implements it."""
+    """The node's interface for accepted links. `Links` implements it."""
 
     def link_attached(self, peer: str, pipe: Pipe) -> None:
         """Add a link that a neighbour has dialled. The pipe accepts frames at once."""
@@ -143,4 +143,4 @@ class LinkIngress(Protocol):
         """Call back with the neighbour and each of its messages about wills."""
 
     def boot_of(self, peer: str) -> int:
-        """Return the number of a neighbour's process; 0 if it is unknown."""
+        """Return a neighbour's boot number, which identifies its process; 0 if it is unknown."""

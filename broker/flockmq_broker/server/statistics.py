@@ -23,34 +23,36 @@ class Counters:
     malformed: int = 0  # connections closed because of what the peer sent
     ignored: int = 0  # publishes on topics that no client may write: $... and mesh/...
     forbidden: int = 0  # publishes on topics that this client may not write
-    unfit: int = 0  # publishes and wills that cannot be passed on: control characters, or too long
+    unfit: int = 0  # invalid publishes and wills: control characters, or too long
     last_unfit: str = ""  # the reason, and who published
     last_forbidden: str = ""  # the topic, and who published
     subscriptions_refused: int = 0  # filters answered with 0x80 in the SUBACK
     refused: int = 0  # QoS 0 publishes dropped, or clients disconnected: the node was full
     wills_refused: int = 0  # clients refused because all wills together are too long
     logins_refused: int = 0  # wrong or missing user name or password, or refused by a plugin
-    logins_put_off: int = 0  # passwords not checked: too many at once, or too many wrong ones
-    last_login_refused: str = ""  # the last of both: the reason, and the address
-    connections_refused: int = 0  # over the limit of connections, or of their rate
+    logins_put_off: int = (
+        0  # passwords not checked (throttled): too many at once, or too many wrong
+    )
+    last_login_refused: str = ""  # the latest of either kind: the reason and the address
+    connections_refused: int = 0  # over the connection limit or the rate limit
     last_connection_refused: str = ""  # who, and the reason
-    handshakes_dropped: int = 0  # the oldest of too many at once
+    handshakes_dropped: int = 0  # dropped because too many were pending
     timed_out: int = 0  # no CONNECT in time, or silent for longer than the keep-alive allows
     not_committed: int = 0  # commands disconnected because their publishes could not be stored
     last_slow_consumer: str = ""  # client id and reason
-    shared_ids: int = 0  # times that clients were found to throw each other out: they have one id
+    shared_ids: int = 0  # times that clients with a duplicate id kept disconnecting each other
     last_shared_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class BrokerStatistics:
-    """The current numbers of the broker, and its counters."""
+    """The broker's current gauges, and its counters."""
 
     connections: int
     sessions: int
     subscriptions: int
     counters: Counters
-    users: int | None = None  # who may log in by password; None: names are ignored
-    users_problem: str = ""  # why none of them can log in now
-    crowd: str = ""  # who has taken all places for sessions; empty: some are free
-    log: LogStatistics = field(default_factory=LogStatistics)  # who waits, and what was lost
+    users: int | None = None  # the number of users with a password; None: names are ignored
+    users_problem: str = ""  # why no user can log in at present
+    crowd: str = ""  # the common prefix of the sessions that fill all slots; empty: some are free
+    log: LogStatistics = field(default_factory=LogStatistics)  # backlogs and losses

@@ -1,13 +1,13 @@
 """Receives renewed certificates, revocation lists and shared keys over the mesh, and applies them to a running device.
 
 A message on this device's `certificate` topic, or on the fleet's `revocation` or `fleet-key` topic, is applied if the
-authority signed its content, whichever device published it. Invalid ones are counted and logged, and change nothing.
-Connections of members whose certificates were revoked or have expired are closed at once, or within CHECK_S. If the
-topics lack a revocation or the newest key notice that a device knows, it publishes them within TELL_S. So devices
-that were offline receive them, and no member can remove them. Renewed certificates of other devices are applied if
-this device checks their signatures.
+authority signed its content, whichever device published it. Invalid messages are counted and logged, and change
+nothing. Connections of members whose certificates were revoked or have expired are closed at once, or within CHECK_S.
+If the topics lack a revocation or the newest key notice that a device knows, the device republishes them within
+REPUBLISH_S. So devices that were offline receive them, and no member can remove them. Renewed certificates of other
+devices are applied if this device checks the signatures of those devices.
 
-The node's store must be open, since it has the time that the device knew last.
+The node's store must be open, since it holds the last time that the device knew.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ logger = get_logger(__name__)
 CHECK_S: Final = 60.0
 """How often open connections and the three topics are checked. Certificates are valid for days, so minutes suffice."""
 
-TELL_S: Final = 2.0
-"""After a split, a device publishes within this time what a topic lacks. Each waits for another part of it, so usually
-one does so for all. Guess."""
+REPUBLISH_S: Final = 2.0
+"""Maximum delay before a device republishes what a topic lacks, as after a network split. Each device waits a different
+fraction of this time, so usually only one of them publishes. An estimate, not measured."""
 
 
 class _Payload(msgspec.Struct, omit_defaults=True):
@@ -55,7 +55,8 @@ class _Payload(msgspec.Struct, omit_defaults=True):
 
     pem: str
     authority: str = ""
-    """Beside a device's certificate: that of the authority, which may have been renewed. Release 0.3.0 ignores it."""
+    """The authority's certificate, sent with a device's certificate since it may have been renewed too. Release 0.3.0
+    ignores this field."""
 
 
 _decode: Final = msgspec.json.Decoder(_Payload).decode
@@ -67,10 +68,10 @@ def pem_payload(pem: bytes, authority: bytes = b"") -> bytes:
 
 
 def pem_in(payload: bytes) -> bytes:
-    """Return the content of such a payload.
+    """Return the PEM in a payload from `pem_payload`.
 
     Raises:
-        CertificateInvalid: It is malformed.
+        InvalidCertificateError: The payload is malformed.
     """
     return _read(payload).pem.encode()
 
@@ -78,7 +79,7 @@ def pem_in(payload: bytes) -> bytes:
 def _read(payload: bytes) -> _Payload:
     try:
         return _decode(payload)
-    except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors, bad UTF-8 too
+    except (ValueError, RecursionError) as error:  # includes msgspec's errors and bad UTF-8
         raise CertificateInvalid(str(error)) from None
 
 
@@ -102,7 +103,7 @@ class Credentials:
     ) -> None:
         self._node = node
         self._site = site
-        self._seals = seals
+        self._authenticator = seals
         self._trust = trust
         fleet = trust.identity.fleet
         self._revocation_topic = revocation_topic(site=site, fleet=fleet)
@@ -119,21 +120,21 @@ class Credentials:
             trust.expiry.signs_until_ms = seals.signers.valid_until_ms
         self._handled: dict[str, bytes] = {}
         """The last payload that was handled, by topic."""
-        self._lacks = asyncio.Event()
-        """Set when a topic may lack what this device knows."""
-        self._tells_after_s = crc32(node.device.encode()) % 1_000 / 1_000 * TELL_S
+        self._republish_needed = asyncio.Event()
+        """Set when a topic may lack revocations or a key notice that this device knows."""
+        self._republish_delay_s = crc32(node.device.encode()) % 1_000 / 1_000 * REPUBLISH_S
         self._warned: set[tuple[int, str]] = set()
-        """What was named as expiring, with the day since 1970."""
+        """The expiry warnings already logged, as (day since 1970, subject)."""
         self.refused = 0
-        """Messages that could not be applied."""
+        """The number of messages that could not be applied."""
         self.last_refused = ""
         trust.neighbours_ms = lambda: wall_ms_of(node.clock())
         node.subscribe(self._on_messages)
 
     @property
     def tag_statistics(self) -> TagStatistics | None:
-        """State of the tags of bundles; None: they have none."""
-        return None if self._seals is None else self._seals.statistics()
+        """Statistics of the integrity tags of bundles; None if bundles have no tags."""
+        return None if self._authenticator is None else self._authenticator.statistics()
 
     @property
     def certified_site(self) -> str:
@@ -142,11 +143,11 @@ class Credentials:
 
     @property
     def revoked_devices(self) -> frozenset[str]:
-        """The names of the site's devices that are revoked, and not replaced; it may be this one."""
-        return frozenset() if self._seals is None else self._seals.revoked_devices()
+        """The names of the site's devices that are revoked and not replaced. May include this device."""
+        return frozenset() if self._authenticator is None else self._authenticator.revoked_devices()
 
     def see_broker(self, life: Life | None) -> None:
-        """Take note of the certificate of the broker where sites meet."""
+        """Record the validity period of the backbone broker's certificate, for expiry warnings."""
         self._trust.expiry.broker = life
 
     async def run(self) -> None:
@@ -157,29 +158,31 @@ class Credentials:
             self._node.judge_again()
             await self._adopt_signers()
             self._warn()
-            self._tell()
-            if self._seals is not None:
-                await self._save_signers(self._seals.signers)
+            self._republish()
+            if self._authenticator is not None:
+                await self._save_signers(self._authenticator.signers)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CHECK_S):
-                    await self._lacks.wait()
-                    await asyncio.sleep(self._tells_after_s)
+                    await self._republish_needed.wait()
+                    await asyncio.sleep(self._republish_delay_s)
 
     def is_signed(self, topic: str, payload: bytes) -> bool:
-        """Return whether a message on a topic that `needs_signature` has that of an operator."""
+        """Return whether a message on a topic that `needs_signature` is signed by an operator."""
         rank = place(topic, payload, 1, True).rank  # noqa: FBT003 - as `place` is called everywhere
         device = self._node.device
-        return self._seals is not None and self._seals.may_publish(device, topic, payload, rank)
+        return self._authenticator is not None and self._authenticator.may_publish(
+            device, topic, payload, rank
+        )
 
     def take_from_backbone(self, topic: str, payload: bytes) -> bool:
-        """Take a message that came from outside the mesh, and publish it in the mesh if it is valid and new.
+        """Accept a message from the backbone, and publish it in the mesh if it is valid and new.
 
-        Returns False if the fleet's authority has not signed it.
+        Returns False if the fleet's authority has not signed the message.
         """
         if topic in self._adopters:
             refused = self.refused
             self._adopt(topic, payload)
-            self._tell()
+            self._republish()
             return refused == self.refused
         before = self._node.retained_value(topic)
         if payload == before:
@@ -188,8 +191,8 @@ class Credentials:
             new = self._trust.verify_member(pem_in(payload))
         except CertificateInvalid:
             return False
-        name, is_elsewhere = new.identity.name, new.site not in {"", self._site}
-        if is_elsewhere or certificate_topic(site=self._site, device=name) != topic:
+        name, is_other_site = new.identity.name, new.site not in {"", self._site}
+        if is_other_site or certificate_topic(site=self._site, device=name) != topic:
             return False
         with contextlib.suppress(CertificateInvalid):
             if (
@@ -205,7 +208,7 @@ class Credentials:
             if message.topic in self._adopters:
                 self._adopt(message.topic, message.payload)
                 if self._newest().get(message.topic, message.payload) != message.payload:
-                    self._lacks.set()
+                    self._republish_needed.set()
 
     def _adopt(self, topic: str, payload: bytes) -> None:
         """Apply a message, unless it was the last one handled on its topic."""
@@ -230,23 +233,26 @@ class Credentials:
         before = self._trust.revocations_pem
         try:
             return self._trust.adopt_revocations(pem, self._site)
-        finally:  # also if they cannot be stored
+        finally:  # also if the revocations cannot be stored
             if self._trust.revocations_pem != before:
                 self._node.judge_again()
-                self._lacks.set()  # also stores the certificates by which a revoked device is known
-                for forget in self._seals.models.on_revocation if self._seals else ():
+                # Waking `run` also stores the certificates that identify a revoked device.
+                self._republish_needed.set()
+                for forget in (
+                    self._authenticator.models.on_revocation if self._authenticator else ()
+                ):
                     forget()
 
     def _adopt_certificate(self, pem: bytes) -> bool:
         before = self._trust.certificate
         try:
             return self._trust.adopt_certificate(pem)
-        finally:  # also if it cannot be stored
-            if self._seals is not None and self._trust.certificate is not before:
-                self._seals.signers.renew(pem)
+        finally:  # also if the certificate cannot be stored
+            if self._authenticator is not None and self._trust.certificate is not before:
+                self._authenticator.signers.renew(pem)
 
     def _warn(self) -> None:
-        """Log which certificates expire soon: each at once, and again each day."""
+        """Log a warning for each certificate that expires soon: at once, and then daily."""
         today = self._trust.latest_ms() // DAY_MS
         notices = {(today, each.partition(" expire")[0]): each for each in self._trust.expiring()}
         for key in notices.keys() - self._warned:
@@ -268,41 +274,44 @@ class Credentials:
     async def _adopt_signers(self) -> None:
         """Apply renewed certificates of devices whose signatures are checked; those devices report invalid ones.
 
-        Each is read once, and in a turn of its own: a thousand would take the event loop a quarter of a second.
+        Each certificate is parsed once, and in a turn of its own: a thousand would block the event loop for a quarter
+        of a second.
         """
-        if self._seals is None:
+        if self._authenticator is None:
             return
-        for name in self._seals.signers.names():
+        for name in self._authenticator.signers.names():
             topic = certificate_topic(site=self._site, device=name)
             payload = self._node.retained_value(topic)
             if topic in self._adopters or not payload or self._handled.get(topic) == payload:
                 continue
             self._handled[topic] = payload
             with contextlib.suppress(CertificateInvalid):
-                self._seals.signers.renew(pem_in(payload))
+                self._authenticator.signers.renew(pem_in(payload))
             await asyncio.sleep(0)
 
     def _newest(self) -> dict[str, bytes]:
-        """Return what this device would publish on the topics that all share; empty: nothing."""
+        """Return this device's newest payloads for the fleet-wide topics, by topic. Empty payloads are left out."""
         newest = {self._revocation_topic: self._trust.revocations_pem.encode()}
-        if self._seals is not None:
-            newest[self._fleet_key_topic] = self._seals.notice_pem
+        if self._authenticator is not None:
+            newest[self._fleet_key_topic] = self._authenticator.notice_pem
         return {topic: pem_payload(pem) for topic, pem in newest.items() if pem}
 
-    def _tell(self) -> None:
+    def _republish(self) -> None:
         """Publish the revocations and the key notice that this device knows if their topics lack them."""
-        self._lacks.clear()
+        self._republish_needed.clear()
         for topic, payload in self._newest().items():
-            found = self._node.retained_value(topic)
-            if payload == found or (topic == self._revocation_topic and self._tells_all(found)):
+            retained = self._node.retained_value(topic)
+            if payload == retained or (
+                topic == self._revocation_topic and self._has_all_revocations(retained)
+            ):
                 continue
             try:
                 self._node.publish_nowait(topic, payload)
             except Refused as error:
                 logger.info("%s: cannot publish on %s yet: %s", self._node.device, topic, error)
 
-    def _tells_all(self, payload: bytes | None) -> bool:
-        """Return whether a payload has all revocations that this device knows."""
+    def _has_all_revocations(self, payload: bytes | None) -> bool:
+        """Return whether a payload contains all revocations that this device knows."""
         with contextlib.suppress(CertificateInvalid):
-            return self._trust.revocations_are_told_by(pem_in(payload or b""))
+            return self._trust.revocations_are_covered_by(pem_in(payload or b""))
         return False

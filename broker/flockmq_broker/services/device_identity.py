@@ -27,7 +27,7 @@ def identity_of(
     tls_1_2: bool = False,
     steady_kbit_s: int | None = None,
 ) -> TlsAt:
-    """Load a device's certificate, and return where the device accepts TLS connections.
+    """Load a device's certificate, and return the settings of its TLS listener.
 
     Args:
         device: The device's id, which must be in the certificate.
@@ -36,7 +36,7 @@ def identity_of(
         port: TCP port to listen on.
         strength: How bundles prove their origin.
         tls_1_2: Whether clients may use TLS 1.2.
-        steady_kbit_s: What each link sends all the time; None: only what there is to send.
+        steady_kbit_s: The constant rate to which each link is padded; None for no padding.
 
     Raises:
         IdentityUnusable: The certificate or the key cannot be used, or belongs to another device.

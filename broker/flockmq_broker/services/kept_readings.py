@@ -1,10 +1,11 @@
-"""Keeps the readings of this device's sensors with `keep`, for gateways that the mesh could not give them any more.
+"""Logs the readings of this device's sensors with `keep`, and serves them to gateways that have missed them.
 
-They are logged in the commit of their bundles, with the numbers of these. A gateway knows which bundles it has missed,
-and asks for them with a binary call (`outbound/gaps.py`).
+"Kept" readings are delivered reliably. They are logged in the same commit as their bundles, with the bundles' numbers.
+A gateway knows which bundles it has missed, and requests them with a binary call (`outbound/gaps.py`) if the mesh no
+longer has them.
 
-Decides: only such readings are given out, which every device of the fleet gets anyway. Programs may not make the call
-(`acl/permissions.py`). On failure: an invalid request is answered with an error.
+The service reveals only these readings, which every device of the fleet receives anyway. Programs may not call it
+(`acl/permissions.py`). An invalid request is answered with an error.
 """
 
 from __future__ import annotations
@@ -29,16 +30,16 @@ __all__ = ["KeptReadings"]
 
 MESSAGES_MAX: Final = 500
 BYTES_MAX: Final = 56 * 1024
-"""Of an answer: usually one part of a binary body, which takes a link of 100 kbit/s under five seconds."""
+"""Size limit of an answer: usually one part of a binary body, which takes under five seconds at 100 kbit/s."""
 
 
 class KeptReadings:
-    """Logs and serves the kept readings of one device. Create it before the node starts.
+    """Logs and serves the reliable readings of one device. Create it before the node starts.
 
     Args:
         node: The device's node.
-        calls: Its calls.
-        keep_s: For how long.
+        calls: The device's calls, where the service is registered.
+        keep_s: How long readings stay in the log.
     """
 
     def __init__(self, node: Node, calls: Calls, keep_s: float) -> None:
@@ -63,10 +64,10 @@ class KeptReadings:
                 self._log.append([self._reader], entry)
 
     async def _answer(self, request: Request) -> bytes:
-        wanted = msgspec.msgpack.decode(request.payload, type=Wanted)
-        start = wanted.position or await self._position_after(wanted.after)
+        query = msgspec.msgpack.decode(request.payload, type=Wanted)
+        start = query.position or await self._position_after(query.after)
         entries, position = await self._reader.read(start, MESSAGES_MAX, BYTES_MAX)
-        inside = [each for each in entries if _bundle_of(each) <= wanted.upto]
+        inside = [each for each in entries if _bundle_of(each) <= query.upto]
         if not entries or len(inside) < len(entries):
             position = 0
         first = await self._first_from(0)
@@ -75,7 +76,7 @@ class KeptReadings:
         return msgspec.msgpack.encode(Found(inside, position, oldest, now_ms))
 
     async def _position_after(self, bundle: Position) -> int:
-        """Return from where on the entries are of later bundles."""
+        """Find the first log position whose entries belong to bundles after `bundle`, by binary search."""
         low, high = self._reader.position, self._reader.end
         while low < high:
             middle = (low + high) // 2

@@ -1,4 +1,4 @@
-"""The service by which other devices, and `flockmq trace`, ask a device about a topic."""
+"""The `trace` service, through which `flockmq trace` and other devices query a device about a topic."""
 
 from __future__ import annotations
 
@@ -22,32 +22,32 @@ ITSELF: Final = "the device itself"
 
 
 class Question(msgspec.Struct):
-    """What is asked."""
+    """The body of a trace request."""
 
     topic: str
 
 
 def serve_traces(node: Node, calls: Calls, reads: Callable[[str], bool]) -> None:
-    """Answer questions about topics from now on.
+    """Start serving trace requests.
 
     Args:
         node: The device's node.
-        calls: Its calls.
-        reads: Returns whether the device itself reads what its clients publish on a topic.
+        calls: The device's calls, where the service is registered.
+        reads: Returns whether the device itself consumes what its clients publish on a topic.
     """
 
     async def answer(request: Request) -> bytes:
         if not request.call.startswith(CALL):
             raise ValueError(f"the id of a call to {SERVICE} begins with {CALL}")
         question = msgspec.json.decode(request.payload, type=Question)
-        found = await node.trace(question.topic)
+        result = await node.trace(question.topic)
         if reads(question.topic):
-            if found.last is None or found.last.origin == node.device:
-                found.gets.append(ITSELF)
+            if result.last is None or result.last.origin == node.device:
+                result.gets.append(ITSELF)
             else:
                 text = "reads only what its own clients publish, and the last message came from"
-                reason = Reason(Why.ELSEWHERE, f"{text} {found.last.origin}", ITSELF)
-                found.reasons.append(reason)
-        return msgspec.json.encode(found)
+                reason = Reason(Why.ELSEWHERE, f"{text} {result.last.origin}", ITSELF)
+                result.reasons.append(reason)
+        return msgspec.json.encode(result)
 
     calls.serve(SERVICE, answer)

@@ -1,11 +1,12 @@
 """The topic contract as data: what each topic guarantees, and how a message on it is sent.
 
-Decides: the class of each topic, and with it QoS, retained, route, priority, lifetime and rank of a message. A test
-compares the table below with the one in `topics.md`.
-Assumes: topic names were checked where they entered; `place` checks those of programs in this process.
-On failure: payloads are not validated here. One that cannot be read gets safe defaults, and its readers reject it. A
-topic outside the contract is sent as plain MQTT.
-Source: MQTT 3.1.1 section 4.7 for names and filters; Sparkplug B for class before device.
+Each topic belongs to a class, which determines a message's QoS, retain flag, route, priority, lifetime and rank. A test
+compares the table below with the table in `topics.md`. A topic outside the contract is sent as plain MQTT.
+
+Topic names must have been validated where they entered; `place` validates those from programs in this process. Payloads
+are not validated here: an unreadable payload gets safe defaults, and its readers reject it.
+
+Source: MQTT 3.1.1 section 4.7 for names and filters; Sparkplug B for putting the class before the device.
 """
 
 import re
@@ -65,7 +66,7 @@ class Priority(IntEnum):
 
 
 class Lifetime(StrEnum):
-    """Where a lifetime comes from that the table does not fix."""
+    """The source of a message's lifetime, for classes without a fixed lifetime."""
 
     PAYLOAD = "the event's own ttl"
     """The payload's `ttl_ms`."""
@@ -74,7 +75,7 @@ class Lifetime(StrEnum):
 
 
 class Rank(StrEnum):
-    """What orders the retained values of a topic before their clocks do."""
+    """The primary sort key for the retained values of a topic. Clocks only break ties."""
 
     NONE = "none"
     COUNTER = "counter"
@@ -105,7 +106,7 @@ class TopicClass(NamedTuple):
 
 
 class Placement(NamedTuple):
-    """How one message is sent."""
+    """The delivery parameters of one message."""
 
     qos: int
     retained: bool
@@ -118,27 +119,27 @@ class Placement(NamedTuple):
 
 
 TTL_MS_MAX: Final = 3_600_000
-"""An hour. Longer-lived information belongs in a retained topic, which has no lifetime."""
+"""The longest lifetime: an hour. Longer-lived information belongs in a retained topic, which does not expire."""
 
 UNREADABLE_TTL_MS: Final = 10_000
-"""For an obstacle event without a readable ttl: long enough to reach the readers, which count it as invalid, and short
-enough not to be stored for long."""
+"""Lifetime of an obstacle event without a readable ttl: long enough to reach the readers, which count it as invalid,
+and short enough not to be stored for long."""
 
 READING_MS: Final = 3_000
-"""How long a reading is news."""
+"""The default lifetime of a reading."""
 
 CALL_DEADLINE_MS: Final = 10_000
-"""For a call, reply or chunk without a deadline: MQTT clients cannot set one."""
+"""Default deadline of a call, reply or chunk. MQTT clients cannot set their own."""
 
 COUNTER_MAX: Final = 2**53 - 1
 """The largest integer that every JSON parser reads exactly."""
 
 INCARNATION_MAX: Final = 2**32 - 1
-"""One boot per second for 136 years."""
+"""Enough for one boot per second for 136 years."""
 
 REFUTATION_BITS: Final = 24
-"""One refutation per second for half a year within one boot. 32 + 24 bits stay below 2**63, so the rank of a status
-fits SQLite's signed integers."""
+"""Enough for one refutation per second for half a year within one boot. 32 + 24 bits stay below 2**63, so the rank of a
+status fits SQLite's signed integers."""
 
 _Row: TypeAlias = tuple[
     str, int | None, bool | None, Route, Priority, int | Lifetime, Rank, str, str
@@ -225,7 +226,7 @@ _TOPIC_CHARACTERS_MAX: Final = 200
 """No contract topic is longer (five ids of at most 32 characters), so longer ones are not cached."""
 
 _CACHE_TOPICS_MAX: Final = 8_192
-"""About 2 MB when full of contract topics. Emptied when full: classifying a topic again costs 1 us."""
+"""About 2 MB when full of contract topics. The cache is cleared when full: classifying a topic again costs 1 us."""
 _classes: Final[dict[str, TopicClass]] = {}
 
 
@@ -283,7 +284,7 @@ class _Ttl(msgspec.Struct):
 
 
 class _Manifest(msgspec.Struct):
-    """The fields that a valid manifest has; an invalid one must not outrank a valid one."""
+    """The required fields of a manifest. They are checked so that an invalid manifest cannot outrank a valid one."""
 
     site: Id
     name: Id
@@ -296,7 +297,7 @@ class _Model(msgspec.Struct):
 
 
 class _Setting(msgspec.Struct):
-    """The fields that a valid setting has."""
+    """The required fields of a setting."""
 
     site: Id
     name: Id
@@ -326,11 +327,11 @@ def status_rank(incarnation: int, refutation: int) -> int:
 
 
 def place(topic: str, payload: bytes, qos: int, retained: bool) -> Placement:  # noqa: FBT001 - by position, for speed
-    """Decide how a message is sent; for contract topics the table fixes QoS and retained.
+    """Return the delivery parameters of a message. For contract topics, the table fixes QoS and the retain flag.
 
-    An unreadable payload never raises: an unreadable lifetime is the table's default, an unreadable rank 0. An empty
-    payload deletes a retained value and has no rank of its own: the mesh gives it the rank of the deleted value, which
-    it could not replace otherwise.
+    An unreadable payload never raises: its lifetime is the default, and its rank is 0. An empty payload deletes a
+    retained value and has no rank of its own. The mesh gives the deletion the rank of the deleted value, which it could
+    not replace otherwise.
 
     Raises:
         TopicError: The topic name is invalid.
@@ -351,25 +352,25 @@ def place(topic: str, payload: bytes, qos: int, retained: bool) -> Placement:  #
             status = _read_incarnation(payload)
             rank = status_rank(status.incarnation, status.refutation)
     except (ValueError, RecursionError):
-        pass  # msgspec's errors are ValueErrors, bad UTF-8 too; very deep nesting is a recursion
+        pass  # msgspec raises ValueErrors, also for bad UTF-8; very deep nesting raises RecursionError
     return Placement(row.qos, row.retained, row.route, row.priority, 0, rank)
 
 
 def is_kept_reading(topic: str, expiry_ms: int) -> bool:
-    """Return whether a message at QoS 1 or 2 with this expiry is a reading that must not get lost."""
+    """Return whether a QoS 1 or 2 message with this expiry is a reading that must be delivered reliably."""
     return expiry_ms > READING_MS and classify(topic).name == "sensor"
 
 
 def _checked(topic: str, *, deletes: bool) -> TopicClass:
     """Check and classify a topic that is not in the cache."""
     row = classify(topic)
-    if row.name not in _FLOCK:  # these consist of valid ids
+    if row.name not in _FLOCK:  # contract topics consist of valid ids
         check_topic_name(topic, deletes=deletes)
     return row
 
 
 def _counter(row: TopicClass, topic: str, payload: bytes) -> int:
-    """Return the counter of a manifest or setting; 0 if it is for another topic."""
+    """Return the counter of a manifest or setting; 0 if the payload belongs to another topic."""
     ids = parse(topic)
     manifest: _Manifest | _Setting
     if row.name == "model":
@@ -382,7 +383,7 @@ def _counter(row: TopicClass, topic: str, payload: bytes) -> int:
 
 
 def _place_by_ttl(row: TopicClass, payload: bytes) -> Placement:
-    """Place a message whose payload has a lifetime. A fleet uses few lifetimes, so placements are shared."""
+    """Return the placement of a message with a `ttl_ms`. A fleet uses few lifetimes, so placements are cached."""
     try:
         ttl_ms = _read_ttl(payload).ttl_ms
     except (ValueError, RecursionError):
@@ -400,7 +401,7 @@ def _place_by_ttl(row: TopicClass, payload: bytes) -> Placement:
 
 
 _TTLS_MAX: Final = 256
-"""About 40 KB. Emptied when full: making a placement again costs 0.3 us."""
+"""About 40 KB. The cache is cleared when full: creating a placement again costs 0.3 us."""
 _by_ttl: Final[dict[str, dict[int, Placement]]] = {
     row.name: {} for row in TABLE if row.lifetime_ms is _PAYLOAD
 }
@@ -420,4 +421,4 @@ _PLACED: Final = {
     for qos in (0, 1, 2)
     for retained in (False, True)
 }
-"""Placements that do not depend on the payload, by class, and QoS and retained as published."""
+"""Precomputed placements that do not depend on the payload, by (class, published QoS, published retain flag)."""

@@ -16,7 +16,7 @@ __all__ = ["Delivered", "batch_of"]
 
 
 class Delivered(msgspec.Struct, frozen=True, gc=False):
-    """A message as programs get it."""
+    """A delivered message, as programs in this process receive it."""
 
     origin: str
     incarnation: int
@@ -40,12 +40,12 @@ class Delivered(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def is_new_value(self) -> bool:
-        """Whether it is a retained value that this device has not had, and not one from its own disk."""
+        """Whether this is a retained value that is new to this device, and was not just loaded from its disk."""
         return self.retained and (not self.rebuild or self.incarnation > 0)
 
     @property
     def via(self) -> int:
-        """The mark of the bridge that it came in through; 0 if none."""
+        """The mark of the bridge through which the message entered the mesh; 0 if none."""
         return self.flags >> VIA_SHIFT
 
 

@@ -24,8 +24,9 @@ def retained_values(
     Args:
         values: The retained map.
         topic_filter: The filter.
-        site: The only site whose topics count; empty: all.
-        deleted: Whether to include deleted values, with an empty payload. Large ones that are missing are not deleted.
+        site: If given, topics of other sites are left out.
+        deleted: Whether to include deleted values, with an empty payload. Large values whose payload has not arrived
+            yet do not count as deleted.
     """
     if "+" not in topic_filter and "#" not in topic_filter:
         entry = values.get(topic_filter)

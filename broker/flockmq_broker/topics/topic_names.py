@@ -47,19 +47,19 @@ __all__ = [
 ]
 
 _TOPIC_BYTES_MAX: Final = 65_535
-"""The limit of a two-byte length field."""
+"""The maximum of MQTT's two-byte length field."""
 
-_UNFIT: Final = re.compile(
+_FORBIDDEN: Final = re.compile(
     "[\0-\x1f\x7f-\x9f\ud800-\udfff\ufdd0-\ufdef"
     + "".join(chr(plane << 16 | low) for plane in range(17) for low in (0xFFFE, 0xFFFF))
     + "]"
 )
 """Control characters, surrogates and Unicode's non-characters. MQTT 3.1.1 (1.5.3) allows a receiver to disconnect on
-them. libmosquitto and Paho for Java do, each time that the message is sent again."""
+them. libmosquitto and Paho for Java do so, again on each redelivery."""
 
 _ID: Final = re.compile(r"[a-z0-9-]{1,32}")
 Id: TypeAlias = Annotated[str, msgspec.Meta(pattern=rf"^{_ID.pattern}\Z")]
-"""An id in a payload: a value that fits a placeholder."""
+"""An id in a payload. It has the same syntax as an id in a topic."""
 
 
 class TopicError(ValueError):
@@ -74,7 +74,7 @@ def check_topic_name(topic: str, *, deletes: bool = False) -> None:
     """
     _check_characters(topic, "topic name")
     if not deletes:
-        _check_fitness(topic, "topic name")
+        _check_no_control_characters(topic, "topic name")
     if "+" in topic or "#" in topic:
         raise TopicError("topic name has a wildcard; publish to a name without + and #")
 
@@ -91,7 +91,7 @@ def is_publishable(topic: str) -> bool:
 def check_topic_filter(topic_filter: str) -> None:
     """Raise `TopicError` unless clients may subscribe to `topic_filter`."""
     _check_characters(topic_filter, "topic filter")
-    _check_fitness(topic_filter, "topic filter")
+    _check_no_control_characters(topic_filter, "topic filter")
     levels = topic_filter.split("/")
     for level in levels:
         if len(level) > 1 and ("+" in level or "#" in level):
@@ -101,8 +101,8 @@ def check_topic_filter(topic_filter: str) -> None:
 
 
 def unfit_character(text: str) -> str:
-    """Return the first character for which many MQTT clients disconnect, as `U+0009`; empty if there is none."""
-    found = _UNFIT.search(text)
+    """Return the first character that makes many MQTT clients disconnect, as `U+0009`; empty if there is none."""
+    found = _FORBIDDEN.search(text)
     return f"U+{ord(found[0]):04X}" if found else ""
 
 
@@ -113,14 +113,20 @@ def topic_matcher(topic_filter: str) -> Callable[[str], object]:
     The result is true or false in a condition, not always a bool. Not a regular expression: compiling one for a filter
     of 64 levels takes half a millisecond.
     """
-    wanted = topic_filter.split("/")
-    open_ended = wanted[-1] == "#"
-    wild = next((at for at, level in enumerate(wanted) if level in {"+", "#"}), len(wanted))
-    prefix = "".join(f"{level}/" for level in wanted[:wild])
-    parent = prefix[:-1] if open_ended and wild == len(wanted) - 1 else None
-    slashes = len(wanted) - 1 - open_ended
-    rest = [(at, level) for at, level in enumerate(wanted) if at > wild and level not in {"+", "#"}]
-    if wild == len(wanted):
+    filter_levels = topic_filter.split("/")
+    open_ended = filter_levels[-1] == "#"
+    wild = next(
+        (at for at, level in enumerate(filter_levels) if level in {"+", "#"}), len(filter_levels)
+    )
+    prefix = "".join(f"{level}/" for level in filter_levels[:wild])
+    parent = prefix[:-1] if open_ended and wild == len(filter_levels) - 1 else None
+    slashes = len(filter_levels) - 1 - open_ended
+    rest = [
+        (at, level)
+        for at, level in enumerate(filter_levels)
+        if at > wild and level not in {"+", "#"}
+    ]
+    if wild == len(filter_levels):
         return topic_filter.__eq__
 
     def matches(topic: str) -> bool:
@@ -145,7 +151,7 @@ def is_id(text: str) -> bool:
 
 
 def is_of_other_site(topic: str, site: str) -> bool:
-    """Return whether a topic or filter names a site, and not this one."""
+    """Return whether a topic or filter names a site other than `site`."""
     if not topic.startswith("flock/v1/") or topic.startswith(f"flock/v1/{site}/"):
         return False
     named, _, rest = topic[9:].partition("/")
@@ -200,7 +206,7 @@ def setting_topic(*, site: str, name: str, device: str = "") -> str:
 
 
 def outdone_topic(*, site: str, kind: str, name: str) -> str:
-    """Topic of manifests that lost against one of another operator; the kind is model or setting."""
+    """Topic of superseded manifests, which lost a conflict with another operator's. `kind` is model or setting."""
     return _join(f"flock/v1/{_id(site)}/outdone", kind, name)
 
 
@@ -215,7 +221,7 @@ def sensor_topic(*, site: str, device: str, name: str) -> str:
 
 
 def picture_topic(*, site: str, device: str, sensor: str) -> str:
-    """Topic of the newest pictures of a device's camera."""
+    """Topic of the newest images of a device's camera."""
     return _join(f"flock/v1/{_id(site)}/picture", device, sensor)
 
 
@@ -245,7 +251,7 @@ def bridge_topic(*, site: str, device: str, name: str) -> str:
 
 
 def wanted_topic(*, site: str, device: str) -> str:
-    """Topic on which a device tells what its clients want of other sites."""
+    """Topic of a device's subscription interests: what its clients subscribe to at remote sites."""
     return _join(f"flock/v1/{_id(site)}/wanted", device)
 
 
@@ -302,9 +308,9 @@ def _check_characters(text: str, what: str) -> None:
         raise TopicError(f"{what} has {size_bytes} bytes; {_TOPIC_BYTES_MAX} is the most")
 
 
-def _check_fitness(text: str, what: str) -> None:
-    if unfit := unfit_character(text):
-        raise TopicError(f"{what} has the control character {unfit}; take it out")
+def _check_no_control_characters(text: str, what: str) -> None:
+    if character := unfit_character(text):
+        raise TopicError(f"{what} has the control character {character}; take it out")
 
 
 def _id(text: str) -> str:

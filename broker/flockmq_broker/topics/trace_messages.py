@@ -1,4 +1,4 @@
-"""Which messages belong to `flockmq trace`. They name clients and topics, so not everybody may see them."""
+"""Identifies the messages of `flockmq trace`. They reveal clients and topics, so access to them is restricted."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ __all__ = ["CALL", "SERVICE", "belongs_to_trace"]
 
 SERVICE: Final = "trace"
 CALL: Final = "trace-"
-"""Begins the ids of these calls, by which their answers are known."""
+"""The prefix of the ids of trace calls, by which their answers are recognised."""
 
 
 def belongs_to_trace(topic: str) -> bool:
-    """Return whether a topic is for a question about a topic, or for the answer."""
+    """Return whether a topic carries a trace request or its answer."""
     names = parse(topic)
     return names.get("service") == SERVICE or names.get("id", "").startswith(CALL)

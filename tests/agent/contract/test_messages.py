@@ -336,7 +336,7 @@ def test_reading_may_have_any_fields(reading, values):
         ({"raw": np.float32([1, math.inf])}, r"raw\[1\] is infinity; write None"),
         ({"ppm": object()}, "object cannot be written as JSON"),
         ({"celsius": Decimal("NaN")}, "celsius is NaN; write None"),
-        ({"celsius": b"21.5"}, r"b'21.5' is no text yet; add \.decode\(\)"),
+        ({"celsius": b"21.5"}, r"b'21.5' is bytes, not text; add \.decode\(\)"),
         ({"text": "\ud800"}, "surrogates"),
         ({"text": "c" * PAYLOAD_BYTES_MAX}, "send at most"),
         (json.loads('{"a":' * 33 + "1" + "}" * 33), "nested deeper than 32 levels"),

@@ -56,7 +56,7 @@ class Good(Part):
 
 @pytest.mark.parametrize("listed", PARTS, ids=lambda listed: listed.name)
 def test_each_listed_part_exists(listed):
-    module, _, name = listed.where.partition(":")
+    module, _, name = listed.import_path.partition(":")
     assert issubclass(getattr(import_module(f"flockmq_agent.{module}"), name), Part)
 
 
@@ -165,7 +165,7 @@ def test_drills_of_an_observer_are_those_of_a_part(tmp_path):
 def test_misspelt_topic_class_is_refused():
     part = Part()
     part.listens = lambda: {"sensors": bug}
-    with pytest.raises(ValueError, match="mine listens to sensors, which is no class"):
+    with pytest.raises(ValueError, match="mine listens to sensors, which is not a topic class"):
         Parts(World("s", "a")).add("mine", part)
 
 

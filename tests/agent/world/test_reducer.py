@@ -86,7 +86,7 @@ def test_obstacles_expire_in_order(subject):
     assert subject.expire_until(at_ns(clock(1_001))) == 1
     assert set(subject.snapshot().obstacles) == {("j-1", "long")}
     assert subject.expire_until(0) == 0, "time does not run back"
-    assert len(subject._places) == 1, "a camera's ids never come again"
+    assert len(subject._routes) == 1, "a camera's ids never come again"
 
 
 @pytest.mark.parametrize("wrong_ms", [-7_200_000, 7_200_000, -WALL_MS])

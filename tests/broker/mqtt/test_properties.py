@@ -53,4 +53,4 @@ def test_result_does_not_depend_on_earlier_messages(seed):
 def test_known_properties_are_limited():
     for size in range(400):
         properties.parse_message_properties(user_property("k", "x" * size))
-    assert len(properties._known_blocks) <= 256
+    assert len(properties._block_cache) <= 256

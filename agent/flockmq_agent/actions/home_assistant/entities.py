@@ -1,4 +1,4 @@
-"""Entities of Home Assistant that depend on the device: the values that it measures, its rules and hourly counts."""
+"""Home Assistant entities that vary by device: its measured values, its rules and its hourly counts."""
 
 from __future__ import annotations
 
@@ -27,26 +27,28 @@ _EVENT: Final = (
     "{{ '' if value_json.get('again') else "
     "dict(value_json, event_type=value_json.get('state')) | to_json }}"
 )
-"""Home Assistant ignores empty results, and retained messages that it gets when it starts."""
+"""Template of a rule's event entity. Home Assistant ignores empty results, and retained messages that it receives when
+it starts."""
 
 
 FULL_LOOK_NS: Final = 60_000_000_000
-"""How often to look for other values while all places are taken, since each change is published and stored."""
+"""Interval between scans for new values while all slots are taken, because each change is published and stored."""
 FORMER_MAX: Final = 64
-"""Values without a place whose entities are deleted; Home Assistant may have been away at the time. Guess."""
+"""Maximum number of deletion markers for entities of evicted values. The markers are repeated because Home Assistant
+may have been offline at the time of eviction. The value is an estimate, not measured."""
 
 
 class DeviceEntities:
-    """The entities of one device. A value stays until the device starts again.
+    """The entities of one device. A value keeps its entity until the device restarts.
 
-    If there are too many, one that is used no more makes room for one that was heard again.
+    If there are too many values, one that is no longer updated is evicted for one that was received repeatedly.
 
     Args:
-        site: Its site.
-        device: Its name.
+        site: The device's site.
+        device: The device's name.
         rules: The names of its rules.
         hourly: The names of its hourly counts.
-        described: Its entities as they were described before the start, by key.
+        described: The entities that were announced before this start, by key.
     """
 
     def __init__(
@@ -62,31 +64,31 @@ class DeviceEntities:
         self._rules = tuple(rules)
         self._hourly = tuple(hourly)
         self._values: dict[str, Value] = {}
-        """By the keys of their entities."""
+        """The values that have an entity, by entity key."""
         self._kinds: dict[str, Kinds] = {}
-        """The same."""
+        """The inferred kind of each value, by entity key."""
         self._described = described or {}
-        self._leaving: dict[str, dict[str, Any]] = {}
-        """What deletes entities that come again on another platform, with the next description."""
-        self._places: Regulars = Regulars(VALUES_MAX)
+        self._changing_platform: dict[str, dict[str, Any]] = {}
+        """Deletion markers for entities that change platform; the next discovery payload recreates them."""
+        self._slots: Regulars = Regulars(VALUES_MAX)
         self._waiting: dict[str, int] = {}
-        """Keys that had no place at the last look, and when their values had arrived."""
-        self._former: deque[Value] = deque(maxlen=FORMER_MAX)
-        self._look_ns = 0
+        """Keys that got no slot in the last scan, with the arrival times of their values."""
+        self._evicted: deque[Value] = deque(maxlen=FORMER_MAX)
+        self._next_scan_ns = 0
 
     @property
     def crowd(self) -> str:
-        """Who has taken all places; empty if some are free."""
+        """The common prefix of the names that have filled all slots; empty if some slots are free."""
         is_full = len(self._values) >= VALUES_MAX
         return crowd_of(each.name for each in self._values.values()) if is_full else ""
 
     def find_values(self, world: Snapshot, now_ns: int) -> bool:
-        """Return whether there are other values now, or some mean something else."""
-        has_changed, self._leaving = bool(self._leaving), {}
+        """Scan the world for values. Return whether the set of values or the kind of any value has changed."""
+        has_changed, self._changing_platform = bool(self._changing_platform), {}
         if len(self._values) >= VALUES_MAX:
-            if now_ns < self._look_ns:
+            if now_ns < self._next_scan_ns:
                 return has_changed
-            self._look_ns = now_ns + FULL_LOOK_NS
+            self._next_scan_ns = now_ns + FULL_LOOK_NS
         others: dict[str, tuple[Value, int]] = {}
         for value, heard_ns in values_of(world, self._device):
             if value.key in self._values or len(self._values) < VALUES_MAX:
@@ -95,20 +97,20 @@ class DeviceEntities:
                 others[value.key] = value, heard_ns
         for key, (value, heard_ns) in others.items():
             if self._waiting.get(key, heard_ns) == heard_ns:
-                continue  # it may have come once only
-            if self._places.stays_until(self._places.next_to_go()) >= now_ns:
-                break  # all are in use
+                continue  # received only once so far
+            if self._slots.stays_until(self._slots.next_to_go()) >= now_ns:
+                break  # all slots are in active use
             has_changed |= self._use(value, heard_ns)
         self._waiting = {key: heard_ns for key, (_, heard_ns) in others.items()}
         return has_changed
 
     def _use(self, value: Value, heard_ns: int) -> bool:
-        """Give a value a place, or keep it. Return whether its entity is another one now."""
+        """Give a value a slot, or refresh its slot. Return whether its entity has changed."""
         key, known = value.key, self._values.get(value.key)
-        gone = self._places.use(key, heard_ns)
-        if gone is not None:
-            self._former.append(self._values.pop(gone))
-            del self._kinds[gone]
+        evicted = self._slots.use(key, heard_ns)
+        if evicted is not None:
+            self._evicted.append(self._values.pop(evicted))
+            del self._kinds[evicted]
         if known is None:
             self._kinds[key] = Kinds(self._described.get(key, {}))
         value = value._replace(kind=self._kinds[key].add(value))
@@ -116,25 +118,25 @@ class DeviceEntities:
             return False
         self._values[key] = value
         if known is not None and platform_of(known) != platform_of(value):
-            self._leaving[key] = {"platform": platform_of(known)}
+            self._changing_platform[key] = {"platform": platform_of(known)}
         return True
 
     def of_values(self) -> dict[str, dict[str, Any]]:
-        """Return an entity for each value, by its key, and what deletes former ones."""
-        former = {each.key: {"platform": platform_of(each)} for each in self._former}
+        """Return an entity for each value and a deletion marker for each evicted value, by key."""
+        former = {each.key: {"platform": platform_of(each)} for each in self._evicted}
         entities = {
             key: entity_of(each, self._site, self._device)
             for key, each in sorted(self._values.items())
         }
-        return former | self._identified(entities) | self._leaving
+        return former | self._with_unique_ids(entities) | self._changing_platform
 
     def of_rules(self) -> dict[str, dict[str, Any]]:
-        """Return an event for each rule, by its key."""
-        return self._identified(_of_rules(self._site, self._rules))
+        """Return an event entity for each rule, by key."""
+        return self._with_unique_ids(_of_rules(self._site, self._rules))
 
     def of_hourly(self) -> dict[str, dict[str, Any]]:
-        """Return a sensor for each hourly count, by its key."""
-        return self._identified(
+        """Return a sensor entity for each hourly count, by key."""
+        return self._with_unique_ids(
             {
                 f"hourly_{name}": {
                     "platform": "sensor",
@@ -149,9 +151,9 @@ class DeviceEntities:
             }
         )
 
-    def _identified(self, found: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
+    def _with_unique_ids(self, entities: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
         start = f"flockmq_{self._site}_{self._device}"
-        return {key: {**each, "unique_id": f"{start}_{key}"} for key, each in found.items()}
+        return {key: {**each, "unique_id": f"{start}_{key}"} for key, each in entities.items()}
 
 
 def _of_rules(site: str, rules: Iterable[str]) -> dict[str, dict[str, Any]]:

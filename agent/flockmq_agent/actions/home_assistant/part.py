@@ -1,10 +1,11 @@
-"""Describes this device to Home Assistant, which then shows it without any set-up there.
+"""Home Assistant MQTT discovery: announces this device, so that it appears there without any set-up.
 
-Entities read topics of the contract. Only the obstacles in sight, the rules whose alerts are on and the silent readings
-need topics of their own, since a template sees one message at a time. These and the description are retained, so Home
-Assistant knows the present state after a restart. They stay when the device stops, so that it is shown as unavailable.
+Most entities read topics of the topic contract. A Home Assistant template sees only one message at a time, so three
+aggregates need their own topics: the obstacles in sight, the rules whose alerts are on, and the silent readings. These
+topics and the discovery payload are retained, so Home Assistant knows the current state after a restart. They remain
+when the device stops, so that it is shown as unavailable. No name or text can inject code into a template: most
+templates are fixed, and `values.py` escapes field names.
 
-No name or text can change a template: most are fixed, and `values.py` escapes the names of fields.
 Source: https://www.home-assistant.io/integrations/mqtt/#mqtt-discovery
 """
 
@@ -39,38 +40,39 @@ if TYPE_CHECKING:
 __all__ = ["HomeAssistant"]
 
 INTERVAL_S: Final = 1.0
-"""How often obstacles are compared with those published last. Also limits what a busy road writes to disks."""
+"""Interval between checks for changes to publish. It also limits the disk writes that a busy road causes."""
 REPEAT_S: Final = 60.0
-"""How often values are published again that are no longer retained: another device may have deleted them while this one
-was away, or there may be no room for them."""
+"""Interval between attempts to republish values that are no longer retained. Another device may have deleted them while
+this device was offline, or the quota for retained values may be used up."""
 DETAILED_MAX: Final = 64
-"""Obstacles with details. Home Assistant does not record attributes of more than 16 KiB."""
+"""Maximum number of obstacles listed in detail. Home Assistant does not record attributes above 16 KiB."""
 
 FORMER_MAX: Final = 64
-"""Removed sensors, rules and so on whose entities are deleted; Home Assistant may have been away at the time. Guess."""
+"""Maximum number of deletion markers for entities of removed sensors, rules and so on. The markers are repeated because
+Home Assistant may have been offline at the time of removal. The value is an estimate, not measured."""
 
 _READING: Final = "reading_"
-"""Begins the keys of the values in readings."""
+"""Key prefix of the entities for values in readings."""
 _SENSOR: Final = "sensor_"
-"""Begins the keys of sensors' entities."""
+"""Key prefix of the entities for sensors."""
 _RULE: Final = "rule_"
-"""Begins the keys of rules' entities."""
+"""Key prefix of the entities for rules."""
 _HOURLY: Final = "hourly_"
-"""Begins the keys of hourly counts."""
+"""Key prefix of the entities for hourly counts."""
 _PICTURE: Final = "picture_"
-"""Begins the keys of cameras' pictures."""
+"""Key prefix of the entities for camera images."""
 _MODEL_FILE: Final = Path("/proc/device-tree/model")
 _AVAILABILITY: Final = "{{ 'online' if value_json.state == 'up' else 'offline' }}"
 
 
-class _Described(msgspec.Struct):
-    """A description that was published before."""
+class _DiscoveryPayload(msgspec.Struct):
+    """A previously published discovery payload."""
 
     components: dict[str, dict[str, Any]] = {}
 
 
 class HomeAssistant(Part):
-    """Publishes what Home Assistant needs to know about a device with `[home_assistant]`."""
+    """Publishes the discovery payload and aggregate topics of a device that has `[home_assistant]`."""
 
     def __init__(self, home: Home) -> None:
         self._here = home.here
@@ -88,11 +90,11 @@ class HomeAssistant(Part):
         self._cameras = [
             sensor.name or UNNAMED
             for sensor in config.sensors
-            if sensor.options.get("pictures") == "fleet"  # others publish no picture
+            if sensor.options.get("pictures") == "fleet"  # other cameras publish no images
         ]
-        self._page = _page(config.http)
-        self._crowds: dict[str, str] = {}
-        """Who has taken all places in a table; empty if some are free."""
+        self._page_url = _page_url(config.http)
+        self._full_tables: dict[str, str] = {}
+        """By table: the common prefix of the names that have filled it; empty if the table has free slots."""
 
     def listens(self) -> Listeners:
         return {Silent: self._on_silent}
@@ -104,7 +106,7 @@ class HomeAssistant(Part):
         return {"Home Assistant": self._run}
 
     def report(self, report: dict[str, Any]) -> None:
-        report["crowds"] |= self._crowds
+        report["crowds"] |= self._full_tables
 
     async def _run(self) -> None:
         """Publish changes until cancelled."""
@@ -112,7 +114,7 @@ class HomeAssistant(Part):
         site, device = here.site, here.device
         topics = topics_below(self._prefix, site, device)
         config_topic, obstacles_topic, rules_topic, silent_topic = topics
-        described = _description(site, device, self._model, obstacles_topic, self._page)
+        described = _description(site, device, self._model, obstacles_topic, self._page_url)
         before = self._described_before(config_topic)
         entities = DeviceEntities(site, device, self._rules, self._hourly, before)
         fixed = described["components"] | entities.of_rules() | entities.of_hourly()
@@ -131,9 +133,9 @@ class HomeAssistant(Part):
                     key: value for key, value in published.items() if retained(key) == value
                 }
             has_changed = entities.find_values(self._world.snapshot(), time.monotonic_ns())
-            self._crowds = {"values in Home Assistant": entities.crowd}
+            self._full_tables = {"values in Home Assistant": entities.crowd}
             if has_changed or not description:
-                described["components"] = fixed | self._while_heard(
+                described["components"] = fixed | self._while_reporting(
                     entities.of_values(), silent_topic
                 )
                 description = orjson.dumps(described)
@@ -148,37 +150,37 @@ class HomeAssistant(Part):
             await asyncio.sleep(INTERVAL_S)
 
     def _while_up(self, entities: dict[str, dict[str, Any]]) -> dict[str, dict[str, Any]]:
-        """Return entities that are unavailable while the device is not up: its last values say nothing then."""
+        """Mark entities as unavailable while the device is not up, because its last values are stale then."""
         status = topic_names.status_topic(site=self._here.site, device=self._here.device)
         available = {"availability_topic": status, "availability_template": _AVAILABILITY}
         return {
             key: each | available if "unique_id" in each else each for key, each in entities.items()
         }
 
-    def _while_heard(
+    def _while_reporting(
         self, values: dict[str, dict[str, Any]], silent_topic: str
     ) -> dict[str, dict[str, Any]]:
-        """Return the same for values. Those of a reading are unavailable while that is silent, too."""
-        found = self._while_up(values)
+        """Like `_while_up`, but also mark the values of a reading as unavailable while the reading is silent."""
+        entities = self._while_up(values)
         for key, each in values.items():
             if self._has_sensors and key.startswith(_READING) and "unique_id" in each:
-                # Its characters are safe in templates.
+                # The name has only characters that are safe in templates.
                 name = each["state_topic"].rpartition("/")[2]
                 is_heard = f"{{{{ 'offline' if '{name}' in value_json else 'online' }}}}"
                 needed = [
-                    {"topic": found[key]["availability_topic"], "value_template": _AVAILABILITY},
+                    {"topic": entities[key]["availability_topic"], "value_template": _AVAILABILITY},
                     {"topic": silent_topic, "value_template": is_heard},
                 ]
-                found[key] = each | {"availability": needed, "availability_mode": "all"}
-        return found
+                entities[key] = each | {"availability": needed, "availability_mode": "all"}
+        return entities
 
     def _sensor_entities(self) -> dict[str, dict[str, Any]]:
-        """Return an entity for each named sensor, which is on if that delivers nothing."""
+        """Return a problem entity for each named sensor, which is on while the sensor delivers nothing."""
         site, device = self._here.site, self._here.device
-        found: dict[str, dict[str, Any]] = {}
-        for name in self._sensors:  # their characters are safe in templates
+        entities: dict[str, dict[str, Any]] = {}
+        for name in self._sensors:  # the names have only characters that are safe in templates
             state = f"value_json.sensors['{name}']"
-            found[f"{_SENSOR}{name}"] = {
+            entities[f"{_SENSOR}{name}"] = {
                 "platform": "binary_sensor",
                 "name": f"Sensor {name}",
                 "device_class": "problem",
@@ -187,10 +189,10 @@ class HomeAssistant(Part):
                 "state_topic": topic_names.resources_topic(site=site, device=device),
                 "value_template": f"{{{{ 'OFF' if {state} in {WORKING_STATES} else 'ON' }}}}",
             }
-        return found
+        return entities
 
     def _rule_entities(self, topic: str) -> dict[str, dict[str, Any]]:
-        """Return for each rule whether an alert is on. Its event tells nothing to who was away."""
+        """Return a binary sensor per rule that shows whether an alert is on; an event is lost while offline."""
         site, device = self._here.site, self._here.device
         return {
             f"{_RULE}{rule}_on": {
@@ -205,14 +207,14 @@ class HomeAssistant(Part):
 
     def _alerts(self) -> dict[str, list[str]]:
         """Return for each rule the values whose alert is on."""
-        found: dict[str, list[str]] = {rule: [] for rule in self._rules}
+        active: dict[str, list[str]] = {rule: [] for rule in self._rules}
         for (rule, device, name), alert in sorted(self._world.snapshot().alerts.items()):
-            if rule in found and alert.message.state == "on" and len(found[rule]) < DETAILED_MAX:
-                found[rule].append(f"{device}/{name}")
-        return found
+            if rule in active and alert.message.state == "on" and len(active[rule]) < DETAILED_MAX:
+                active[rule].append(f"{device}/{name}")
+        return active
 
     def _picture_entities(self) -> dict[str, dict[str, Any]]:
-        """Return an image for each camera whose pictures may leave the device."""
+        """Return an image entity for each camera whose images may leave the device."""
         site, device = self._here.site, self._here.device
         return {
             f"{_PICTURE}{name}": {
@@ -226,16 +228,16 @@ class HomeAssistant(Part):
         }
 
     def _described_before(self, config_topic: str) -> dict[str, dict[str, Any]]:
-        """Return the entities that were described before the start, by key."""
+        """Return the entities of the retained discovery payload from before this start, by key."""
         known = self._here.node.retained_value(config_topic)
         try:
-            found = msgspec.json.decode(known or b"{}", type=_Described)
-        except msgspec.MsgspecError:  # not by flockmq
+            payload = msgspec.json.decode(known or b"{}", type=_DiscoveryPayload)
+        except msgspec.MsgspecError:  # another program published the payload
             return {}
-        return found.components
+        return payload.components
 
     def _publish(self, topic: str, payload: bytes) -> bool:
-        """Publish a retained value. Return False if a limit refuses it; the next round tries again."""
+        """Publish a retained value. Return False if a limit refuses it; the next round retries."""
         try:
             self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
         except Refused:
@@ -243,9 +245,9 @@ class HomeAssistant(Part):
         return True
 
     def _obstacles(self) -> dict[str, Any]:
-        """Return the obstacles that this device sees. Distances are left out, as they change all the time.
+        """Return the obstacles that this device sees. Distances are left out, because they change constantly.
 
-        If it sees none while a sensor is silent, nobody knows whether there is one.
+        If there are none while a sensor is silent, the number is unknown (None).
         """
         world = self._world.snapshot()
         obstacles, resources = world.obstacles, world.resources.get(self._here.device)
@@ -263,7 +265,7 @@ class HomeAssistant(Part):
 def _former_entities(
     before: dict[str, dict[str, Any]], present: dict[str, dict[str, Any]]
 ) -> dict[str, dict[str, Any]]:
-    """Return what deletes the entities of parts that device.toml no longer has."""
+    """Return deletion markers for the entities of items that device.toml no longer has."""
     former = [
         (key, {"platform": each["platform"]})
         for key, each in before.items()
@@ -275,15 +277,15 @@ def _former_entities(
 
 
 def _machine() -> str:
-    """Return the kind of machine, such as `Raspberry Pi 4 Model B`, if the kernel tells."""
+    """Return the hardware model, such as `Raspberry Pi 4 Model B`, if the kernel reports one."""
     try:
         return _MODEL_FILE.read_text(errors="replace").strip("\0 \n")[:64] or "edge AI device"
     except OSError:
         return "edge AI device"
 
 
-def _page(http: HttpConfig | None) -> str | None:
-    """Return the address of the device's live page, if other machines can open it and it is known."""
+def _page_url(http: HttpConfig | None) -> str | None:
+    """Return the URL of the device's live page; None if it is unknown or other machines cannot reach it."""
     everywhere = ("0.0.0.0", "::", "")  # noqa: S104 - compared only
     if http is None or not http.port or is_loopback(http.host):
         return None
@@ -297,8 +299,8 @@ def _own_address() -> str | None:
     """Return this machine's first IPv4 address that others can reach; None if it has none."""
     import ifaddr  # noqa: PLC0415 - few devices need it
 
-    found = (ip for adapter in ifaddr.get_adapters() for ip in adapter.ips if ip.is_IPv4)
-    usable = (str(ip.ip) for ip in found if not str(ip.ip).startswith(("127.", "169.254.")))
+    addresses = (ip for adapter in ifaddr.get_adapters() for ip in adapter.ips if ip.is_IPv4)
+    usable = (str(ip.ip) for ip in addresses if not str(ip.ip).startswith(("127.", "169.254.")))
     return next(usable, None)
 
 
@@ -309,7 +311,7 @@ def _description(
     status = topic_names.status_topic(site=site, device=device)
     available = {"availability_topic": status, "availability_template": _AVAILABILITY}
     components: dict[str, dict[str, Any]] = {
-        "connection": {  # this and the state have no availability: they also tell that the device is gone
+        "connection": {  # this and "state" have no availability, as they report that the device is gone
             "platform": "binary_sensor",
             "name": "Connection",
             "device_class": "connectivity",

@@ -1,11 +1,12 @@
-"""Describes the values that a device measures to Home Assistant: those in its readings, and its model's results.
+"""Maps a device's measured values (its readings and its model's results) to Home Assistant entities.
 
-A number becomes a sensor, true and false a binary sensor, and text a sensor with that state. All that a value has been
-decides what it is (`Kinds`): many programs send `unavailable` instead of a number. Results with many values are left
-out, since nobody watches each of them. So are times, which change all the time and say nothing.
+A number becomes a sensor, a boolean a binary sensor, and a string a sensor with that state. The type is inferred from
+the whole history of a value (`KindTracker`), because many programs send `unavailable` in place of a number. Results
+with many values are left out, because nobody watches each of them. Timestamps are left out too: they change constantly
+and carry no information.
 
-A field's name is part of a template. It is written with escapes for everything but letters, digits and `_`, so no name
-can change the template.
+Field names become part of templates. Every character except letters, digits and `_` is escaped, so no name can inject
+code into a template.
 """
 
 from __future__ import annotations
@@ -30,39 +31,40 @@ if TYPE_CHECKING:
 __all__ = ["VALUES_MAX", "Kinds", "Value", "entity_of", "platform_of", "values_of"]
 
 VALUES_MAX: Final = 100
-"""Entities for values of one device, about 40 KB of description. Guess."""
+"""Maximum number of value entities per device, about 40 KB of discovery payload. An estimate, not measured."""
 NAME_CHARACTERS_MAX: Final = 64
 TEXT_CHARACTERS_MAX: Final = 64
-"""Longer texts are no states. Home Assistant takes up to 255. Guess."""
+"""Maximum length of a string that is shown as a state. An estimate; Home Assistant accepts up to 255."""
 
-_TIMES: Final = frozenset({"at_ms", "tick_s"})
-"""Fields of junctions and cameras that say when something was measured."""
+_TIME_FIELDS: Final = frozenset({"at_ms", "tick_s"})
+"""Timestamp fields in the readings of junctions and cameras."""
 _TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]")
 TEXTS_MAX: Final = 2
-"""Texts that a value may send beside numbers, such as `unavailable` and `unknown`. With more it is text itself."""
+"""Maximum number of distinct strings, such as `unavailable` and `unknown`, that a numeric value may take. With more,
+the value is treated as text."""
 Kind: TypeAlias = Literal["number", "numeral", "switch", "text"]
-"""A numeral is a number that comes as text, as from a serial port."""
+"""A numeral is a number that arrives as a string, such as from a serial port."""
 _NUMERAL: Final = re.compile(r"-?\d+\.\d+", re.ASCII)
-"""Without decimals it may be the name of a room."""
+"""Decimals are required, because a string of digits may be the name of a room."""
 
 
 class Value(NamedTuple):
-    """A value that has an entity."""
+    """A measured value that has a Home Assistant entity."""
 
     of: Literal["reading", "result"]
     name: str
-    """That of the reading or model."""
+    """The name of the reading or model."""
     steps: Steps
-    """Where it is in the message."""
+    """The path to the value within the message."""
     field: str
-    """The same for people: without places in arrays of one item."""
+    """The path for display, without the indices of single-item arrays."""
     kind: Kind
     text: str = ""
-    """The value, if it is text."""
+    """The value itself, if it is a string."""
 
     @property
     def key(self) -> str:
-        """The entity's key, which may only have letters, digits, `_` and `-`."""
+        """The entity's key, which may contain only letters, digits, `_` and `-`."""
         plain = re.sub(r"[^a-zA-Z0-9_-]", "_", self.field)[:NAME_CHARACTERS_MAX]
         if plain != self.field:
             digest = blake2b(self.field.encode(errors="replace"), digest_size=4).hexdigest()
@@ -71,15 +73,15 @@ class Value(NamedTuple):
 
 
 class Kinds:
-    """What a value has been so far, and so what its entity is.
+    """Infers the kind of a value, and thus its entity type, from all its samples so far.
 
     Args:
-        described: Its entity as it was described before the start; empty if it was not.
+        described: The value's entity as announced before this start; empty if it had none.
     """
 
     def __init__(self, described: Mapping[str, Any]) -> None:
         self._seen: set[Kind] = set()
-        """Without text."""
+        """The kinds seen so far, other than text."""
         self._texts: set[str] = set()
         if described.get("platform") == "binary_sensor":
             self._seen.add("switch")
@@ -87,7 +89,7 @@ class Kinds:
             self._seen.add("number")
 
     def add(self, value: Value) -> Kind:
-        """Take in a value, and return what it is."""
+        """Record a sample and return the inferred kind."""
         if value.kind != "text":
             self._seen.add(value.kind)
         elif len(self._texts) <= TEXTS_MAX and not (
@@ -100,53 +102,54 @@ class Kinds:
 
 
 def values_of(world: Snapshot, device: str) -> Iterator[tuple[Value, int]]:
-    """Yield the values that a device measures now, and when each arrived."""
+    """Yield a device's current values, each with its arrival time."""
     for (of, name), heard in world.all_readings.items():
         if of == device:
             for steps, value in islice(walk(heard.message), LEAVES_MAX):
                 shown = ".".join(map(str, steps))
                 is_numeral = _NUMERAL.fullmatch(_text(value)) and not names_an_id(shown)
                 kind: Kind | None = "numeral" if is_numeral else _kind_of(value)
-                if kind is not None and shown not in _TIMES:
+                if kind is not None and shown not in _TIME_FIELDS:
                     yield Value("reading", name, steps, shown, kind, _text(value)), heard.heard_ns
     for (of, name), result in world.inferences.items():
         if of == device:
             outputs = result.message.outputs
-            found = list(islice(walk(outputs, sys.maxsize), RESULTS_MAX + 1))
-            for steps, value in found if len(found) <= RESULTS_MAX else ():
+            leaves = list(islice(walk(outputs, sys.maxsize), RESULTS_MAX + 1))
+            for steps, value in leaves if len(leaves) <= RESULTS_MAX else ():
                 kind = _kind_of(value)
                 if kind is not None:
-                    where = ("outputs", *steps), _shown(outputs, steps)
+                    where = ("outputs", *steps), _display_path(outputs, steps)
                     yield Value("result", name, *where, kind, _text(value)), result.heard_ns
 
 
 def platform_of(value: Value) -> str:
-    """Return what kind of entity a value has."""
+    """Return the Home Assistant platform of a value's entity."""
     return "binary_sensor" if value.kind == "switch" else "sensor"
 
 
 def entity_of(value: Value, site: str, device: str) -> dict[str, Any]:
-    """Return the description of a value."""
+    """Return the discovery entry of a value."""
     topic_of = topic_names.sensor_topic if value.of == "reading" else topic_names.inference_topic
-    found = _found(value.steps)
+    lookup = _expression_for(value.steps)
     entity: dict[str, Any] = {
         "platform": platform_of(value),
         "name": shortened(f"{value.name} {value.field}".replace("_", " "), NAME_CHARACTERS_MAX),
         "state_topic": topic_of(site=site, device=device, name=value.name),
-        "value_template": f"{{{{ {found} }}}}",
+        "value_template": f"{{{{ {lookup} }}}}",
     }
-    other = f"'' if {found} == '' else 'None'"  # a missing value changes nothing; with text it is unknown
+    # A missing value leaves the state unchanged; any other unexpected value makes it unknown.
+    other = f"'' if {lookup} == '' else 'None'"
     if value.kind == "switch":
-        states = f"'ON' if {found} == True else 'OFF' if {found} == False else {other}"
+        states = f"'ON' if {lookup} == True else 'OFF' if {lookup} == False else {other}"
         return entity | {"value_template": f"{{{{ {states} }}}}"}
     if value.kind != "text":
         entity["state_class"] = "measurement"
         is_number = (
-            f"({found} or 0) * 0 == 0"  # only a number times 0 is 0; null and '' pass as they are
+            f"({lookup} or 0) * 0 == 0"  # only a number times 0 is 0; null and '' pass unchanged
         )
         if value.kind == "numeral":
-            is_number = f"('%s' % {found}).lstrip('-').replace('.', '', 1).isdigit()"
-        entity["value_template"] = f"{{{{ {found} if {is_number} else {other} }}}}"
+            is_number = f"('%s' % {lookup}).lstrip('-').replace('.', '', 1).isdigit()"
+        entity["value_template"] = f"{{{{ {lookup} if {is_number} else {other} }}}}"
         unit, device_class = unit_of(value.field) if value.of == "reading" else (None, None)
         if unit is not None:
             entity["unit_of_measurement"] = unit
@@ -155,8 +158,8 @@ def entity_of(value: Value, site: str, device: str) -> dict[str, Any]:
     return entity
 
 
-def _shown(value: Any, steps: Steps) -> str:
-    """Return the way to a value for people: without places in arrays of one item."""
+def _display_path(value: Any, steps: Steps) -> str:
+    """Return the path to a value for display, without the indices of single-item arrays."""
     names = []
     for step in steps:
         if isinstance(step, str) or len(value) > 1:
@@ -166,7 +169,7 @@ def _shown(value: Any, steps: Steps) -> str:
 
 
 def _kind_of(value: object) -> Kind | None:
-    """Return what a value is; None if it has no entity."""
+    """Return the kind of a sample, or None if it gets no entity."""
     if isinstance(value, bool):
         return "switch"
     if isinstance(value, int | float):
@@ -179,20 +182,20 @@ def _text(value: object) -> str:
     return value if isinstance(value, str) else ""
 
 
-def _found(steps: Steps) -> str:
-    """Return the expression for a value in a template, which is empty if there is none."""
-    found = "value_json"
+def _expression_for(steps: Steps) -> str:
+    """Return the template expression that extracts a value, and yields an empty string if it is missing."""
+    expression = "value_json"
     for step, following in zip(steps, (*steps[1:], None), strict=True):
         missing = "''" if following is None else "[]" if isinstance(following, int) else "{}"
         if isinstance(step, int):
-            found = f"({found} + [{missing}] * {step + 1})[{step}]"
+            expression = f"({expression} + [{missing}] * {step + 1})[{step}]"
         else:
-            found = f"{found}.get({_quoted(step)}, {missing})"
-    return found
+            expression = f"{expression}.get({_quoted(step)}, {missing})"
+    return expression
 
 
 def _quoted(text: str) -> str:
-    """Return a text as a literal for a template."""
+    """Return a string as an escaped template literal."""
     escaped = (
         char if re.fullmatch(r"\w", char, re.ASCII) else f"\\U{ord(char):08x}" for char in text
     )

@@ -1,1 +1,1 @@
-"""Rules: what devices do when a value of the fleet passes a limit."""
+"""Rules: alerts, commands and webhooks that are triggered when a value of the fleet passes a limit."""

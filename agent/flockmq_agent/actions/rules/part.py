@@ -1,4 +1,4 @@
-"""The rules of one device: passes the world to `Decisions`, and publishes what these decide."""
+"""The part that runs a device's rules: feeds the world to `RuleEngine` and publishes the resulting actions."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -37,11 +37,11 @@ __all__ = ["DeviceRules"]
 logger = get_logger(__name__)
 
 LOOK_S: Final = 0.2
-"""How often the world is compared with the rules. Of the values that arrived meanwhile, the newest counts."""
+"""Interval between rule evaluations. If a value changes several times in an interval, only the newest is used."""
 
 
 class DeviceRules(Part):
-    """The rules of a device with `[[rule]]`."""
+    """Runs the rules of a device that has `[[rule]]` tables."""
 
     def __init__(self, home: Home) -> None:
         self._here = here = home.here
@@ -49,16 +49,16 @@ class DeviceRules(Part):
         self._configs = {rule.name: rule for rule in home.config.rule}
         self._rules = {name: Rule(rule) for name, rule in self._configs.items()}
         self._settings: Mapping[str, Any] = {}
-        self._untuned: dict[str, str] = {}
-        """By rule: why its setting is not used."""
-        self._decisions = Decisions(
+        self._setting_errors: dict[str, str] = {}
+        """By rule: why its setting was rejected."""
+        self._engine = Decisions(
             here.device,
             tuple(self._rules.values()),
             time.monotonic_ns(),
             lambda key: home.world.is_deleted(self._topic(*key)),
         )
-        self._memory = Memory(Path(home.config.state))
-        self._has_recalled = False
+        self._state_file = Memory(Path(home.config.state))
+        self._is_restored = False
         self._webhooks: dict[str, Webhook] = {}
         for name, rule in self._rules.items():
             if rule.webhook:
@@ -68,17 +68,21 @@ class DeviceRules(Part):
         return {Batch: self._note_marks}
 
     async def start(self) -> None:
-        known, off_ns = self._memory.recall(self._here.node.clock())
-        self._decisions.recall(known, off_ns, time.monotonic_ns())
-        self._has_recalled = True
+        known, off_ns = self._state_file.recall(self._here.node.clock())
+        self._engine.recall(known, off_ns, time.monotonic_ns())
+        self._is_restored = True
 
     def runs(self) -> Runs:
         webhooks = {f"webhook of {name}": each.run for name, each in self._webhooks.items()}
-        return {**webhooks, "rules": self._look_often, "memory of rules": self._remember_often}
+        return {
+            **webhooks,
+            "rules": self._evaluate_periodically,
+            "memory of rules": self._save_periodically,
+        }
 
     async def stop(self) -> None:
-        if self._has_recalled:
-            await self._remember()
+        if self._is_restored:
+            await self._save()
 
     def report(self, report: dict[str, Any]) -> None:
         report["rules"] = {name: self._state(name, rule) for name, rule in self._rules.items()}
@@ -89,59 +93,59 @@ class DeviceRules(Part):
     def names(self) -> Mapping[str, Collection[str]]:
         return {"alert": self._rules}
 
-    async def _look_often(self) -> None:
+    async def _evaluate_periodically(self) -> None:
         while True:
-            self._look()
+            self._evaluate()
             await asyncio.sleep(LOOK_S)
 
-    async def _remember_often(self) -> None:
+    async def _save_periodically(self) -> None:
         while True:
             await asyncio.sleep(LOOK_S)
-            if self._memory.is_due(has_changed=self._decisions.has_changed):
-                await self._remember()
+            if self._state_file.is_due(has_changed=self._engine.has_changed):
+                await self._save()
 
-    async def _remember(self) -> None:
-        known = self._decisions.remember(time.monotonic_ns())
-        await self._memory.write(known, self._here.node.clock())
+    async def _save(self) -> None:
+        known = self._engine.remember(time.monotonic_ns())
+        await self._state_file.write(known, self._here.node.clock())
 
     def _state(self, name: str, rule: Rule) -> RuleStatus:
-        values, on = self._decisions.counted(name)
+        values, on = self._engine.counted(name)
         webhook = self._webhooks.get(name)
-        problem = self._untuned.get(name, "") or self._decisions.problem(name)
+        problem = self._setting_errors.get(name, "") or self._engine.problem(name)
         if not values:
-            problem = problem or self._missing(rule)
+            problem = problem or self._explain_missing(rule)
         if webhook is not None and webhook.problem:
             problem = f"webhook: {webhook.problem}"
         return RuleStatus(
             when=rule.condition,
-            acts=self._decisions.acts(name),
+            acts=self._engine.acts(name),
             values=values,
             on=on,
             problem=problem,
         )
 
-    def _missing(self, rule: Rule) -> str:
-        """Return why a rule has no value: the field may be misspelt, or nothing has come."""
+    def _explain_missing(self, rule: Rule) -> str:
+        """Explain why a rule has no value: the field may be misspelt, or no message has arrived."""
         path = rule.path
-        if path.name != "+":  # else many have other fields
+        if path.name != "+":  # a wildcard also matches many messages with other fields
             for device, name, message, _ in entries(self._world.snapshot(), path.kind):
                 if path.matches(device, name):
                     return f"{device}/{name} {lacking(path.field, message)}"
         return f"there is no value {path} yet"
 
-    def _look(self) -> None:
+    def _evaluate(self) -> None:
         now_ns = time.monotonic_ns()
         clock, world = self._here.node.clock(), self._world.snapshot()
         if world.settings is not self._settings:
             self._tune(world.settings, now_ns)
-        for act in self._decisions.look(world, now_ns, clock):
+        for act in self._engine.look(world, now_ns, clock):
             if not self._publish(act):
-                return  # the mesh is full, or the disk; the next round continues
-        for key in self._decisions.take_obsolete():
+                return  # the mesh or the disk is full; the next evaluation continues
+        for key in self._engine.take_obsolete():
             self._here.delete(self._topic(*key))
 
     def _tune(self, settings: Mapping[str, Any], now_ns: int) -> None:
-        """Change the limits of rules whose settings have changed."""
+        """Apply changed settings to the limits of their rules."""
         from flockmq_agent.actions.rules.tuning import PREFIX, tuned  # noqa: PLC0415 - few fleets have settings
 
         before, self._settings = self._settings, settings
@@ -149,31 +153,31 @@ class DeviceRules(Part):
             value = settings.get(f"{PREFIX}{name}")
             if value == before.get(f"{PREFIX}{name}"):
                 continue
-            self._untuned.pop(name, None)
+            self._setting_errors.pop(name, None)
             try:
                 changed = config if value is None else tuned(config, value)
             except ValueError as error:
-                self._untuned[name] = f"setting {PREFIX}{name} is not used: {error}"
-                changed = config  # as on a device that starts now
+                self._setting_errors[name] = f"setting {PREFIX}{name} is not used: {error}"
+                changed = config  # match a device that starts with this setting
             self._rules[name].use(changed)
-            self._decisions.reconsider(self._rules[name], now_ns)
+            self._engine.reconsider(self._rules[name], now_ns)
 
     def _publish(self, act: Act) -> bool:
-        """Publish commands and alert in one turn. Return False if not everything was accepted."""
+        """Publish the commands and the alert in one turn. Return False if any message was refused."""
         alert = act.alert
         try:
-            payload = encode(alert)  # before the commands, which must not be sent without it
+            payload = encode(alert)  # encode first: commands must not be sent without their alert
             for topic, text, retained, mark, _ in act.commands:
                 self._here.node.publish_nowait(
                     topic, text, qos=1, retained=retained, properties=mark.encoded()
                 )
-                self._decisions.note(mark)
+                self._engine.note(mark)
             topic = self._topic(alert.rule, alert.device, alert.name)
             self._here.node.publish_nowait(topic, payload, qos=1, retained=True)
         except (Refused, PayloadInvalid) as error:
             logger.warning("%s: alert %s was not published: %s", self._here.device, alert.id, error)
             return False
-        self._decisions.published(alert, time.monotonic_ns())
+        self._engine.published(alert, time.monotonic_ns())
         return True
 
     def _topic(self, rule: str, device: str, name: str) -> str:
@@ -181,20 +185,22 @@ class DeviceRules(Part):
 
     def _note_marks(self, batch: Batch) -> None:
         for message in batch.messages:
-            if message.properties and not message.retained:  # those may be old, and may be repeated
+            if (
+                message.properties and not message.retained
+            ):  # retained commands may be old or repeated
                 mark = read_mark(message.properties)
                 if mark is not None and mark.by == message.origin and not message.via:
-                    self._decisions.note(mark)
+                    self._engine.note(mark)
 
     def _webhook(self, config: RuleConfig) -> Webhook:
         from flockmq_agent.actions.rules.webhook import Webhook  # noqa: PLC0415 - aiohttp takes memory
         from flockmq_broker.bridge.client.tls import foreign_context  # noqa: PLC0415 - most rules need none
 
         def waiting() -> Iterator[Alert]:
-            return self._decisions.calls(config.name)
+            return self._engine.calls(config.name)
 
         def answered(sent: Alert) -> None:
-            alert = self._decisions.answered(sent)
+            alert = self._engine.answered(sent)
             if alert is not None:
                 self._publish(Act([], alert))
 

@@ -1,4 +1,4 @@
-"""One rule: whether its condition holds for a value, and what it publishes then."""
+"""A single rule: evaluates its condition for a value, and fills in the templates of its commands."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ __all__ = ["Command", "Rule", "shown_value"]
 
 _S: Final = 1_000_000_000
 SHOWN_CHARACTERS: Final = 32
-"""Of a value, in a message."""
+"""Maximum number of characters of a value that are quoted in a message for users."""
 _PLACEHOLDER: Final = re.compile(r"\{(rule|device|name|state|value|id)\}")
-_OF_A_VALUE: Final = re.compile(r"\{(device|name|id)\}")
-"""Placeholders that tell a receiver which value is meant."""
+_VALUE_SPECIFIC: Final = re.compile(r"\{(device|name|id)\}")
+"""Placeholders that make a command specific to one value."""
 _IN_JSON: Final = re.compile(r'"(?:[^"\\]|\\.)*"|' + _PLACEHOLDER.pattern, re.DOTALL)
-"""A text of a JSON message, or a placeholder outside of any."""
+"""A string literal in a JSON payload, or a placeholder outside string literals."""
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
-"""A number as JSON has it."""
+"""A number in JSON syntax."""
 _SWITCH_WORDS: Final = frozenset({"on", "off", "true", "false"})
-"""Texts that people write in `equals` when they mean true or false."""
+"""Strings that people write in `equals` when they mean true or false."""
 
 
 class Command(NamedTuple):
@@ -48,14 +48,14 @@ class Command(NamedTuple):
     retained: bool
     mark: Mark
     is_common: bool
-    """Whether it is the same for all values of its rule."""
+    """Whether the command is the same for all values of its rule."""
 
 
 class Rule:
-    """A rule of device.toml.
+    """A rule from device.toml.
 
     Args:
-        config: Its settings, which were checked.
+        config: The rule's validated configuration.
     """
 
     def __init__(self, config: RuleConfig) -> None:
@@ -64,21 +64,23 @@ class Rule:
         self.webhook = config.webhook
         self.use(config)
         self.needs_new_value = self.path.is_regular and config.silent_s is None
-        """Whether only a value that came after the last alert can end or repeat it. Such values may get lost."""
+        """Whether ending or repeating an alert requires a value newer than that alert. This applies to periodic values,
+        which may get lost."""
 
     def use(self, config: RuleConfig) -> None:
-        """Use other limits and times from now on."""
+        """Apply the limits and times of `config` from now on."""
         self.for_ns = int(config.for_s * _S)
         self.pause_ns = int(config.pause_s * _S)
         self.silent_ns = None if config.silent_s is None else int(config.silent_s * _S)
         self._config = config
-        self._equals = _meaning(config.equals)
+        self._equals = _parsed(config.equals)
 
     def holds(self, value: Any) -> bool | None:
-        """Return whether the condition holds for a value; None if the value decides nothing.
+        """Return whether the condition holds for a value, or None if the value is inconclusive.
 
-        It does not between `until` and the limit, if it is no number, and if it only says that there is no value. Among
-        texts, `unknown` and the empty one may be states, as of a face and of a button.
+        A value is inconclusive if it lies between `until` and the limit (hysteresis), is not a number where one is
+        needed, or only stands for a missing value. When strings are compared, `unknown` and the empty string are valid
+        states, such as of a face and of a button.
         """
         config, equals = self._config, self._equals
         if value == UNAVAILABLE != equals:
@@ -87,7 +89,7 @@ class Rule:
             return bool(value == config.equals)
         if says_nothing(value) and not isinstance(equals, str):
             return None
-        value = _meaning(value)
+        value = _parsed(value)
         if equals is not None:
             return isinstance(value, bool) is isinstance(equals, bool) and bool(value == equals)
         if isinstance(value, bool) or not isinstance(value, int | float):
@@ -100,26 +102,26 @@ class Rule:
         return None
 
     def _compares_ids(self, value: Any) -> bool:
-        """Return whether a value and `equals` are compared as they are written: version 1.10 is not 1.1."""
+        """Return whether a value and `equals` are compared as literal strings: version 1.10 is not 1.1."""
         are_texts = isinstance(value, str) and isinstance(self._config.equals, str)
         return are_texts and names_an_id(self.path.field)
 
     def misfit(self, value: Any) -> str:
-        """Return why a value is not what the condition expects; empty if it may be."""
+        """Explain why a value has the wrong type for the condition; return an empty string if it may be valid."""
         equals = self._equals
         wants_text = isinstance(equals, str) or self._compares_ids(value)
         if wants_text and value == UNAVAILABLE != equals:
             return UNAVAILABLE
         if isinstance(equals, str) and isinstance(value, bool) and equals.lower() in _SWITCH_WORDS:
-            return f"{_in_words(value)}, which never equals {_in_words(equals)}"
+            return f"{_as_toml(value)}, which never equals {_as_toml(equals)}"
         if self.silent_ns is not None or wants_text:
             return ""  # a sensor may send "error" instead of a number
-        if _type_of(_meaning(value)) is _type_of(0.0 if equals is None else equals):
+        if _type_of(_parsed(value)) is _type_of(0.0 if equals is None else equals):
             return ""
         reason = Notation().doubt(value) if isinstance(value, str) else ""
         if not reason:
-            reason = "is no number" if equals is None else f"never equals {_in_words(equals)}"
-        return f"{_in_words(value)}, which {reason}"
+            reason = "is no number" if equals is None else f"never equals {_as_toml(equals)}"
+        return f"{_as_toml(value)}, which {reason}"
 
     @property
     def limit(self) -> str:
@@ -140,54 +142,56 @@ class Rule:
         if config.silent_s is not None:
             return f"{config.when} silent for {config.silent_s:.15g} s"
         if config.equals is not None:
-            return f"{config.when} is {_in_words(config.equals)}"
+            return f"{config.when} is {_as_toml(config.equals)}"
         return f"{config.when} {self.limit}"
 
     def commands(self, alert: Alert) -> list[Command]:
-        """Return what the rule publishes with an alert."""
+        """Return the commands that the rule publishes with an alert."""
         values: dict[str, Value] = {
             "rule": self.name, "device": alert.device, "name": alert.name, "state": alert.state,
             "value": alert.value, "id": alert.id,
         }  # fmt: skip
-        found: list[Command] = []
+        commands: list[Command] = []
         for command in self._config.publish:
             payload = command.on if alert.state == "on" else command.off
             if payload is not None:
-                mark = Mark(alert.id, alert.by, alert.device, alert.name, alert.state, len(found))
+                mark = Mark(
+                    alert.id, alert.by, alert.device, alert.name, alert.state, len(commands)
+                )
                 topic = _filled(command.topic, values)
                 filled = _filled(_as_text(payload), values)
-                is_common = not _OF_A_VALUE.search(f"{command.topic} {payload}")
-                found.append(Command(topic, filled, command.retain, mark, is_common))
-        return found
+                is_common = not _VALUE_SPECIFIC.search(f"{command.topic} {payload}")
+                commands.append(Command(topic, filled, command.retain, mark, is_common))
+        return commands
 
 
 def _filled(text: str, values: Mapping[str, Value]) -> str:
-    """Replace all placeholders at once, so that a value which looks like one stays as it is."""
+    """Replace all placeholders in one pass, so that a value that looks like a placeholder is left unchanged."""
     if _is_json(text):
         return _filled_json(text, values)
-    return _PLACEHOLDER.sub(lambda found: _as_text(values[found[1]]), text)
+    return _PLACEHOLDER.sub(lambda match: _as_text(values[match[1]]), text)
 
 
 def _is_json(text: str) -> bool:
-    """Return whether a message is JSON, apart from its placeholders."""
+    """Return whether a template is valid JSON once its placeholders are filled in."""
     try:
-        found = json.loads(_filled_json(text, dict.fromkeys(PLACEHOLDERS, 0)))
+        decoded = json.loads(_filled_json(text, dict.fromkeys(PLACEHOLDERS, 0)))
     except ValueError:
         return False
-    return isinstance(found, dict | list | str)  # {value} alone is the bare value
+    return isinstance(decoded, dict | list | str)  # "{value}" alone yields the raw value, not JSON
 
 
 def _filled_json(text: str, values: Mapping[str, Value]) -> str:
-    """Replace the placeholders of a JSON message, so that each value stays one value, and text within a text."""
+    """Fill in a JSON template with escaping, so that no value can change the structure of the JSON."""
 
-    def within(found: re.Match[str]) -> str:
-        return json.dumps(_as_text(values[found[1]]), ensure_ascii=False)[1:-1]
+    def within(match: re.Match[str]) -> str:
+        return json.dumps(_as_text(values[match[1]]), ensure_ascii=False)[1:-1]
 
-    def replaced(found: re.Match[str]) -> str:
-        if found[1] is None:
-            return _PLACEHOLDER.sub(within, found[0])
-        value = values[found[1]]
-        is_number = isinstance(value, str) and _NUMBER.fullmatch(value) and _meaning(value) != value
+    def replaced(match: re.Match[str]) -> str:
+        if match[1] is None:
+            return _PLACEHOLDER.sub(within, match[0])
+        value = values[match[1]]
+        is_number = isinstance(value, str) and _NUMBER.fullmatch(value) and _parsed(value) != value
         return str(value) if is_number else json.dumps(value, ensure_ascii=False)
 
     return _IN_JSON.sub(replaced, text)
@@ -199,20 +203,20 @@ def _is_beyond(value: float, limit: float, until: float | None) -> bool | None:
     return False if until is None or value < until else None
 
 
-def _meaning(value: Any) -> Any:
-    """Return a value, or what its text means: some sensors send `"21.5"` and `"ON"` for 21.5 and true."""
-    found = value_of(value) if isinstance(value, str) else None
-    return value if found is None else found
+def _parsed(value: Any) -> Any:
+    """Parse a string as a number or boolean if possible: some sensors send `"21.5"` and `"ON"`."""
+    parsed = value_of(value) if isinstance(value, str) else None
+    return value if parsed is None else parsed
 
 
 def _type_of(value: Any) -> type:
-    """Return the type of a JSON value, which has one for all numbers."""
+    """Return the JSON type of a value, with `float` for all numbers."""
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     return float if is_number else type(value)
 
 
-def _in_words(value: Any) -> str:
-    """Return a value as device.toml has it, shortened: `true`, `3` or `'3'`."""
+def _as_toml(value: Any) -> str:
+    """Format a value in the syntax of device.toml, truncated: `true`, `3` or `'3'`."""
     is_bare = isinstance(value, bool | int | float)
     return json.dumps(value) if is_bare else repr(str(value)[:SHOWN_CHARACTERS])
 
@@ -222,9 +226,9 @@ def _as_text(value: Value) -> str:
 
 
 def shown_value(value: Any) -> Value:
-    """Return a value as an alert has it."""
+    """Convert a value to a bounded scalar that an alert can carry; None if it is not a scalar."""
     if isinstance(value, str):
         return value[:VALUE_CHARACTERS_MAX]
-    if isinstance(value, int) and abs(value) >= 2**63:  # JSON writers refuse it
+    if isinstance(value, int) and abs(value) >= 2**63:  # JSON encoders reject larger integers
         return float(value)
     return value if isinstance(value, bool | int | float) else None

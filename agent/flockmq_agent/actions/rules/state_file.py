@@ -1,8 +1,8 @@
-"""Keeps what the rules know of their values over a restart, in `rules.json` of the state folder.
+"""Persists the state of rule values across restarts, in `rules.json` in the state folder.
 
-Most values are published only when they change, and none by a sensor that has died. Without this, a device would not
-know after a power cut that a door is open, since when, and that a sensor is silent. On failure: the rules go on, and a
-later start knows only what was written before.
+Most values are published only when they change, and a dead sensor publishes nothing. Without this file, a device would
+not know after a power cut that a door is open, since when, or that a sensor is silent. If a write fails, the rules keep
+running, and the next start restores the last successful write.
 """
 
 import asyncio
@@ -26,46 +26,46 @@ logger = get_logger(__name__)
 
 FILE: Final = "rules.json"
 VALUES_MAX: Final = 4_096
-"""Those heard last, about 600 KB."""
+"""Maximum number of saved values (about 600 KB). The most recently received ones are saved."""
 PAUSE_S: Final = 10.0
-"""Least time between two writes, which spares SD cards."""
+"""Minimum interval between two writes, to limit the wear of SD cards."""
 BYTES_PER_S: Final = 1_000
-"""The same for large files: 86 MB a day at most."""
+"""Write rate limit, which lengthens the interval for large files: at most 86 MB a day."""
 REPEAT_S: Final = 600.0
-"""How often times are written although nothing has changed. After a power cut, a silence counts from then."""
+"""Interval between writes while nothing changes. After a power cut, a silence is measured from the last write."""
 
 
 class Remembered(msgspec.Struct, frozen=True):
-    """What a rule knows of a value. Times are before the moment of writing, in seconds."""
+    """The saved state of one value of a rule. Times are in seconds before the moment of writing."""
 
     rule: str
     when: str
-    """The path in the rule: another one means other values."""
+    """The rule's value path. If the path has changed, the saved value no longer applies."""
     device: str
     name: str
     value: Value
     holds: bool | None
     """Whether the condition held."""
     since_s: float
-    """Since when it did."""
+    """When `holds` last changed."""
     heard_s: float
-    """When the value came."""
+    """When the value was received."""
     deaf_s: float
-    """For how long after that the device heard nothing, as it was off."""
+    """How long the device was off since then, and could therefore receive nothing."""
     is_listed: bool = False
-    """Whether its device had a status, so that one without was removed meanwhile."""
+    """Whether the value's device had a status. If it had one and has none after the restart, it was removed."""
     on_s: float | None = None
-    """When its last alert began, from which `pause_s` counts."""
+    """When the last `on` alert began; `pause_s` is measured from then."""
 
 
 class _File(msgspec.Struct):
     at_ms: int
-    """When it was written, by the hybrid clock."""
+    """When the file was written, by the hybrid clock."""
     values: list[Remembered]
 
 
 class Memory:
-    """The memory of one device's rules.
+    """Reads and writes the saved rule state of one device.
 
     Args:
         folder: The device's state folder.
@@ -75,9 +75,9 @@ class Memory:
         self._path = folder / FILE
         self._next_s = self._repeat_s = time.monotonic()
         self._problem = ""
-        self._found = _File(0, [])
+        self._saved = _File(0, [])
         try:
-            self._found = msgspec.json.decode(self._path.read_bytes(), type=_File)
+            self._saved = msgspec.json.decode(self._path.read_bytes(), type=_File)
         except FileNotFoundError:
             pass
         except OSError as error:
@@ -89,16 +89,16 @@ class Memory:
                 logger.exception("%s cannot be renamed", self._path)
 
     def recall(self, clock: int) -> tuple[list[Remembered], int]:
-        """Return what was known when the device stopped, and how long ago that was, in nanoseconds."""
-        off_ms = max(0, wall_ms_of(clock) - self._found.at_ms)
-        return self._found.values, off_ms * 1_000_000
+        """Return the saved values and the time since they were saved, in nanoseconds."""
+        off_ms = max(0, wall_ms_of(clock) - self._saved.at_ms)
+        return self._saved.values, off_ms * 1_000_000
 
     def is_due(self, *, has_changed: bool) -> bool:
-        """Return whether to write now."""
+        """Return whether the next write is due."""
         return time.monotonic() >= (self._next_s if has_changed else self._repeat_s)
 
     async def write(self, known: Sequence[Remembered], clock: int) -> None:
-        """Write what is known now."""
+        """Save the most recently received values. A failure is logged, not raised."""
         newest = sorted(known, key=lambda each: each.heard_s)[:VALUES_MAX]
         content = msgspec.json.encode(_File(wall_ms_of(clock), newest))
         self._next_s = time.monotonic() + max(PAUSE_S, len(content) / BYTES_PER_S)

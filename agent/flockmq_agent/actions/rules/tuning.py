@@ -1,6 +1,6 @@
-"""Changes the limits of a rule by a setting: `flockmq setting set rule-gas '{"above": 9000}'`.
+"""Overrides a rule's limits at run time with a setting: `flockmq setting set rule-gas '{"above": 9000}'`.
 
-Only limits and times can be changed so. What a rule watches and does stays in device.toml.
+A setting can change only limits and times. The watched values and the actions of a rule come from device.toml.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 __all__ = ["PREFIX", "tuned"]
 
 PREFIX: Final = "rule-"
-"""Begins the names of settings that change rules."""
+"""Name prefix of the settings that override rules."""
 
 
 class _Tuning(msgspec.Struct, forbid_unknown_fields=True):
-    """What a setting may change; see `RuleConfig`."""
+    """The fields that a setting may override; see `RuleConfig`."""
 
     above: Number | UnsetType = UNSET
     below: Number | UnsetType = UNSET
@@ -36,10 +36,10 @@ class _Tuning(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def tuned(config: RuleConfig, value: Any) -> RuleConfig:
-    """Return a rule with the changes of a setting.
+    """Return a rule's configuration with the overrides of a setting applied.
 
     Raises:
-        ValueError: The rule cannot be changed so.
+        ValueError: The setting is malformed, or would make the rule invalid.
     """
     if not isinstance(value, dict):
         raise ValueError('it must be an object such as {"above": 9000}')  # noqa: TRY004 - no type of Python

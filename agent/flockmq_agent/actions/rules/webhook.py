@@ -1,10 +1,10 @@
-"""Calls the webhook of one rule, one alert after the other, until it answers.
+"""Delivers the alerts of one rule to its webhook, one at a time, with retries.
 
-Alerts are sent in their order, so what it is told last is what holds now. On failure: it tries again after 1 s, then
-after twice as long each time, up to a minute, and at once when there is news. Alerts about other values wait, unless it
-refuses this one, or has failed on it for a minute although it runs. An alert that a newer one has replaced is given up
-after an hour, the newest never. Redirects are not followed, so alerts only go to the address in device.toml. That is
-often a secret, so no problem contains it.
+Alerts are sent in order, so the last one that the server receives is the current state. A failed call is retried with
+exponential back-off from 1 s to a minute, and at once when a new alert arrives. Alerts about other values wait behind
+the failed alert, unless the server rejects that alert, or is reachable but has failed on it for a minute. A superseded
+alert is abandoned after an hour; the newest alert is never abandoned. Redirects are not followed, so alerts go only to
+the address in device.toml. The address is often a secret, so no error text contains it.
 """
 
 from __future__ import annotations
@@ -29,27 +29,28 @@ if TYPE_CHECKING:
 __all__ = ["Webhook"]
 
 LOOK_S: Final = 0.2
-"""How often it looks for new alerts."""
+"""Interval between polls for new alerts."""
 ANSWER_S: Final = 10.0
-"""How long one answer may take. Guess."""
+"""Timeout of one call. The value is an estimate, not measured."""
 RETRY_S_MIN: Final = 1.0
 RETRY_S_MAX: Final = 60.0
 GIVE_UP_S: Final = 3_600.0
-"""Alerts that are over would only confuse."""
+"""Time after which a superseded alert is abandoned, because it would only confuse the receiver."""
 REFUSED_S: Final = 60.0
-"""The same if it refuses this one (status 4xx): a program that has just started may refuse everything. Guess."""
-_AWAY: Final = frozenset({0, 408, 425, 429, 502, 503, 504})
-"""Status codes that mean "later", whatever was sent; 0: there was no answer."""
+"""Replaces GIVE_UP_S if the server rejects the alert (status 4xx). A server that has just started may reject everything
+for a while. The value is an estimate, not measured."""
+_RETRY_LATER: Final = frozenset({0, 408, 425, 429, 502, 503, 504})
+"""Status codes that mean "try again later" regardless of the payload; 0 stands for no response."""
 
 
 class Webhook:
-    """The webhook of one rule.
+    """The webhook client of one rule.
 
     Args:
-        address: From device.toml.
-        tls: Checks the server's certificate.
-        waiting: Returns the alerts that it has not answered, those about the same value in their order.
-        answered: Is called when it has answered one, or when it is given up.
+        address: The webhook's URL from device.toml.
+        tls: Verifies the server's certificate.
+        waiting: Returns the undelivered alerts; those about the same value are in order.
+        answered: Called when an alert was delivered or abandoned.
     """
 
     def __init__(
@@ -64,19 +65,19 @@ class Webhook:
         self._waiting = waiting
         self._answered = answered
         self._since_s: dict[str, float] = {}
-        """By id: since when an alert waits."""
+        """By alert id: since when the alert has been waiting."""
         self.problem = ""
-        """Why the last call failed; empty if it did not."""
+        """Why the last call failed; empty if it succeeded."""
 
     async def run(self) -> None:
-        """Call until cancelled."""
+        """Deliver alerts until cancelled."""
         timeout = aiohttp.ClientTimeout(total=ANSWER_S)
         async with aiohttp.ClientSession(
             timeout=timeout, cookie_jar=aiohttp.DummyCookieJar()
         ) as session:
             pause_s, next_s = RETRY_S_MIN, 0.0
             while True:
-                if self._take_news():
+                if self._note_new_alerts():
                     pause_s, next_s = RETRY_S_MIN, 0.0
                 if self._since_s and time.monotonic() >= next_s:
                     if await self._call_all(session):
@@ -86,16 +87,16 @@ class Webhook:
                         pause_s = min(2 * pause_s, RETRY_S_MAX)
                 await asyncio.sleep(LOOK_S)
 
-    def _take_news(self) -> bool:
-        """Note since when each alert waits. Return whether there is a new one."""
+    def _note_new_alerts(self) -> bool:
+        """Record since when each alert has been waiting. Return whether any alert is new."""
         before, now_s = self._since_s, time.monotonic()
         self._since_s = {alert.id: before.get(alert.id, now_s) for alert in self._waiting()}
         return not self._since_s.keys() <= before.keys()
 
     async def _call_all(self, session: aiohttp.ClientSession) -> bool:
-        """Send each waiting alert once, the oldest first, until one fails for which the others must wait.
+        """Send each waiting alert once, oldest first, and stop at a failure that blocks the remaining alerts.
 
-        Return whether any is settled, so that the others need no pause.
+        Return whether any alert was delivered or abandoned, in which case the others need no back-off.
         """
         tried: set[str] = set()
         while (alert := self._next(tried)) is not None:
@@ -103,29 +104,29 @@ class Webhook:
             status, self.problem = await self._call(session, alert)
             now_s = time.monotonic()
             waited_s = now_s - self._since_s.setdefault(alert.id, now_s)
-            refuses = 400 <= status < 500 and status not in _AWAY
+            refuses = 400 <= status < 500 and status not in _RETRY_LATER
             is_old = waited_s >= (REFUSED_S if refuses else GIVE_UP_S)
-            if not self.problem or (is_old and self._is_over(alert)):
+            if not self.problem or (is_old and self._is_superseded(alert)):
                 self._answered(alert)
-            elif not refuses and waited_s < (GIVE_UP_S if status in _AWAY else REFUSED_S):
+            elif not refuses and waited_s < (GIVE_UP_S if status in _RETRY_LATER else REFUSED_S):
                 break
         return bool(tried - {alert.id for alert in self._waiting()})
 
     def _next(self, tried: Container[str]) -> Alert | None:
-        """Return the oldest alert, unless it or an earlier one about its value was tried."""
+        """Return the oldest alert that was not tried and has no earlier alert about the same value waiting."""
         oldest: dict[tuple[str, str], Alert] = {}
         for alert in self._waiting():
             oldest.setdefault((alert.device, alert.name), alert)
         untried = (each for each in oldest.values() if each.id not in tried)
         return min(untried, key=lambda each: number_of(each.id), default=None)
 
-    def _is_over(self, alert: Alert) -> bool:
-        """Return whether there is a newer alert about the same value."""
+    def _is_superseded(self, alert: Alert) -> bool:
+        """Return whether a newer alert about the same value is waiting."""
         about = alert.device, alert.name
         return any((e.device, e.name) == about and e.id != alert.id for e in self._waiting())
 
     async def _call(self, session: aiohttp.ClientSession, alert: Alert) -> tuple[int, str]:
-        """Send an alert. Return the status, 0 if there is none, and why it did not arrive; empty if it did."""
+        """Send an alert. Return the HTTP status (0 without a response) and the error text (empty on success)."""
         headers = {"Content-Type": "application/json"}
         try:
             async with session.post(
@@ -151,7 +152,7 @@ class Webhook:
 
 
 def _reason(error: Exception) -> str:
-    """Explain a failed call in own words, since the library's text may contain the address."""
+    """Explain a failed call without the library's error text, which may contain the secret address."""
     match error:
         case aiohttp.ClientConnectorCertificateError():
             return explain(error.certificate_error)

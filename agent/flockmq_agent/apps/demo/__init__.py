@@ -2,13 +2,13 @@
 
     command     the command itself
     plan        devices, links, ports, and the content of each device.toml
-    scenario    the time line of faults
+    scenario    the timeline of faults
     run         one run, from start to result
     table       the live table
     screen      shows the live table, or lines of text
     fleet/      the device processes: starting and stopping them, faults, identities, and their messages
-    measure/    the figures: deliveries, latencies, healing, memory and processor time, and the final result
+    measure/    the figures: deliveries, latencies, healing, memory and CPU time, and the final result
 
-The devices are real ones (`agent.device`). All figures come from what their agents published and received, and from the
+The devices are real (`agent.device`). All figures come from what their agents published and received, and from the
 kernel.
 """

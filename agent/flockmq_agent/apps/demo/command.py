@@ -1,12 +1,12 @@
 """Implements `flockmq demo`: options, clean-up and exit status.
 
 Ctrl-C ends a live demo with its figures so far and status 0. With `--headless`, or for any other signal, the status is
-128 plus the signal. In a live demo, a device killed by the user is restarted, like the one that the scenario kills; in
-a headless run it ends the run with an error. Without a terminal, a live demo prints one line for each event. In each
+128 plus the signal. In a live demo, a device killed by the user is restarted, like the device that the scenario kills;
+in a headless run, the run ends with an error. Without a terminal, a live demo prints one line for each event. In every
 case the devices are stopped and their directory is removed.
 
-The demo needs the process for itself, since it handles SIGINT, SIGTERM and SIGHUP. A problem that the user can fix
-prints one line and exits with status 2; a device that ends or does not answer, with status 1.
+The demo needs a process of its own, since it handles SIGINT, SIGTERM and SIGHUP. A problem that the user can fix prints
+one line and exits with status 2; a device that exits or does not answer causes status 1.
 """
 
 from __future__ import annotations

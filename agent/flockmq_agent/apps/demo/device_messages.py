@@ -1,8 +1,8 @@
-"""Encodes the messages between the demo and its device processes, one line each.
+"""The line protocol between the demo and its device processes.
 
-A device writes JSON arrays of records, one for each turn of its event loop. A record is an array that starts with its
-tag. The demo writes one JSON object for each command; the answer repeats its `number`. A malformed line raises
-`LineInvalid`.
+A device writes one JSON array of records per turn of its event loop. A record is an array that starts with its tag. The
+demo writes one JSON object for each command; the answer repeats its `number`. A malformed line raises
+`MalformedLineError`.
 """
 
 from __future__ import annotations
@@ -105,14 +105,14 @@ class DeviceReady(_Record, frozen=True, tag="r"):
 
 
 class DrillRequested(_Record, frozen=True, tag="w"):
-    """An operator asks for something on the device's page."""
+    """An operator has requested a fault injection or a rollback on the device's web page."""
 
     drill: str
     subject: str
 
 
 class StartFailed(_Record, frozen=True, tag="x"):
-    """The device cannot start; the reason is for people."""
+    """The device cannot start; `reason` is shown to the user."""
 
     reason: str
 
@@ -144,7 +144,7 @@ class _Command(msgspec.Struct, frozen=True, kw_only=True, tag_field="cmd", gc=Fa
     """A command to a device."""
 
     number: int = 0
-    """Repeated in the answer."""
+    """Request id, repeated in the answer."""
 
 
 class BlockPeers(_Command, frozen=True, tag="silence"):

@@ -2,7 +2,7 @@
 
 The chord gives the ring a second cycle, so duplicates occur and must be suppressed. The device to be killed is not the
 one whose port users subscribe on, and the others still form a ring without it. Both halves of the partition stay
-connected. A port in use raises `PortTaken` with advice.
+connected. A port in use raises `PortUnavailableError` with advice.
 """
 
 from __future__ import annotations
@@ -51,18 +51,18 @@ LINKS: Final = (
     ("j-1-1", "j-2-1"),  # the chord
 )
 WATCHED: Final = "j-1-1"
-"""Has the first port, on which users subscribe. Publishes model version 1."""
+"""The device with the first port, on which users subscribe. It publishes model version 1."""
 OPERATOR: Final = "j-1-0"
 """The device through which an operator publishes model version 2."""
 KILLED: Final = "j-1-2"
 CUT_OFF: Final = frozenset({"j-1-0", "j-2-1", "j-1-2"})
 """One side of the partition."""
 TLS_PORTS_ON: Final = 100
-"""Distance from a device's plain port to its TLS port, which its neighbours use."""
+"""Offset from a device's plain port to its TLS port, which its neighbours use."""
 HTTP_PORTS_ON: Final = 5
-"""Distance to the port of its page."""
+"""Offset from a device's plain port to the port of its web page."""
 PORTS_APART: Final = 10
-"""Distance between the first ports of two demos on one machine."""
+"""Offset between the first ports of two demos on one machine."""
 TTL_MS: Final = 60_000
 """Lifetime of an obstacle, in wall time."""
 SITE: Final = "city"
@@ -74,7 +74,7 @@ STAGES: Final[dict[str, dict[str, Any]]] = {
     "j-0-1": {"[share]": {"models": ["forecaster/encode"]}},
     LIGHT: {"[share]": {"models": ["forecaster/forecast"]}},
 }
-"""The same: tables of the camera, the gateway and the light."""
+"""With --stages: the additional device.toml tables of the camera, the gateway and the traffic light."""
 TRACE_OFFSET_S: Final = 200.0
 """Second of the trace at which the demo starts, when there is enough traffic."""
 PORT_MAX: Final = 65_535
@@ -92,15 +92,15 @@ class DevicePlan:
     port: int
     """The plain port, for users and programs on this machine."""
     tls_port: int
-    """The port for its neighbours."""
+    """The TLS port, for the device's neighbours."""
     http_port: int
-    """The port of its page."""
+    """The port of the device's web page."""
     neighbours: tuple[tuple[str, int], ...]
-    """Name and TLS port of each."""
+    """Name and TLS port of each neighbour."""
 
     @property
     def page(self) -> str:
-        """The address of its page."""
+        """The URL of the device's web page."""
         return f"http://{HOST}:{self.http_port}"
 
     def toml(
@@ -113,14 +113,14 @@ class DevicePlan:
         has_page: bool,
         in_stages: bool,
     ) -> str:
-        """Return its device.toml.
+        """Return the device's device.toml.
 
         Args:
-            state: Its state directory.
-            identity: Its identity folder.
+            state: The state directory.
+            identity: The identity folder.
             speed: Trace seconds per second.
             started_ms: Wall time at which the trace was at second 0.
-            has_page: Whether people watch, who may open its page.
+            has_page: Whether the device serves its web page, as in an interactive demo.
             in_stages: Whether three devices share one model.
         """
         sections: list[str] = [
@@ -168,7 +168,7 @@ def free_fleet_plan() -> tuple[DevicePlan, ...]:
     """Plan the five devices on the first free ports, starting at PORT.
 
     Raises:
-        PortTaken: There are none.
+        PortUnavailableError: No range of ports is free.
     """
     taken: PortTaken | None = None
     for port in range(PORT, PORT + TLS_PORTS_ON, PORTS_APART):
@@ -192,7 +192,7 @@ def check_ports(plans: tuple[DevicePlan, ...]) -> None:
     """Check that all ports are available.
 
     Raises:
-        PortTaken: One is not.
+        PortUnavailableError: A port is invalid or in use.
     """
     for name, port in [(p.name, port) for p in plans for port in (p.port, p.tls_port, p.http_port)]:
         if not 0 < port <= PORT_MAX:

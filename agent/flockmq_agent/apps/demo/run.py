@@ -1,9 +1,9 @@
 """One run of the demo: start and link the devices, play the scenario, stop the sensors, and compare the worlds.
 
-The run begins when all links are up at both ends for the first time. Figures count from then on, except those of the
-ledger, which include everything. The first model version is published as soon as its device is ready. After the sensors
-have stopped, deliveries have SETTLE_S to arrive and the worlds to agree. Digests are compared at one hybrid time. If
-the links do not come up within LINK_S, `run` raises `NotLinked`.
+The run begins when all links are up at both ends for the first time. Figures are measured from then on, except the
+ledger's, which include everything. The first model version is published as soon as its device is ready. After the
+sensors have stopped, deliveries have SETTLE_S to arrive and the worlds to agree. Digests are compared at one hybrid
+time. If the links do not come up within LINK_S, `run` raises `LinkTimeoutError`.
 """
 
 from __future__ import annotations
@@ -32,11 +32,12 @@ if TYPE_CHECKING:
 __all__ = ["DemoRun", "NotLinked", "Screen"]
 
 LINK_S: Final = 120.0
-"""Five Python processes need ten seconds on the slowest machine tested, and more if other programs use it."""
+"""Timeout for linking. Five Python processes need ten seconds on the slowest machine tested, and more under load."""
 SETTLE_S: Final = 60.0
-"""A healed fleet needs a second to agree (`python -m bench heal`), and more on a busy machine. Guess."""
+"""Timeout for convergence. A healed fleet needs a second (`python -m bench heal`), and more on a busy machine. The
+value is an estimate, not measured."""
 CUT_S: Final = 10.0
-"""How long the network stays cut for an operator, who wants to look around meanwhile."""
+"""Duration of a partition requested by an operator: long enough to inspect the fleet meanwhile."""
 UPDATE_INTERVAL_S: Final = 0.5
 """Interval for checking links and memory, and for updating the screen."""
 CHECK_INTERVAL_S: Final = 0.02
@@ -61,17 +62,17 @@ class Screen(Protocol):
 
 
 class DemoRun:
-    """One run.
+    """One run of the demo.
 
     Args:
         fleet: The devices, not started yet.
-        recorder: Receives their records.
+        recorder: Receives the devices' records.
         screen: Shows the run.
         steps: The scenario.
         seconds: Duration; None to run until cancelled.
         outcome: Filled with the results.
         port: Port of the device on which users subscribe.
-        page: Address of its page; empty if nobody watches.
+        page: URL of that device's web page; empty in a headless run.
     """
 
     def __init__(
@@ -95,22 +96,22 @@ class DemoRun:
         self._usage = Usage()
         self._board = TableData(port, recorder, page)
         self._fault = asyncio.Lock()
-        """Held from the beginning of a fault to its end, by the scenario or an operator."""
+        """Held for the duration of a fault, so that faults of the scenario and of operators do not overlap."""
 
     async def run(self) -> None:
-        """Run everything except stopping the fleet."""
+        """Run the demo. The caller stops the fleet afterwards."""
         if self._board.page:
             self._screen.print_event(f"open {self._board.page} in a few seconds to see the fleet")
         self._fleet.start()
-        look = watch_command(self._board.port)
+        command = watch_command(self._board.port)
         self._screen.print_event(
-            f"starting {len(DEVICES)} devices; watch their messages with: {look}"
+            f"starting {len(DEVICES)} devices; watch their messages with: {command}"
         )
         pids = ", ".join(f"{name} {pid}" for name, pid in self._fleet.pids().items())
         self._screen.print_event(f"process ids, to try `kill -9`: {pids}")
         work = asyncio.create_task(self._work())
-        beside = (self._fleet.watch(), self._update_loop(), self._perform_drills())
-        tasks = {work, *map(asyncio.create_task, beside)}
+        background = (self._fleet.watch(), self._update_loop(), self._perform_drills())
+        tasks = {work, *map(asyncio.create_task, background)}
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in sorted(done, key=lambda task: task is work):
@@ -132,16 +133,16 @@ class DemoRun:
             self._fault.release()
 
     async def _perform_drills(self) -> None:
-        """Do what operators ask for on the devices' pages."""
-        asked: set[DrillRequested] = set()
+        """Carry out the fault-injection requests that operators make on the devices' web pages."""
+        pending: set[DrillRequested] = set()
         async with asyncio.TaskGroup() as group:
             while True:
                 request = await self._fleet.drills.get()
-                if request not in asked:  # else a double click
-                    asked.add(request)
-                    group.create_task(self._perform_drill(request, asked))
+                if request not in pending:  # ignore a double click
+                    pending.add(request)
+                    group.create_task(self._perform_drill(request, pending))
 
-    async def _perform_drill(self, request: DrillRequested, asked: set[DrillRequested]) -> None:
+    async def _perform_drill(self, request: DrillRequested, pending: set[DrillRequested]) -> None:
         what = f"{request.drill} {request.subject}".strip()
         self._screen.print_event(f"{self._elapsed_s():5.1f} s  an operator asks: {what}")
         try:
@@ -162,10 +163,10 @@ class DemoRun:
         except FlockmqError as error:
             self._screen.print_event(f"{what}: {error}")
         finally:
-            asked.discard(request)
+            pending.discard(request)
 
     async def _heal(self, what: str) -> None:
-        """Join the network again, however long devices that were killed meanwhile take to return."""
+        """End the partition, retrying until any devices that were killed meanwhile are back."""
         while True:
             try:
                 await self._until(lambda: self._fleet.all_back)
@@ -218,7 +219,7 @@ class DemoRun:
         self._print_healed(ledger.finish(outcome.compared_ns))
 
     async def _wait_for_agreement(self) -> None:
-        """Wait until all events have arrived, all faults are healed, and all have the same version and world."""
+        """Wait until all events have arrived, all faults are healed, and all devices agree on version and world."""
         while True:
             active = self._recorder.active
             alike = set(active) == set(DEVICES) and len({a.version for a in active.values()}) == 1

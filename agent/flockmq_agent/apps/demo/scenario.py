@@ -1,4 +1,4 @@
-"""The time line of faults in a run.
+"""The timeline of faults in a run.
 
 After a third of the run, one device is killed, and restarted OUTAGE_S later. Half way, an operator publishes the second
 model version. After two thirds, the network is cut in two for OUTAGE_S. In a short run, outages last a sixth of it, so
@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 __all__ = ["Act", "Drill", "ScenarioStep", "timeline"]
 
 OUTAGE_S: Final = 3.0
-"""Longer than the silence after which a neighbour counts as lost, so the others notice the outage."""
+"""Duration of an outage. It exceeds the timeout after which a neighbour is considered lost, so the others notice it."""
 
 
 class Act(Enum):
-    """A step of the scenario."""
+    """An action of the scenario."""
 
     KILL = "kill"
     START_AGAIN = "start again"
@@ -27,7 +27,7 @@ class Act(Enum):
 
 
 class Drill(StrEnum):
-    """What operators may ask for on the page of a device."""
+    """The fault injections and the rollback that operators can request on a device's web page."""
 
     KILL = "kill"
     CUT = "cut the network"
@@ -35,7 +35,7 @@ class Drill(StrEnum):
 
 
 class ScenarioStep(NamedTuple):
-    """An act and when it is due."""
+    """An action, and the time at which it is due."""
 
     at_s: float
     act: Act

@@ -33,7 +33,7 @@ WIDE_COLUMNS: Final = 110
 UNKNOWN: Final = "·"
 PERCENTS: Final = (50, 99)
 FAULTS_SHOWN: Final = 2
-"""Number of recent faults: as many as fit in a line of 80 columns."""
+"""Number of recent faults shown: as many as fit in a line of 80 columns."""
 EVENTS: Final = {
     Act.KILL: f"{KILLED} is killed",
     Act.START_AGAIN: f"{KILLED} restarts",
@@ -151,7 +151,7 @@ def _footer(board: TableData, now_ns: int) -> list[Text]:
             _describe_fault(board, fault, board.began_ns) for fault in faults[-FAULTS_SHOWN:]
         )
         lines.append(Text.assemble("faults ", past))
-    lines += _who_helps(board)
+    lines += _offloading_lines(board)
     lines += [
         Text.assemble(
             "watch  ", (watch_command(board.port), "green"), "   quit  ", ("Ctrl-C", "green")
@@ -166,8 +166,8 @@ def _footer(board: TableData, now_ns: int) -> list[Text]:
     return lines
 
 
-def _who_helps(board: TableData) -> list[Text]:
-    """Return which devices infer for each other, and which would like help."""
+def _offloading_lines(board: TableData) -> list[Text]:
+    """Return lines on offloading: which devices run inference for others, and which find no remote worker."""
     helped, alone = [], []
     for name, report in board.reports.items():
         together = report.get("together", {"helped": {}, "asks": {}})
@@ -191,7 +191,7 @@ def _current_state(board: TableData, now_ns: int) -> tuple[str, str]:
     if board.fault == "cut":
         sides = (sorted(CUT_OFF), sorted(set(DEVICES) - CUT_OFF))
         return "network cut in two: " + " | ".join(" ".join(side) for side in sides), "bold red"
-    if not _is_whole(board):
+    if not _is_recovered(board):
         return "the devices reconnect and catch up", "cyan"
     if board.next_step is not None:
         due_s = max(0.0, board.next_step.at_s - (now_ns - board.began_ns) / 1e9)
@@ -199,7 +199,7 @@ def _current_state(board: TableData, now_ns: int) -> tuple[str, str]:
     return "all is well", "green"
 
 
-def _is_whole(board: TableData) -> bool:
+def _is_recovered(board: TableData) -> bool:
     """Return whether all links are up, all devices know each other, and all faults are healed."""
     ledger = board.recorder.ledger
     return (

@@ -38,9 +38,9 @@ logger = get_logger(__name__)
 
 OPTIONS: Final = ("junction", "network")
 NETWORK_BYTES_MAX: Final = 4 * 1024 * 1024
-"""A thousand times the size of the network that ships."""
+"""Maximum size of a road network file: a thousand times the size of the shipped network."""
 STALE_S: Final = 5.0
-"""Trace seconds after which a neighbour's reading is outdated: a sixth of the horizon. Guess."""
+"""Trace seconds after which a neighbour's reading is outdated: a sixth of the horizon. An estimate."""
 
 
 class TrafficFeatures:
@@ -54,7 +54,7 @@ class TrafficFeatures:
         self.topics_of_other_sites = [
             sensor_topic(site=site, device=device, name=SENSOR_NAME) for site, device in places
         ]
-        """Topics of upstream junctions at other sites, which the network calls `north/j-6-1`."""
+        """Topics of upstream junctions at remote sites, which the road network names like `north/j-6-1`."""
         self._window = FeatureWindow(upstream)
         self._oldest_ns: int | None = None
 
@@ -93,7 +93,7 @@ class TrafficFeatures:
         self._window.write_into(into)
 
     def doubt(self, output: FloatArray) -> float:
-        """Return how unsure a forecast is: the error of a count grows with its square root."""
+        """Return the uncertainty of a forecast: the error of a count grows with its square root."""
         return float(np.sqrt(np.maximum(output, 0)).sum())
 
     def state_age_ns(self) -> int:

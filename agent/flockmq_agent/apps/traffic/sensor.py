@@ -42,7 +42,7 @@ APPROACHES: Final = ("n", "e", "s", "w")
 SLEEP_S_MAX: Final = 1.0
 """The sensor checks the wall clock at least this often: a device may start with a clock in 1970."""
 TRACE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""Uncompressed: ten hours of a busy junction. Also stops gzip bombs."""
+"""Maximum uncompressed size: ten hours of a busy junction. Also stops gzip bombs."""
 
 _GZIP: Final = b"\x1f\x8b"
 _COMMENT: Final = re.compile(r"\s*(#|//|$)")
@@ -54,7 +54,7 @@ class TraceOptions(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     junction: str = ""
     """Name of the trace; default: the device's id."""
     directory: str = ""
-    """Folder of the traces; default: those that ship."""
+    """Folder of the traces; default: the traces shipped with flockmq."""
     speed: Annotated[float, Meta(gt=0, le=100)] = 1.0
     """Trace seconds per second."""
     started_ms: Annotated[int, Meta(ge=0)] = 0
@@ -98,7 +98,7 @@ def make(device: str, options: Mapping[str, Any]) -> TraceSensor:
 
 
 def _lines(directory: Path, junction: str) -> list[bytes]:
-    """Return the seconds of a trace as JSON.
+    """Return a trace's JSON lines, one for each second.
 
     Raises:
         SensorError: There is no such trace, or it has no valid line.

@@ -47,17 +47,17 @@ T = TypeVar("T")
 ClientT = TypeVar("ClientT", bound=_Client)
 
 TIMEOUT_S: Final = 10.0
-"""Time to connect. A device on the same network answers at once, unless it is very busy."""
+"""Connection timeout. A device on the same network answers immediately, unless it is very busy."""
 NO_DELAY: Final = (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-"""Many messages in a row are published in three quarters of the time (measured)."""
+"""Disables Nagle's algorithm, which cuts the time to publish many messages in a row by a quarter (measured)."""
 LOGIN_TIMEOUT_S: Final = 30.0
-"""Time to connect with a password, which is slow to verify (`admission_s` in flockmq_broker/server/limits.py)."""
+"""Connection timeout with a password, which is slow to verify (`admission_s` in flockmq_broker/server/limits.py)."""
 _VERSION_TOPIC: Final = "$SYS/broker/version"
-"""Where flockmq since 0.2.0, Mosquitto and others say at once what they are."""
+"""The topic on which flockmq (since 0.2.0), Mosquitto and other brokers identify themselves immediately."""
 WAIT_S: Final = 10.0
-"""A device answers at once, and publishes its report every second, unless it is very busy."""
+"""Timeout for a device's answer. Unless very busy, it answers immediately and publishes its report every second."""
 UNNAMED_S: Final = 3.0
-"""How long a broker that does not say this may take for a device's report. Release 0.1.0 has it at once."""
+"""Timeout for the report if the broker has not identified itself. Release 0.1.0 sends its report immediately."""
 _UNSUPPORTED_VERSION: Final = 132
 _WRONG_PASSWORD: Final = 134
 _NOT_AUTHORIZED: Final = 135
@@ -67,7 +67,7 @@ _ADVICE: Final = {
     _NOT_AUTHORIZED: "it requires a user name, or does not accept this client; use --user or --identity",
     136: "it cannot accept clients at the moment; try again",
 }
-"""By reason code; `device_client.py` and paho translate the return codes of MQTT 3.1.1."""
+"""Advice by MQTT 5 reason code. `device_client.py` and paho map the return codes of MQTT 3.1.1 to these codes."""
 
 
 class Target(NamedTuple):
@@ -76,9 +76,9 @@ class Target(NamedTuple):
     host: str
     port: int
     tls: FleetTls | BackboneTls | None = None
-    """None: plain MQTT."""
+    """TLS settings; None for plain MQTT."""
     login: Login | None = None
-    """None: no user name."""
+    """User name and password; None to connect anonymously."""
     identity: Path | None = None
     """The identity folder that `tls` uses. Operators also sign models with it."""
 
@@ -88,7 +88,7 @@ class Target(NamedTuple):
 
     @property
     def timeout_s(self) -> float:
-        """Time to connect."""
+        """The connection timeout."""
         return TIMEOUT_S if self.login is None else LOGIN_TIMEOUT_S
 
     def connect(self) -> AbstractAsyncContextManager[DeviceClient]:
@@ -96,7 +96,7 @@ class Target(NamedTuple):
         return connect(self)
 
     def at_backbone(self) -> Target:
-        """Return the same address and identity for the broker where sites meet."""
+        """Return this target with the certificate check for a backbone instead of a device."""
         if self.identity is None:
             return self
         from flockmq_agent.cli.connection.fleet_tls import BackboneTls
@@ -106,7 +106,7 @@ class Target(NamedTuple):
     def progress(
         self, describe: Callable[[], tuple[str, float | None]]
     ) -> AbstractContextManager[None]:
-        """Show on the terminal how far something is."""
+        """Show a progress bar on the terminal."""
         return progress(describe)
 
 
@@ -118,7 +118,7 @@ def target_of(
     password_file: Path | None,
     device: str | None = None,
 ) -> Target:
-    """Return the target that a command's options describe; asks for the user's password.
+    """Build the target from a command's options, and prompt for the password if needed.
 
     Raises:
         FlockmqError: The identity folder or the password file cannot be used.
@@ -151,16 +151,16 @@ def _trust_of(identity: Path) -> Trust:
 async def connect(
     target: Target, *, mqtt5_for: str = "", client_id: str | None = None
 ) -> AsyncIterator[DeviceClient]:
-    """Connect a client that asks the device, or publishes.
+    """Connect a client for requests and publishing.
 
     Args:
         target: The device.
-        mqtt5_for: What requires MQTT 5, for the message if the device does not support it; empty: nothing.
-        client_id: None: a random one.
+        mqtt5_for: The feature that requires MQTT 5, named in the error message; empty if MQTT 3.1.1 suffices.
+        client_id: The client id; None for a random id.
 
     Raises:
         NoDevice: Nothing answers, the wrong device answers, it refuses the client, or the connection breaks later.
-        NotAccepted: The device does not support MQTT 5, but something requires it.
+        NotAccepted: `mqtt5_for` is given, and the device does not support MQTT 5.
     """
 
     def client(mqtt5: bool, password: str | None) -> DeviceClient:  # noqa: FBT001 - as called below
@@ -188,14 +188,14 @@ async def listen(
     session: Session = ONE_CONNECTION,
     quiet: bool = False,
 ) -> AsyncIterator[ListeningClient]:
-    """Connect a client that gets many messages, or has a kept session; see `connect`.
+    """Connect a client for receiving many messages, or for a persistent session; see `connect`.
 
     Args:
         target: The device.
         mqtt5: Use MQTT 5 if the device supports it. Devices of release 0.1.0 do not.
         mqtt5_for: As in `connect`.
-        session: The client's session at the device.
-        quiet: Never show on the terminal that this takes long.
+        session: The client's session on the device.
+        quiet: Do not show a progress indicator while connecting.
     """
     from flockmq_agent.cli.connection.listening_client import listening
 
@@ -235,26 +235,26 @@ async def _connected(
     mqtt5_for: str,
     quiet: bool = False,
 ) -> AsyncIterator[ClientT]:
-    """Connect with the first password and the latest version of MQTT that the device accepts.
+    """Connect, falling back to MQTT 3.1.1 and to the next candidate password if the device refuses.
 
     Args:
         target: The device.
-        create: Creates the client, for MQTT 5 or 3.1.1, and for a password.
-        mqtt5: As in `connect`.
+        create: Creates the client, given whether to use MQTT 5, and a password.
+        mqtt5: As in `listen`.
         mqtt5_for: As in `connect`.
-        quiet: As in `connect`.
+        quiet: As in `listen`.
     """
     login = target.login
     mqtt5 = mqtt5 or bool(mqtt5_for)
     passwords = [None] if login is None else [each.decode() for each in login.passwords]
     while True:
         connected = False
-        shown = ExitStack()
+        progress_line = ExitStack()
         if not quiet:
-            shown.enter_context(waiting(f"connecting to {target}"))
+            progress_line.enter_context(waiting(f"connecting to {target}"))
         try:
             async with create(mqtt5, passwords[0]) as client:
-                shown.close()
+                progress_line.close()
                 connected = True
                 yield client
                 return
@@ -272,14 +272,14 @@ async def _connected(
             else:
                 raise _no_device(target, error) from None
         finally:
-            shown.close()
+            progress_line.close()
 
 
 async def first_payload(target: Target, topics: Sequence[str], wait_s: float) -> bytes | None:
     """Return the first payload that a device's broker sends on these topics; None after `wait_s`.
 
     Raises:
-        NoDevice: There is no connection to the device, or another program's broker answers.
+        NoDevice: The device cannot be reached, or the broker is not flockmq.
     """
     async with connect(target) as client:
         await client.subscribe(*topics, _VERSION_TOPIC)
@@ -302,7 +302,7 @@ async def first_payload(target: Target, topics: Sequence[str], wait_s: float) ->
 
 
 def decoded(payload: bytes, kind: type[T], problem: str) -> T:
-    """Decode a device's answer, or raise `NoDevice` with `problem`, in which `{}` stands for the reason."""
+    """Decode a device's JSON answer, or raise `NoDevice` with `problem`, whose `{}` is replaced by the reason."""
     try:
         return msgspec.json.decode(payload, type=kind)
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors

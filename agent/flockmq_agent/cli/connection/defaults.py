@@ -1,10 +1,11 @@
-"""Reads which device commands connect to, and as whom, so that nobody types it each time.
+"""Per-user defaults for the connection options, so that host and credentials need not be typed each time.
 
     # ~/.config/flockmq.toml
     host = "192.0.2.7"
     identity = "~/identity-anna"
 
-Each key is a command's option. The command line comes first, then the environment (`FLOCKMQ_HOST`), then this file.
+Each key is a command's option. The command line takes precedence, then the environment (`FLOCKMQ_HOST`), then this
+file.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class _Defaults(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_de
 
 
 def use_defaults(path: Path | None = None) -> None:
-    """Add what the file says to the environment, which the options read.
+    """Copy the file's values into unset environment variables, from which the options read their defaults.
 
     Raises:
         ConfigError: The file is invalid.
@@ -46,8 +47,8 @@ def use_defaults(path: Path | None = None) -> None:
     from flockmq_agent.core.config.file import read_table  # noqa: PLC0415 - the same
 
     try:
-        found = msgspec.convert(whole_numbers(read_table(path)), _Defaults)
+        defaults = msgspec.convert(whole_numbers(read_table(path)), _Defaults)
     except msgspec.ValidationError as error:
         raise ConfigError(f"{path}: {Explainer({'': _Defaults}, {}).explain(str(error))}") from None
-    for name, value in msgspec.to_builtins(found).items():
+    for name, value in msgspec.to_builtins(defaults).items():
         os.environ.setdefault(f"FLOCKMQ_{name.upper()}", str(value))

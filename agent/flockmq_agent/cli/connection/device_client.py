@@ -1,7 +1,7 @@
-"""The MQTT client of the commands that ask a device, or publish.
+"""A lightweight MQTT client for the commands that query a device or publish.
 
-It is loaded in a tenth of the time of aiomqtt, and returns the reason code with which a broker refuses a message. Paho
-hides that of a message at QoS 2 (PUBREC). Commands that print a stream of messages use aiomqtt (`listening_client.py`).
+It is imported in a tenth of the time of aiomqtt, and returns the reason code with which a broker refuses a message.
+Paho hides that code at QoS 2 (PUBREC). Commands that print a stream of messages use aiomqtt (`listening_client.py`).
 """
 
 from __future__ import annotations
@@ -32,25 +32,26 @@ __all__ = ["HUNG_UP", "ConnectionEnded", "DeviceClient", "Message"]
 T = TypeVar("T")
 
 HUNG_UP: Final = "it closes the connection"
-"""Why there is no connection if the broker ends it before it answers."""
+"""The error text when the broker closes the connection without answering."""
 ACKNOWLEDGED_S: Final = 30.0
-"""A device that is full lets publishers wait for 10 s, then disconnects them (`refused_stall_s`)."""
+"""Timeout for acknowledgements. An overloaded device stalls publishers for 10 s, then disconnects them
+(`refused_stall_s`)."""
 PACKET_BYTES_MAX: Final = 256 * 1024 * 1024
-"""The longest packet of MQTT. What a device knows of a large fleet is longer than messages of its clients may be."""
+"""MQTT's maximum packet size. The world of a large fleet exceeds the size limit for clients' messages."""
 MESSAGES_MAX: Final = 10_000
-"""Messages at QoS 0 that wait for the command; later ones are lost. The broker waits with others, since they are only
-acknowledged when the command takes them. Guess."""
+"""Maximum queued messages before further QoS 0 messages are dropped. The broker holds back messages of higher QoS,
+since they are acknowledged only when the command reads them. The value is an estimate, not measured."""
 NO_PROPERTIES: Final = b"\x00"
 UNSUPPORTED_VERSION: Final = 132
 _REFUSALS: Final = {1: UNSUPPORTED_VERSION, 2: 133, 3: 136, 4: 134, 5: 135}
-"""By return code of a CONNACK of MQTT 3.1.1: the reason code of MQTT 5 for the same."""
+"""Maps the CONNACK return codes of MQTT 3.1.1 to the equivalent reason codes of MQTT 5."""
 
 
 class ConnectionEnded(Exception):
-    """There is no connection to the broker, or no longer.
+    """The connection to the broker failed or was closed.
 
     Attributes:
-        code: The reason code of MQTT 5 with which the broker has refused or ended it; 0 without one.
+        code: The MQTT 5 reason code with which the broker refused or closed the connection; 0 if it gave none.
     """
 
     def __init__(self, text: str, code: int = 0) -> None:
@@ -64,7 +65,7 @@ class Message(NamedTuple):
     topic: str
     payload: bytes
     retained: bool
-    """Whether it is a value from before the subscription."""
+    """Whether the message is a retained value published before the subscription."""
 
 
 class DeviceClient(PacketConnection):
@@ -72,13 +73,13 @@ class DeviceClient(PacketConnection):
 
     Args:
         host: The broker's host.
-        port: Its port.
+        port: The broker's port.
         identifier: The client id.
-        mqtt5: Whether to use MQTT 5, which gives reasons.
-        timeout: Seconds for the connection.
-        tls: What the device's certificate must satisfy; None for plain MQTT.
-        username: The login; None without one.
-        password: Its password.
+        mqtt5: Whether to use MQTT 5, which has reason codes.
+        timeout: Connection timeout in seconds.
+        tls: TLS context and certificate check; None for plain MQTT.
+        username: The user name; None to connect anonymously.
+        password: The user's password.
     """
 
     def __init__(
@@ -104,19 +105,19 @@ class DeviceClient(PacketConnection):
         )
         self._ids = cycle(range(1, 0x10000))
         self._answers: dict[int, asyncio.Future[int]] = {}
-        """By packet id: the broker's reason code."""
+        """Pending acknowledgements by packet id; each future receives the broker's reason code."""
         self._messages: deque[tuple[Message, int]] = deque()
-        """What has arrived, each with the packet id to acknowledge; 0 for none."""
+        """Received messages, each with the packet id to acknowledge (0 at QoS 0)."""
         self._arrived = asyncio.Event()
-        self._room = asyncio.Event()
-        """Whether the connection accepts more."""
-        self._room.set()
+        self._writable = asyncio.Event()
+        """Set while the transport accepts more data."""
+        self._writable.set()
         self._loop = asyncio.get_running_loop()
         self._ping: asyncio.TimerHandle | None = None
         self._code = 0
         """The reason code with which the broker has refused or ended the connection."""
         self.closing_reason = ""
-        """The text with which it did so, if it uses MQTT 5."""
+        """The reason string of the broker's DISCONNECT (MQTT 5 only)."""
 
     async def __aenter__(self) -> Self:
         """Connect.
@@ -150,7 +151,7 @@ class DeviceClient(PacketConnection):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Disconnect when everything is sent."""
+        """Flush pending data, and disconnect."""
         if self._ping is not None:
             self._ping.cancel()
         if self._transport is not None:
@@ -169,22 +170,22 @@ class DeviceClient(PacketConnection):
         properties: bytes = NO_PROPERTIES,
         timeout_s: float = ACKNOWLEDGED_S,
     ) -> int:
-        """Publish a message. Returns the broker's reason code; always 0 at QoS 0, and before MQTT 5.
+        """Publish a message. Return the broker's reason code, which is always 0 at QoS 0 and with MQTT 3.1.1.
 
         Args:
             topic: The topic.
             payload: The payload.
             qos: 0 to 2.
-            retained: Whether it is retained.
-            properties: Those of MQTT 5, encoded.
-            timeout_s: How long the broker may take.
+            retained: The retain flag.
+            properties: Encoded MQTT 5 properties.
+            timeout_s: Timeout for the acknowledgement.
 
         Raises:
-            ConnectionEnded: The connection has closed.
+            ConnectionEndedError: The connection has closed.
             NoDevice: The broker does not acknowledge the message.
         """
-        if not self._room.is_set():
-            await self._until(self._room.wait(), timeout_s)
+        if not self._writable.is_set():
+            await self._until(self._writable.wait(), timeout_s)
         if self.closed.done():
             raise self._ended()
         packet_id = self._free_id() if qos else 0
@@ -201,7 +202,7 @@ class DeviceClient(PacketConnection):
         await self.send(topic, payload, 1, retained=retained, timeout_s=timeout_s)
 
     async def subscribe(self, *topic_filters: str) -> None:
-        """Subscribe at QoS 1; retained values arrive first. Raises as `send`."""
+        """Subscribe at QoS 1; retained values arrive first. Raises the same errors as `send`."""
         packet_id, filters = self._free_id(), [(each, 1) for each in topic_filters]
         self.write(packets.encode_subscribe(packet_id, filters, mqtt5=self._mqtt5))
         await self._answer(packet_id, ACKNOWLEDGED_S)
@@ -235,7 +236,7 @@ class DeviceClient(PacketConnection):
             del self._answers[packet_id]
 
     async def _until(self, event: Awaitable[T], timeout_s: float | None) -> T:
-        """Return the result of an event for which the broker lets this client wait."""
+        """Await an event that depends on the broker; raise if the connection closes or the timeout expires first."""
         waiting = asyncio.ensure_future(event)
         try:
             await asyncio.wait(
@@ -254,23 +255,23 @@ class DeviceClient(PacketConnection):
     def _ended(self) -> ConnectionEnded:
         return ConnectionEnded(reason_text(self._code) if self._code else HUNG_UP, self._code)
 
-    # Called by the connection.
+    # Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Check which device this is, and send CONNECT."""
+        """Check the device's certificate, and send CONNECT."""
         super().connection_made(transport)
         if self._tls is not None:
             where = str(transport.get_extra_info("peername")[0])
             try:
                 self._tls.check(transport.get_extra_info("peercert"), where)
             except ConnectionError as error:
-                # After the handshake's last message, or the device would count a broken one.
+                # Close only after the handshake's last message, or the device would count a failed handshake.
                 self._loop.call_soon(self.fail, error)
                 return
         self.write(self._connect_packet)
 
     def packet(self, kind: int, flags: int, body: bytes) -> None:
-        """Handle what the broker sends."""
+        """Handle a packet from the broker."""
         if not self.ready.done():
             self._code = self._read_connack(kind, body)
             self.ready.set_result(None)
@@ -295,7 +296,7 @@ class DeviceClient(PacketConnection):
             self._answers[packet_id].set_result(code)
 
     def _on_publish(self, flags: int, body: bytes) -> None:
-        """Queue a message. Its length has no other limit than that of MQTT."""
+        """Queue a received message. Only MQTT's own size limit applies."""
         start = 2 + int.from_bytes(body[:2], "big")
         topic, packet_id = body[2:start], 0
         if flags & 0x06:
@@ -308,7 +309,7 @@ class DeviceClient(PacketConnection):
             self._arrived.set()
 
     def _read_connack(self, kind: int, body: bytes) -> int:
-        """Return the reason code of MQTT 5 with which the broker refuses the client; 0 if it does not."""
+        """Return the MQTT 5 reason code of a CONNACK; 0 if the broker accepts the client."""
         if kind != packets.CONNACK or len(body) < 2:
             raise MalformedPacket("another packet before CONNACK")
         if self._mqtt5 and len(body) > 2:
@@ -318,17 +319,17 @@ class DeviceClient(PacketConnection):
         return _REFUSALS.get(body[1], FAILURE) if body[1] else SUCCESS
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Note that the connection has closed, and why."""
-        self._room.set()
+        """Record that the connection has closed, and why."""
+        self._writable.set()
         self.lost(ConnectionError(str(exc) if exc is not None else HUNG_UP))
 
     def pause_writing(self) -> None:
-        """Let `send` wait."""
-        self._room.clear()
+        """Block `send` while the write buffer is full."""
+        self._writable.clear()
 
     def resume_writing(self) -> None:
-        """Let `send` continue."""
-        self._room.set()
+        """Unblock `send`."""
+        self._writable.set()
 
     def _keep_alive(self) -> None:
         self.write(packets.PINGREQ_PACKET)

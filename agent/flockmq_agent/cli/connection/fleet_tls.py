@@ -1,4 +1,4 @@
-"""Checks, for a command, the certificate of the device that it has reached, or of the broker where sites meet."""
+"""TLS certificate checks for commands that connect to a device or to the backbone."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ class FleetTls:
     """Connects with TLS to devices of a fleet, and checks their certificates.
 
     Args:
-        trust: Your identity, and the certificates that are accepted.
-        expected: Id of the only device to accept; None: any device of the fleet.
+        trust: The user's identity, and the certificates that it trusts.
+        expected: Id of the only device to accept; None accepts any device of the fleet.
     """
 
     def __init__(self, trust: Trust, expected: str | None = None) -> None:
@@ -46,7 +46,7 @@ class FleetTls:
         """Check the certificate of the device at an address, after the handshake.
 
         Raises:
-            ConnectionError: It is not accepted.
+            ConnectionError: The certificate is not accepted.
         """
         try:
             holder = (
@@ -61,10 +61,10 @@ class FleetTls:
 
 
 class BackboneTls:
-    """Takes the place of `FleetTls` for a broker whose certificate the fleet's authority has signed.
+    """Replaces `FleetTls` for a backbone broker whose certificate the fleet's authority has signed.
 
     Args:
-        trust: Your identity.
+        trust: The user's identity.
     """
 
     device = refused = ""

@@ -1,4 +1,4 @@
-"""The MQTT client of the commands that print or save messages: aiomqtt's, for many messages and for kept sessions."""
+"""The aiomqtt-based client of commands that print or save messages, for high volume and persistent sessions."""
 
 from __future__ import annotations
 
@@ -34,18 +34,18 @@ async def listening(*, mqtt5: bool, **options: Any) -> AsyncIterator[ListeningCl
 
 
 def _reason_code(error: BaseException | None) -> int:
-    """Return the reason code that an error of aiomqtt has; 0 without one."""
+    """Return the reason code of an aiomqtt error; 0 if it has none."""
     code = getattr(error, "rc", None)
     return int(getattr(code, "value", code) or 0)
 
 
 class ListeningClient(aiomqtt.Client):
-    """An MQTT client that subscribes.
+    """An MQTT client for subscribing.
 
     Args:
         mqtt5: Whether to use MQTT 5.
-        kept_s: As in `Session`. The caller must `acknowledge` the messages of a kept session.
-        options: Those of aiomqtt's client.
+        expiry_s: Session expiry, as in `CommandSession`. The caller must `acknowledge` persistent sessions' messages.
+        options: Passed to aiomqtt's client.
     """
 
     def __init__(
@@ -56,21 +56,22 @@ class ListeningClient(aiomqtt.Client):
         **options: Any,
     ) -> None:
         self._mqtt5 = mqtt5
-        self._is_kept = kept_s is not None
-        if self._is_kept and self._mqtt5:
+        self._is_persistent = kept_s is not None
+        if self._is_persistent and self._mqtt5:
             properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]  # paho has no types there
             properties.SessionExpiryInterval = kept_s
             options |= {"clean_start": False, "properties": properties}
-        elif self._is_kept:
+        elif self._is_persistent:
             options["clean_session"] = False
         super().__init__(protocol=aiomqtt.ProtocolVersion.V5 if mqtt5 else None, **options)
-        self._client.manual_ack_set(self._is_kept)
+        self._client.manual_ack_set(self._is_persistent)
         self.passes: Callable[[MQTTMessage], bool] | None = None
-        """Sees each message first; only those for which it returns True are queued, which takes much longer."""
+        """Optional filter that sees each message first. Only accepted messages are queued, which is much slower than
+        filtering."""
         self.closing_reason = ""
-        """The text with which the broker has closed the connection, if it uses MQTT 5."""
+        """The reason string of the broker's DISCONNECT (MQTT 5 only)."""
         self.remark = ""
-        """The text of the last SUBACK: why a filter is refused, or gets less than it asks for."""
+        """The reason string of the last SUBACK: why a filter was refused or only partly granted."""
 
     async def subscribe_all(
         self,
@@ -80,28 +81,29 @@ class ListeningClient(aiomqtt.Client):
         as_published: bool = False,
         live_only: bool = False,
     ) -> str:
-        """Subscribe. Returns the first filter that the broker refuses, with its reason; empty if there is none.
+        """Subscribe. Return the first filter that the broker refuses, with the reason; empty if it refuses none.
 
         Args:
-            topic_filters: What to subscribe to.
-            qos: The highest QoS of the messages.
-            as_published: Get the retained flag as it was published, not only on values from before the subscription.
-                MQTT 3.1.1 does not offer that.
-            live_only: Do not get values from before the subscription. MQTT 3.1.1 does not offer that either, and sends
-                them again to a kept session.
+            topic_filters: The filters to subscribe to.
+            qos: The maximum QoS of the messages.
+            as_published: Keep the retain flag as it was published, also on live messages. Requires MQTT 5.
+            live_only: Skip retained values from before the subscription. Requires MQTT 5; MQTT 3.1.1 even sends them
+                again to a persistent session.
         """
-        wanted: Any = qos
+        subscribe_options: Any = qos
         if self._mqtt5:
             handling = (
                 SubscribeOptions.RETAIN_DO_NOT_SEND
                 if live_only
                 else SubscribeOptions.RETAIN_SEND_IF_NEW_SUB
-                if self._is_kept
+                if self._is_persistent
                 else SubscribeOptions.RETAIN_SEND_ON_SUBSCRIBE
             )
-            wanted = SubscribeOptions(qos, retainAsPublished=as_published, retainHandling=handling)
+            subscribe_options = SubscribeOptions(
+                qos, retainAsPublished=as_published, retainHandling=handling
+            )
         codes: Iterable[int | ReasonCode] = await self.subscribe(
-            [(topic_filter, wanted) for topic_filter in topic_filters]
+            [(topic_filter, subscribe_options) for topic_filter in topic_filters]
         )
         for topic_filter, code in zip(topic_filters, codes, strict=True):
             value = code if isinstance(code, int) else code.value
@@ -112,8 +114,8 @@ class ListeningClient(aiomqtt.Client):
     async def received(self) -> AsyncIterator[aiomqtt.Message]:
         """Yield messages as they arrive.
 
-        Takes all waiting messages at once. aiomqtt needs several turns of the event loop for each message, but reads
-        another one in every turn, so its queue would grow.
+        Drains the whole queue each time. aiomqtt needs several event loop iterations to yield a message, but reads a
+        new message in every iteration, so its queue would grow.
         """
         async for message in self.messages:
             yield message
@@ -121,9 +123,9 @@ class ListeningClient(aiomqtt.Client):
                 yield self._queue.get_nowait()
 
     def acknowledge(self, message: aiomqtt.Message) -> None:
-        """Acknowledge a message of a kept session, which the broker keeps until then.
+        """Acknowledge a message of a persistent session; the broker stores the message until then.
 
-        The messages of other sessions are acknowledged when they arrive.
+        Messages of other sessions are acknowledged automatically on arrival.
         """
         self._client.ack(message.mid, message.qos)
 

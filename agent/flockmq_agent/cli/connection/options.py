@@ -1,4 +1,4 @@
-"""The options with which commands connect to a device, and how several options become one parameter."""
+"""The connection options of commands, and a decorator that groups several options into one parameter."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class ConnectionOptions(NamedTuple):
     device: str | None = None
 
     def target(self) -> Target:
-        """Return the device to connect to; asks for the user's password.
+        """Return the device to connect to, and prompt for the password if needed.
 
         Raises:
             FlockmqError: The identity folder or the password file cannot be used.
@@ -81,10 +81,10 @@ def _to_any_device(
 def with_options(
     **groups: Callable[..., Any],
 ) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Replace parameters of a command by options.
+    """Return a decorator that expands parameters of a command into groups of options.
 
     Args:
-        groups: For the name of each such parameter, a function that has the options, and returns the parameter's value.
+        groups: By parameter name, a function that declares the group's options and returns the parameter's value.
     """
 
     def replace(command: Callable[..., None]) -> Callable[..., None]:
@@ -96,7 +96,7 @@ def with_options(
         parameters: list[inspect.Parameter] = []
         for name, parameter in signature.parameters.items():
             parameters += options[name].values() if name in options else [parameter]
-        # So that those without a default value may follow others: `--help` shows them in this order.
+        # Keyword-only parameters need no particular order of defaults, so the order for `--help` can be preserved.
         parameters = [each.replace(kind=each.KEYWORD_ONLY) for each in parameters]
 
         @functools.wraps(command)
@@ -113,11 +113,11 @@ def with_options(
 
 connects_to_device = with_options(connection=_to_device)
 connects_to_any_device = with_options(connection=_to_any_device)
-"""For a command that any device of the fleet can serve: without `--expect`."""
+"""Like `connects_to_device`, but without `--expect`: for commands that any device of the fleet can serve."""
 
 
 def run_async(command: Coroutine[Any, Any, ResultT]) -> ResultT:
-    """Run a command that waits for a device."""
+    """Run an asynchronous command, importing asyncio only when needed."""
     import asyncio  # noqa: PLC0415 - takes 30 ms, and neither `--help` nor shell completion needs it
 
     return asyncio.run(command)

@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 __all__ = ["Login", "read_login", "read_new_password"]
 
 PASSWORD_LENGTH_MIN: Final = 8
-"""Characters, as in NIST SP 800-63B. Devices slow down guessing; a stolen users file can be attacked much faster."""
+"""Minimum characters, as in NIST SP 800-63B. Devices throttle guesses, but a stolen users file can be attacked much
+faster."""
 PASSWORD_BYTES_MAX: Final = 1024
-"""MQTT allows 65,535."""
+"""Maximum password size. MQTT itself allows 65,535 bytes."""
 NOT_UTF_8: Final = "is not UTF-8 text, which MQTT requires; save or type it as UTF-8"
 
 
@@ -27,14 +28,14 @@ class Login(NamedTuple):
 
     name: str
     passwords: tuple[bytes, ...]
-    """Possible readings of the password, the most likely first; in UTF-8."""
+    """Candidate interpretations of the entered password, in UTF-8, the most likely first."""
 
 
 def read_new_password(name: str) -> bytes:
-    """Return a new password for a user: typed twice without echo, or the first line of standard input.
+    """Read a new password for a user: typed twice without echo, or the first line of standard input.
 
     Raises:
-        ConfigError: It is too short or too long, or the two entries differ.
+        ConfigError: The password is too short or too long, or the two entries differ.
     """
     password, *_ = _read_typed(f"password for {name}: ") or [b""]
     if len(password.decode()) < PASSWORD_LENGTH_MIN or len(password) > PASSWORD_BYTES_MAX:
@@ -48,14 +49,14 @@ def read_new_password(name: str) -> bytes:
 
 
 def read_login(name: str | None, file: Path | None) -> Login | None:
-    """Return a user's login; None without a name.
+    """Return a user's login; None if `name` is None.
 
     Args:
         name: The user's name.
-        file: File with the password, mode 0600; None: ask for it, or read it from standard input.
+        file: File with the password, mode 0600. If None, the password is prompted for, or read from standard input.
 
     Raises:
-        ConfigError: There is a file, but no name, or the name is not in the terminal's encoding.
+        ConfigError: A file is given without a name, or the name is not valid UTF-8.
         SecretUnusable: The file cannot be used.
     """
     if name is None:
@@ -81,10 +82,10 @@ def _is_utf_8(password: bytes) -> bool:
 
 
 def _read_typed(prompt: str) -> tuple[bytes, ...]:
-    """Return possible readings of a typed or piped password, the most likely first; empty without input.
+    """Return the candidate interpretations of a typed or piped password, the most likely first; empty without input.
 
     Raises:
-        ConfigError: It is not in the terminal's encoding.
+        ConfigError: The password is not in the terminal's encoding.
     """
     try:
         typed = getpass.getpass(prompt) if sys.stdin.isatty() else sys.stdin.readline()

@@ -1,4 +1,4 @@
-"""The session that a command's MQTT client has at the broker, and the options for it."""
+"""The MQTT session options of commands: client id, persistence and expiry."""
 # ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; `--help` does not need what checks their values
 
 from __future__ import annotations
@@ -12,20 +12,21 @@ from flockmq_agent.contract.errors import ConfigError
 __all__ = ["NEVER_S", "ONE_CONNECTION", "ClientId", "Session", "session_options"]
 
 NEVER_S: Final = 2**32 - 1
-"""A session expiry interval: the session does not expire."""
+"""The session expiry interval that means "never expires"."""
 
 
 class Session(NamedTuple):
-    """A session at the broker."""
+    """The settings of a command's session on the broker."""
 
     client_id: str | None = None
-    """None: a random one."""
+    """The client id; None for a random id."""
     kept_s: int | None = None
-    """How long the broker keeps it after the connection, with the messages that arrive; None: not at all."""
+    """Session expiry: how long the broker stores the session and its messages after a disconnect. None for a clean
+    session."""
 
     @property
     def is_kept(self) -> bool:
-        """Whether it continues an earlier connection's session, and outlives this one."""
+        """Whether the session is persistent: it resumes an earlier session, and outlives the connection."""
         return self.kept_s is not None
 
 
@@ -39,8 +40,10 @@ def checked_client_id(client_id: str) -> str:
 
     if not client_id:
         raise ConfigError("--id is empty; give at least one character")
-    if unfit := unfit_character(client_id):
-        raise ConfigError(f"--id has the character {unfit}, which MQTT does not allow; take it out")
+    if invalid := unfit_character(client_id):
+        raise ConfigError(
+            f"--id has the character {invalid}, which MQTT does not allow; take it out"
+        )
     if len(client_id.encode()) > CLIENT_ID_BYTES_MAX:
         raise ConfigError(f"--id is too long; devices accept {CLIENT_ID_BYTES_MAX} bytes")
     return client_id
@@ -76,7 +79,7 @@ def session_options(
             min=0,
             max=NEVER_S,
             metavar="SECONDS",
-            help="How long the device keeps them; by default for ever.",
+            help="How long the device keeps the session; by default for ever.",
         ),
     ] = None,
 ) -> Session:

@@ -1,4 +1,4 @@
-"""How commands answer "is everything fine?": one line, then each problem with its cause and remedy."""
+"""Formats a device's problems for the terminal: a one-line verdict, and each problem with its cause and remedy."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["answer", "duration", "headline", "in_full", "in_one_line"]
 
 
 def answer(problems: Sequence[Problem]) -> Text:
-    """Return the answer in a few words."""
+    """Return the overall verdict: "All is well", or the number of problems."""
     if not problems:
         return Text("All is well", "bold green")
     colour = "yellow" if all(each.level == NOTE for each in problems) else "red"
@@ -51,7 +51,7 @@ def in_one_line(problem: Problem) -> Text:
 
 
 def duration(seconds: float) -> str:
-    """Return a time in its largest unit, such as `5 min`."""
+    """Format a duration in the largest suitable unit, such as `5 min`."""
     for unit, length_s in (("days", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= 2 * length_s:
             return f"{seconds / length_s:.0f} {unit}"

@@ -1,6 +1,6 @@
-"""Shows what takes longer than a second, in a line on standard error that disappears afterwards.
+"""A transient progress line on standard error, for operations that take longer than a second.
 
-Nothing is shown unless standard error is a terminal. Nothing else may be printed meanwhile.
+The line is shown only if standard error is a terminal. Callers must print nothing else while it is active.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ BAR_COLUMNS: Final = 20
 
 @contextmanager
 def waiting(text: str | Callable[[], str], stream: TextIO | None = None) -> Iterator[None]:
-    """Show a text while something of unknown duration happens; see `progress`."""
+    """Show a text during an operation of unknown duration; see `progress`."""
     with progress(lambda: (text if isinstance(text, str) else text(), None), stream):
         yield
 
@@ -37,11 +37,11 @@ def waiting(text: str | Callable[[], str], stream: TextIO | None = None) -> Iter
 def progress(
     describe: Callable[[], tuple[str, float | None]], stream: TextIO | None = None
 ) -> Iterator[None]:
-    """Show how far something is.
+    """Show the progress of an operation.
 
     Args:
-        describe: Returns a text, and the share that is done, from 0 to 1; None: unknown. Is called by another thread.
-        stream: Standard error, if `sys.stderr` leads elsewhere at the moment.
+        describe: Returns a text and the completed fraction, from 0 to 1 or None if unknown. Called from another thread.
+        stream: The real standard error, if `sys.stderr` is currently redirected.
     """
     stream = stream or sys.stderr
     if not stream.isatty():
@@ -60,7 +60,7 @@ def progress(
 
 
 class _Line:
-    """The line on the terminal."""
+    """The progress line on the terminal."""
 
     def __init__(self, describe: Callable[[], tuple[str, float | None]], stream: TextIO) -> None:
         self._describe = describe
@@ -78,7 +78,7 @@ class _Line:
             get_renderable=self._render,
             refresh_per_second=UPDATES_PER_S,
             transient=True,
-            redirect_stdout=False,  # it would lead to standard error
+            redirect_stdout=False,  # rich would redirect standard output to standard error
             redirect_stderr=False,
         )
         self._live.start(refresh=True)

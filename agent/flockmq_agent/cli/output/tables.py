@@ -12,11 +12,11 @@ from flockmq_agent.cli.output.text import printable
 __all__ = ["console_for_tables", "escaped"]
 
 PIPE_COLUMNS: Final = 10_000
-"""Wider than any row: a row has a few reasons of at most 200 characters each."""
+"""Console width for pipes. It exceeds any row, which has a few reasons of at most 200 characters each."""
 
 
 def console_for_tables() -> Console:
-    """Return a console for standard output. Terminals get lines broken between words, and pipes none broken."""
+    """Return a console for standard output. Lines wrap between words on a terminal, and never in a pipe."""
     console = Console(highlight=False, emoji=False)
     if not console.is_terminal:
         console.width, console.soft_wrap = PIPE_COLUMNS, True

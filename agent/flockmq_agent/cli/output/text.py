@@ -24,11 +24,11 @@ def print_json(document: object) -> None:
 
 
 def print_result(command: Callable[[], object], *, as_json: bool) -> None:
-    """Run a command that prints text.
+    """Run a command that prints text, and optionally print its result as JSON.
 
     Args:
-        command: Returns its result.
-        as_json: Print the result as JSON, and the text on standard error.
+        command: Runs the command and returns its result.
+        as_json: Print the result as JSON, and redirect the text to standard error.
     """
     if not as_json:
         command()
@@ -44,7 +44,7 @@ def count_of(number: int, noun: str) -> str:
 
 
 def hour_text(from_ms: int) -> str:
-    """Return the hour that began at a time in milliseconds since 1970."""
+    """Format the hour that began at `from_ms` (milliseconds since 1970), in UTC."""
     try:
         return time.strftime("%Y-%m-%d %H:00 UTC", time.gmtime(from_ms // 1000))
     except (OverflowError, ValueError, OSError):

@@ -1,1 +1,1 @@
-"""The payloads that have a module of their own; `flockmq_agent/contract/messages.py` has the others, and reads and writes all."""
+"""Payload types that have their own module. `flockmq_agent/contract/messages.py` defines the others, and the codec for all."""

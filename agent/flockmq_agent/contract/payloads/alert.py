@@ -10,9 +10,9 @@ from flockmq_agent.contract.payloads.base import AtMs, Id, Payload
 __all__ = ["VALUE_CHARACTERS_MAX", "Alert", "Call", "State", "Value", "number_of"]
 
 VALUE_CHARACTERS_MAX: Final = 200
-"""Longer text is cut."""
+"""Maximum length of a text in an alert; longer text is truncated."""
 CALLS_MAX: Final = 16
-"""Earlier alerts about one value whose webhook has not answered. The oldest are dropped first. Guess."""
+"""Maximum earlier alerts about one value with a pending webhook call. The oldest are dropped first. An estimate."""
 
 State: TypeAlias = Literal["on", "off"]
 Value: TypeAlias = bool | int | float | Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] | None
@@ -20,7 +20,7 @@ AlertId: TypeAlias = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}-(0|[1-9][0-9
 
 
 class Call(msgspec.Struct, frozen=True, gc=False):
-    """An earlier alert whose webhook has not answered."""
+    """An earlier alert whose webhook call is still pending."""
 
     id: AlertId
     state: State
@@ -33,23 +33,23 @@ class Alert(Payload, frozen=True, omit_defaults=True):
 
     rule: Id
     device: Id
-    """Whose value it is; `fleet` for the total of a count."""
+    """The device that the value belongs to; `fleet` for the total of a count."""
     name: Id
-    """That of the reading, model or count."""
+    """The name of the reading, model or count."""
     state: State
     id: AlertId
     """`{rule}-{number}`; the greater number is newer."""
     value: Value
-    """The value that decided; null if it was an array or an object."""
+    """The value that triggered the alert; null if it was an array or an object."""
     by: Id
-    """The device that acted."""
+    """The device that evaluated the rule and acted on it."""
     at_ms: AtMs
     """Wall time of the alert, milliseconds since 1970."""
     webhook: Literal["", "waiting", "done", "failed"] = ""
     """`waiting` until the webhook has answered, then `done`; empty without a webhook. `failed`: a device of an earlier
     release gave up after an hour."""
     again: bool = False
-    """Whether this only updates an alert that was published before, such as its `webhook`."""
+    """Whether this message only updates an alert that was published before, for example its `webhook` field."""
     earlier: Annotated[tuple[Call, ...], Meta(max_length=CALLS_MAX)] = ()
     """Earlier alerts about the same value whose webhook is still waiting."""
     field: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
@@ -57,9 +57,9 @@ class Alert(Payload, frozen=True, omit_defaults=True):
     limit: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
     """The rule's limit in words, such as `above 40`."""
     done: Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)] = ""
-    """What was published, in words."""
+    """A description of what the rule published."""
 
 
 def number_of(alert_id: str) -> int:
-    """Return the number of an alert, by which those of one rule are ordered."""
+    """Return the sequence number in an alert's id, which orders the alerts of one rule."""
     return int(alert_id.rpartition("-")[2])

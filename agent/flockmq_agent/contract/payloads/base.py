@@ -41,14 +41,14 @@ class Payload(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 def is_deeper(value: object, levels: int) -> bool:
     """Return whether objects and arrays are nested deeper than `levels`."""
-    found = [value]
+    level = [value]
     for _ in range(levels):
         parts = [
             each.values() if isinstance(each, dict) else each
-            for each in found
+            for each in level
             if isinstance(each, _NESTED)
         ]
-        found = [part for each in parts for part in each if isinstance(part, _NESTED)]
-        if not found:
+        level = [part for each in parts for part in each if isinstance(part, _NESTED)]
+        if not level:
             return False
-    return isinstance(found[0], _NESTED)
+    return isinstance(level[0], _NESTED)

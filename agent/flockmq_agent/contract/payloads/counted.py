@@ -1,4 +1,4 @@
-"""The payloads of what devices count."""
+"""The payloads of counters: `Count` and `Hourly`."""
 
 from typing import Annotated
 
@@ -11,20 +11,20 @@ __all__ = ["Count", "Hourly"]
 
 
 class Count(Payload, frozen=True):
-    """One device's replica of a counter; a message replaces the one before."""
+    """One device's replica of a counter. Each message replaces the previous one."""
 
     replicas: Annotated[
         dict[Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,9})\Z")], tuple[Tally, Tally]],
         Meta(max_length=REPLICAS_MAX),
     ]
-    """Incarnation to (sum of increments, sum of decrements); earlier incarnations may be added together."""
+    """Maps an incarnation to (sum of increments, sum of decrements). Earlier incarnations may be summed into one."""
 
 
 class Hourly(Payload, frozen=True):
-    """How many a device has counted in an hour, with noise. No hour has two values."""
+    """A device's count for one hour, with noise added. An hour is never published with two different values."""
 
     from_ms: AtMs
     """When the hour began, milliseconds since 1970."""
     count: Tally
     noise: Annotated[float, Meta(ge=0, le=1e7)]
-    """By how much the count is usually wrong."""
+    """The typical error of `count` due to the noise."""

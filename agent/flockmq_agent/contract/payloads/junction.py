@@ -26,7 +26,7 @@ class JunctionReading(Payload, frozen=True):
     vehicles: Vehicles
     """Vehicles in view per approach."""
     speed_mps: Annotated[tuple[Annotated[float, Meta(ge=0, le=1_000)], ...], Meta(max_length=8)]
-    """Their mean speed per approach, metres per second."""
+    """Mean speed of the vehicles per approach, metres per second."""
     at_ms: AtMs
     """Wall time of the writer, milliseconds since 1970."""
 

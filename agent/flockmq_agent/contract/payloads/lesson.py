@@ -1,4 +1,4 @@
-"""The payload with which a device shares what people have taught it."""
+"""`Lesson`: the payload with which a device shares the labels that people have taught it."""
 
 import math
 import struct
@@ -13,13 +13,13 @@ from flockmq_agent.contract.payloads.base import Payload, Sha256
 __all__ = ["EXAMPLES_MAX", "LABELS_MAX", "LabelMean", "Lesson"]
 
 LABELS_MAX: Final = 64
-"""Labels that one device teaches. People tell few apart reliably, and 64 have 25 KB."""
+"""Maximum labels that one device shares. People can reliably distinguish only a few, and 64 labels take 25 KB."""
 EXAMPLES_MAX: Final = 200
-"""Examples of one label on one device. The mean hardly changes with more."""
+"""Maximum examples of one label on one device. The mean hardly changes with more."""
 MEAN_BYTES_MAX: Final = 256
-"""128 values as float16."""
+"""Maximum size of a mean vector: 128 values as float16."""
 LENGTH_MAX: Final = 1.01
-"""Vectors have lengths up to 1, before they are rounded."""
+"""Maximum Euclidean length of a mean vector: 1, plus a margin for rounding."""
 
 Label: TypeAlias = Annotated[str, Meta(min_length=1, max_length=LABEL_CHARACTERS_MAX)]
 
@@ -28,22 +28,23 @@ class LabelMean(msgspec.Struct, frozen=True, gc=False):
     """What a device has learnt about one label."""
 
     examples: Annotated[int, Meta(ge=1, le=EXAMPLES_MAX)]
-    """How many examples it has."""
+    """The number of examples."""
     mean: Annotated[bytes, Meta(min_length=2, max_length=MEAN_BYTES_MAX)]
-    """The mean of their vectors (docs/models.md): float16, little-endian, in base64."""
+    """The mean of the examples' vectors (docs/models.md): float16, little-endian, in base64."""
 
     def __post_init__(self) -> None:
-        """Reject what is no mean of vectors."""
+        """Reject a mean that is truncated, not finite, or too long to be a mean of unit vectors."""
         if len(self.mean) % 2:
-            raise ValueError("the mean is cut off")
+            raise ValueError("the mean is truncated")
         values = struct.unpack(f"<{len(self.mean) // 2}e", self.mean)
         if not math.hypot(*values) <= LENGTH_MAX:  # so NaN is rejected, too
-            raise ValueError("the mean is no finite vector of a length up to 1")
+            raise ValueError("the mean is not a finite vector with a length of at most 1")
 
 
 class Lesson(Payload, frozen=True):
-    """All that a device teaches about one model's labels; a message replaces the one before."""
+    """All labels that a device has learnt for one model. Each message replaces the previous one."""
 
     space: Sha256
-    """Names the model and how vectors are made from its features. Others cannot be compared."""
+    """Identifies the vector space: the model, and how vectors are derived from its features. Vectors from different
+    spaces cannot be compared."""
     labels: Annotated[dict[Label, LabelMean], Meta(max_length=LABELS_MAX)]

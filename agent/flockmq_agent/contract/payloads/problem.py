@@ -17,39 +17,39 @@ __all__ = [
 ]
 
 FAILING: Final = "failing"
-"""The device cannot do its work, so clients should use another one."""
+"""Severity: the device cannot do its work, so clients should use another device."""
 BAD: Final = "bad"
-"""Something does not work."""
+"""Severity: something does not work."""
 NOTE: Final = "note"
-"""Everything works, but something should be done."""
+"""Severity: everything works, but something should be done."""
 LEVELS: Final = (FAILING, BAD, NOTE)
-"""The worst first."""
+"""All severities, the worst first."""
 FOR_S_MAX: Final = 10**10
 PROBLEMS_SENT_MAX: Final = 8
-"""Problems that a device tells others, with its resources. Guess."""
+"""Maximum problems that a device publishes in its `Resources`. An estimate."""
 TEXT_CHARACTERS_MAX: Final = 300
-"""Longer text is cut: the worst problems of a device take 8 KB."""
+"""Maximum length of a text; longer text is truncated, so that a device's published problems take at most 8 KB."""
 
 Short = Annotated[str, Meta(max_length=32)]
 Text = Annotated[str, Meta(max_length=TEXT_CHARACTERS_MAX)]
 
 
 class Problem(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
-    """Something that needs a person."""
+    """A problem that needs an operator's attention."""
 
     kind: Short
-    """What it is about, in one word, such as `sensor`."""
+    """The category, in one word, such as `sensor`."""
     what: Text
     """What is wrong."""
     level: Short = BAD
     """`failing`, `bad` or `note`."""
     device: Short = ""
-    """The device that has it; empty for the one that says so, or if it is none's."""
+    """The affected device; empty if it is the reporting device, or if no single device is affected."""
     about: Text = ""
-    """Which sensor, link and so on; it is the same problem as long as kind, device and this are the same."""
+    """The affected sensor, link and so on. `kind`, `device` and `about` together identify a problem."""
     why: Text = ""
     """The reason, as far as it is known."""
     do: Text = ""
     """What to do."""
     for_s: Annotated[int, Meta(ge=0, le=FOR_S_MAX)] = 0
-    """How long there has been this problem, in seconds."""
+    """How long the problem has existed, in seconds."""

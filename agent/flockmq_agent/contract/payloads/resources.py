@@ -1,4 +1,4 @@
-"""The payload with a device's resources, and what it runs for others."""
+"""`Resources`: the payload with a device's resource usage and the models that it serves to other devices."""
 
 from typing import Annotated
 
@@ -28,17 +28,17 @@ __all__ = ["Offer", "Resources"]
 
 
 class Offer(msgspec.Struct, frozen=True, gc=False):
-    """A model, or a stage of one, that a device runs for others."""
+    """A model, or a stage of a model, that a device serves to other devices."""
 
     id: Sha256
-    """The digest of the first file in its manifest, under which devices ask for it."""
+    """The digest of the first file in the model's manifest. Devices request the model by this id."""
     name: Id
-    """The model, or `{model}-{stage}`."""
+    """The model's name, or `{model}-{stage}`."""
     version: Version
     ms: DurationMs
-    """Usual time of an inference."""
+    """Typical duration of an inference."""
     waiting: Annotated[int, Meta(ge=0, le=10_000)]
-    """Requests that wait or run."""
+    """The number of queued and running requests."""
 
 
 class Resources(Payload, frozen=True, omit_defaults=True):
@@ -51,31 +51,31 @@ class Resources(Payload, frozen=True, omit_defaults=True):
     loop_lag_ms: DurationMs
     """The event loop's greatest delay in the last interval."""
     temperature_c: Annotated[float, Meta(ge=-100, le=200)] | None
-    """Temperature of the processor, degrees Celsius; null without a sensor."""
+    """CPU temperature, degrees Celsius; null without a sensor."""
     at_ms: AtMs
     """Wall time of the writer, milliseconds since 1970."""
     cores: Annotated[int, Meta(ge=0, le=10_000)] = 0
-    """Processors; 0 unless the device shares its workers, as all that follow."""
+    """Number of CPU cores. This field and the four that follow are set only if the device shares its workers."""
     memory_free_mb: Megabytes = 0.0
-    """Memory that is available."""
+    """Available memory."""
     accelerators: Annotated[
         tuple[Annotated[str, Meta(max_length=32)], ...], Meta(max_length=8)
     ] = ()
-    """What its models run on besides the processor."""
+    """The accelerators that the device's models run on, besides the CPU."""
     battery_percent: Annotated[float, Meta(ge=0, le=100)] | None = None
-    """Charge; null without a battery."""
+    """Battery charge; null without a battery."""
     serves: Annotated[tuple[Offer, ...], Meta(max_length=SERVED_MAX)] = ()
-    """What it runs for others."""
+    """The models that the device serves to other devices."""
     release: Annotated[str, Meta(max_length=RELEASE_CHARACTERS_MAX)] = ""
-    """The release of flockmq that it runs."""
+    """The device's flockmq release."""
     runtime: Annotated[str, Meta(max_length=RUNTIME_CHARACTERS_MAX)] = ""
-    """What its own model runs on; empty without a model."""
+    """The runtime of the device's own model; empty without a model."""
     sensors: Annotated[
         dict[Id, Annotated[str, Meta(max_length=SENSOR_STATE_CHARACTERS_MAX)]],
         Meta(max_length=SENSORS_MAX),
     ] = msgspec.field(default_factory=dict)
-    """The state of each sensor, `delivering` if all is well. One without a name is called `sensor`."""
+    """The state of each sensor, `delivering` if all is well. An unnamed sensor is listed as `sensor`."""
     rules: Annotated[tuple[Id, ...], Meta(max_length=RULES_MAX)] = ()
-    """The names of its rules. The first living device that has a rule acts for all."""
+    """The names of the device's rules. Of the live devices that have a rule, the first acts for all."""
     problems: Annotated[tuple[Problem, ...], Meta(max_length=PROBLEMS_SENT_MAX)] = ()
-    """What is wrong with it, the worst first."""
+    """The device's problems, the worst first."""

@@ -1,1 +1,1 @@
-"""Text that people write and read: what it means, how it becomes a name, and how it is shown safely."""
+"""Text utilities: parsing human-written values, deriving ids from names, and escaping text for display."""

@@ -1,4 +1,4 @@
-"""Reads JSON with whole numbers that are too long for most programs."""
+"""JSON parsing that keeps integers of more than 64 bits as strings."""
 
 import json
 import re
@@ -9,16 +9,16 @@ import orjson
 __all__ = ["may_have_long_number", "read_json"]
 
 may_have_long_number: Final = re.compile(r"\d{19}").search
-"""Finds what may be a whole number of more than 64 bits in a JSON text, which is an id."""
+"""Searches a JSON text for what may be an integer of more than 64 bits. Such a number is an id."""
 _BITS_64: Final = range(-(2**63), 2**64)
 
 
 def read_json(text: str) -> Any:
-    """Read JSON. Whole numbers of more than 64 bits stay text, since programs would read others.
+    """Parse JSON. Integers of more than 64 bits become strings, since most programs would round them.
 
     Raises:
-        ValueError: It is no JSON.
-        RecursionError: It is nested too deep.
+        ValueError: The text is not JSON.
+        RecursionError: The text is nested too deeply.
     """
     return json.loads(text, parse_int=_whole) if may_have_long_number(text) else orjson.loads(text)
 

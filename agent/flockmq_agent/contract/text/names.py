@@ -1,11 +1,11 @@
-"""Makes names from other names: of readings from topics, of files from kinds, of classes from long labels.
+"""Slugs: derives reading names from topics, file names from kinds, and class names from long labels.
 
-One rule for all: a name that fits stays as it is. Letters are replaced by those that look or sound alike. Where
-something would be lost that may tell two names apart, a short number is added that is computed from the whole name. So
-different things get different names, and each keeps its own over restarts and on all devices. Pure.
+A name that is already valid stays as it is. Other letters are transliterated to ASCII letters that look or sound alike.
+If anything would be lost that may distinguish two names, a short hash of the whole name is added. Different things
+therefore get different names, which are stable across restarts and equal on all devices.
 
-Capitals, accents, spaces and signs tell nothing apart: `Living Room` and `living-room` are both `living-room`. Callers
-that may meet both say so.
+Case, accents, spaces and punctuation do not distinguish names: `Living Room` and `living-room` both become
+`living-room`. Callers that may meet both must report the clash. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -22,51 +22,54 @@ if TYPE_CHECKING:
 __all__ = ["ID_CHARACTERS_MAX", "as_id", "number_of", "shortened", "shortened_apart"]
 
 ID_CHARACTERS_MAX: Final = 32
-"""Of an id in a topic (`flockmq_broker/topics/topic_names.py`)."""
+"""Maximum length of an id in a topic (`flockmq_broker/topics/topic_names.py`)."""
 _MICRO: Final = "\u00b5"
-"""As in a unit, where the Greek letter would become the m of a thousandth."""
-_END: Final = 0.5
-"""The share of a long name's room that its end gets: names of one kind often differ there."""
+"""The micro sign of units. It becomes `u`, because transliterating it as Greek would give the `m` of milli."""
+_TAIL_FRACTION: Final = 0.5
+"""The fraction of a shortened name that is taken from the original's end, where similar names often differ."""
 
 
-def _alike(letters: str, others: str) -> dict[int, str]:
+def _table(letters: str, others: str) -> dict[int, str]:
     return dict(zip(map(ord, letters), others.split(), strict=True))
 
 
-_ALIKE: Final = {
-    **_alike("øłđðæœþıħŧŋə", "o l d d ae oe th i h t n e"),
-    **_alike("αβγδεζηθικλμνξοπρστυφχψω", "a v g d e z i th i k l m n x o p r s t y f ch ps o"),
-    **_alike("абвгдежзиклмнопрстуфхцчшщыэюя", "a b v g d e zh z i k l m n o p r s t u f kh ts ch sh shch y e yu ya"),
-    **_alike("єіґјљњћђџѓќѕў", "ye i g j lj nj c dj dz g k dz u"),
+_TRANSLITERATIONS: Final = {
+    **_table("øłđðæœþıħŧŋə", "o l d d ae oe th i h t n e"),
+    **_table("αβγδεζηθικλμνξοπρστυφχψω", "a v g d e z i th i k l m n x o p r s t y f ch ps o"),
+    **_table("абвгдежзиклмнопрстуфхцчшщыэюя", "a b v g d e zh z i k l m n o p r s t u f kh ts ch sh shch y e yu ya"),
+    **_table("єіґјљњћђџѓќѕў", "ye i g j lj nj c dj dz g k dz u"),
     **dict.fromkeys(map(ord, "ъь"), ""),
 }  # fmt: skip
-"""Letters of Latin, Greek and Cyrillic that are no ASCII letter with an accent."""
+"""Transliterations of the Latin, Greek and Cyrillic letters that are not an ASCII letter with an accent."""
 
 
 def as_id(text: str, characters_max: int = ID_CHARACTERS_MAX) -> str:
-    """Return a name for a topic, with a-z, 0-9 and -. Empty if the text has only punctuation."""
+    """Return a topic id, made of a-z, 0-9 and -, for a text. The id is empty if the text has only punctuation."""
     folded = text.replace(_MICRO, "u").casefold()
-    letters = _normalized("NFKD", folded).translate(_ALIKE)
-    known = letters.encode("ascii", "ignore").decode()
-    plain = re.sub(r"[^a-z0-9]+", "-", known).strip("-")
-    is_picture = not plain and not letters.isascii()
-    if is_picture or any(letter.isalnum() and not letter.isascii() for letter in letters):
+    letters = _normalized("NFKD", folded).translate(_TRANSLITERATIONS)
+    ascii_only = letters.encode("ascii", "ignore").decode()
+    plain = re.sub(r"[^a-z0-9]+", "-", ascii_only).strip("-")
+    is_symbols_only = not plain and not letters.isascii()
+    if is_symbols_only or any(letter.isalnum() and not letter.isascii() for letter in letters):
         plain = f"{plain}-{number_of(text)}".lstrip("-")
     return shortened(plain, characters_max)
 
 
 def shortened(text: str, characters_max: int) -> str:
-    """Return a text that fits: a longer one keeps its start and its end, with its number between them."""
+    """Shorten a text that is too long to its start and its end, with its hash between them."""
     if len(text) <= characters_max:
         return text
     number = number_of(text)
-    room = characters_max - len(number) - 2
-    end = int(room * _END)
-    return f"{text[: room - end].rstrip('-')}-{number}-{text[-end:].lstrip('-')}"
+    budget = characters_max - len(number) - 2
+    end = int(budget * _TAIL_FRACTION)
+    return f"{text[: budget - end].rstrip('-')}-{number}-{text[-end:].lstrip('-')}"
 
 
 def shortened_apart(names: Collection[str], characters_max: int) -> dict[str, str]:
-    """Return by name one that fits. A long one is cut at its end, as by release 0.3.0, if no other begins alike."""
+    """Map each name to a distinct name of at most `characters_max` characters.
+
+    A long name is simply truncated, as in release 0.3.0, unless that would make it equal to another.
+    """
     starts = Counter(name[:characters_max] for name in set(names))
     return {
         name: start
@@ -77,7 +80,7 @@ def shortened_apart(names: Collection[str], characters_max: int) -> dict[str, st
 
 
 def number_of(text: str) -> str:
-    """Return six letters and digits that differ for different texts: for 1,000 of them with a chance of 99.95 %."""
+    """Return a hash of six letters and digits. Among 1,000 texts, all hashes differ with a probability of 99.95 %."""
     normal = _normalized("NFC", text)
     digest = blake2b(normal.encode(errors="surrogatepass"), digest_size=5).digest()
     return b32encode(digest)[:6].decode().lower()

@@ -1,4 +1,4 @@
-"""Makes text from elsewhere safe to show."""
+"""Makes untrusted text safe to display."""
 
 __all__ = ["one_line", "printable"]
 

@@ -1,4 +1,4 @@
-"""Helpers for values as people type them: paths with `~`, `60000.0` for a whole number, times in seconds."""
+"""Tolerant handling of values typed by users: paths with `~`, `60000.0` for an integer, timestamps in seconds."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ __all__ = ["beside", "exists", "expanded", "find_nan", "is_in_seconds", "whole_n
 _VARIABLE: Final = re.compile(r"\$([A-Za-z_]\w*|\{\w+\})", re.ASCII)
 _YEAR_S: Final = 366 * 86_400
 _SECONDS_MAX: Final = 100_000_000_000
-"""In seconds the year 5138, in milliseconds 1973. So most times need no look at the clock."""
+"""Timestamps above this are certainly milliseconds (1973; as seconds, the year 5138), so most need no clock read."""
 
 
 def expanded(path: Path | str) -> Path:
-    """Return a path with `~` and variables such as `$HOME` expanded, which no shell does within quotes or files.
+    """Expand `~` and variables such as `$HOME` in a path, since no shell does so within quotes or files.
 
     Raises:
         ConfigError: There is no such home directory or variable.
@@ -52,16 +52,16 @@ def exists(path: Path) -> bool:
 
 
 def beside(folder: Path, name: str) -> Path:
-    """Return a path from device.toml, relative to the folder of device.toml.
+    """Resolve a path from device.toml, relative to the folder of device.toml.
 
-    A folder that is literally called `~` or `$HOME`, as earlier versions created it, is still used.
+    A folder that is literally called `~` or `$HOME`, as earlier releases created it, is still used.
     """
     literal = folder / name
     return literal if exists(literal) else folder / expanded(name)
 
 
 def find_nan(table: dict[str, Any]) -> str:
-    """Return where a configuration has `nan`, at any depth; empty if it is nowhere."""
+    """Return the dotted key of the first `nan` in a configuration, at any depth; empty if there is none."""
     for key, value in table.items():
         for each in value if isinstance(value, list) else [value]:
             if isinstance(each, float) and math.isnan(each):
@@ -83,10 +83,10 @@ def whole_numbers(value: Any) -> Any:
 
 
 def is_in_seconds(at_ms: int) -> bool:
-    """Return whether a time in milliseconds since 1970 was probably given in seconds.
+    """Return whether a timestamp that should be in milliseconds since 1970 was probably given in seconds.
 
-    As seconds it is within a year of now; as milliseconds it is in January or February 1970. That is right for a device
-    without a battery for its clock, until it gets the time.
+    That is assumed if, read as seconds, it is within a year of now. Read as milliseconds it would be in January or
+    February 1970, which is correct only for a device without a clock battery, until it gets the time.
     """
     if at_ms > _SECONDS_MAX:
         return False

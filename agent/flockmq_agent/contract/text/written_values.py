@@ -1,17 +1,18 @@
-"""The one rule for what a text means: a number, true or false, no value, or the text itself.
+"""Parses a value written as text into a number, a boolean, a missing value, or the text itself.
 
-Boards, programs, tables and people write values as text. What is plainly a number is one:
+Microcontrollers, programs, tables and people write values as text. A text that is clearly a number is parsed as one:
 
     21.5   -3   .95   021.5   1.5e-05       as programs write them
-    21,5   1.234,5   1,234.5   1'234.5      with a decimal comma, and with marks between thousands
+    21,5   1.234,5   1,234.5   1'234.5      with a decimal comma, and with thousands separators
 
-`ON` and `OFF` are true and false. All other texts stay as they were written. So do those that could be numbers, but are
-ids: `00214`, `83120E45`, `+4915112345678`, and more than 15 digits. `1,250` stays text as well, since it may be 1.25 or
-1250, until another value shows what the comma means.
+`ON` and `OFF` are true and false. All other texts stay as they were written, and so do texts that look like numbers but
+are ids: `00214`, `83120E45`, `+4915112345678`, and more than 15 digits. `1,250` may be 1.25 or 1250, so it also stays
+text until another value shows what the comma means.
 
-What the texts of one field or table have shown is kept in a `Notation`. If a field has ids, those with digits only are
-ids as well, unless it also has numbers with decimals. If it has numbers, `09` and `1 234,5` are numbers, too. Beside
-`HEAT` and `AUTO`, `OFF` is a mode. A field's name may say that it has ids: version `1.10` is not 1.1. Does no I/O.
+A `Notation` collects such evidence from the texts of one field or table. If a field has ids, its texts with only digits
+are ids as well, unless the field also has numbers with decimals. If it has numbers, `09` and `1 234,5` are numbers too.
+Beside `HEAT` and `AUTO`, `OFF` is a mode. A field's name may also imply ids: version `1.10` is not 1.1. This module
+does no I/O.
 """
 
 from __future__ import annotations
@@ -31,21 +32,22 @@ __all__ = [
 
 _SWITCHES: Final = {"ON": True, "OFF": False}
 _MODES_MIN: Final = 2
-"""Other words in capitals that make ON and OFF modes. A single one may say that a switch is not reached. Guess."""
+"""How many other upper-case words a field needs before ON and OFF count as modes. A single word may only mean that a
+switch is unreachable. An estimate."""
 _MISSING: Final = frozenset({"", "nan", "-nan", "inf", "-inf", "+inf", "infinity", "null", "none"})
-"""What C, JSON and Python write for a number that does not exist."""
+"""The texts that C, JSON and Python write for a missing number."""
 UNAVAILABLE: Final = "unavailable"
-"""What Home Assistant and Node-RED send for a sensor that they do not reach."""
-_NOTHING: Final = (_MISSING - {"none"}) | {UNAVAILABLE, "unknown"}
-"""`none` is a state as well, such as that of a button."""
+"""The text that Home Assistant and Node-RED send for an unreachable sensor."""
+_PLACEHOLDERS: Final = (_MISSING - {"none"}) | {UNAVAILABLE, "unknown"}
+"""Texts that only mean "no value". `none` is excluded because it can be a state, for example of a button."""
 _MODE_CHARACTERS_MAX: Final = 32
-_APART: Final = "\u00a0\u202f\u2009'\u2019"
-"""Between thousands: spaces at which no line breaks, and apostrophes. They have no other meaning between digits."""
+_GROUPING_MARKS: Final = "\u00a0\u202f\u2009'\u2019"
+"""Unambiguous thousands separators: no-break spaces and apostrophes, which have no other meaning between digits."""
 
 
 def _form(decimal: str, decimals: str, thousands: str) -> re.Pattern[str]:
-    """Return the form of numbers with this decimal mark."""
-    whole = rf"(?:[1-9]\d{{0,2}}([{thousands}{_APART}])\d{{3}}(?:\1\d{{3}})*|\d*)"
+    """Return the pattern of numbers with this decimal mark and thousands separator."""
+    whole = rf"(?:[1-9]\d{{0,2}}([{thousands}{_GROUPING_MARKS}])\d{{3}}(?:\1\d{{3}})*|\d*)"
     return re.compile(
         rf"[+-]?(?=[{decimal}]?\d){whole}(?:[{decimal}]{decimals})?(?:[eE][+-]?\d{{1,3}})?",
         re.ASCII,
@@ -53,66 +55,66 @@ def _form(decimal: str, decimals: str, thousands: str) -> re.Pattern[str]:
 
 
 _FORMS: Final = {".": _form(".", r"\d*", ","), ",": _form(",", r"\d+", ".")}
-"""By decimal mark."""
+"""The pattern of numbers for each decimal mark."""
 _USUAL: Final = re.compile(r"-?\d{1,15}\.(?:\d\d?|\d{4,40})(?:[eE][+-]\d\d)?", re.ASCII)
-"""Most numbers. They are clear at the first look, as are texts that have other letters than ids."""
-_LIKE_A_NUMBER: Final = re.compile(rf"[-+0-9a-fA-F.,{_APART}]*")
+"""Fast path: most numbers match this and are unambiguous. Texts that fail `_LIKE_A_NUMBER` are as quickly rejected."""
+_LIKE_A_NUMBER: Final = re.compile(rf"[-+0-9a-fA-F.,{_GROUPING_MARKS}]*")
 _THOUSANDS: Final = re.compile(r"[+-]?[1-9]\d{0,2}([.,])\d{3}(?:\1\d{3})*", re.ASCII)
-"""The mark is between thousands, or a decimal one, if it is there once."""
+"""A number whose mark may be a thousands separator. If the mark occurs only once, it may also be a decimal mark."""
 _HEXADECIMAL_ID: Final = (
     r"(?=.{6})(?:(?:0\d+|\d{3,})[eE][+-]?\d+|\d+[eE]\d{3,})"
     r"|(?=.*\d)(?=.*[a-fA-F])[0-9a-fA-F]{8,}"
 )
-"""Its only letter may be an E. Short ones such as 100e3 are numbers: people type them."""
+"""A hexadecimal id, whose only letter may be an E. Short texts such as 100e3 are numbers, since people type them."""
 _ID: Final = re.compile(rf"-?0\d+|[+-]?\d{{16,}}|\+\d{{7,}}|{_HEXADECIMAL_ID}", re.ASCII)
-"""Also zeros in front, more digits than a number keeps, and telephone numbers."""
+"""Any id: hexadecimal, with leading zeros, with more digits than a float keeps, or a telephone number."""
 _ID_IN_TABLE: Final = re.compile(_HEXADECIMAL_ID, re.ASCII)
 _PADDED: Final = re.compile(r"-?0\d{1,3}", re.ASCII)
-"""As hours and displays have it. Longer ones are postcodes and cards."""
+"""A zero-padded number, as in hours and displays. Longer ones are postcodes and card numbers."""
 _SPACED: Final = re.compile(r"[+-]?[1-9]\d{0,2}(?: \d{3})+(?:[.,]\d+)?", re.ASCII)
-"""With plain spaces between thousands, or several numbers."""
+"""Either one number with plain spaces as thousands separators, or several numbers."""
 _ID_FIELD: Final = re.compile(
     r"(?:^|[\W_]|(?<=[a-z])(?=[A-Z]))"
     r"(?i:(?:id|uid|uuid|rfid|serial|mac|imei|imsi|iccid|card|barcode|ean|gtin|zip|postcode|phone|version|firmware)"
     r"(?:[\W_]?(?:number|no|nr|code))?)\Z"
 )
-"""The last words of a field's name, as in `card_id`, `serialNumber` and `DS18B20.Id`."""
+"""Endings of field names that imply ids, as in `card_id`, `serialNumber` and `DS18B20.Id`."""
 
 
 class Notation:
-    """How the numbers of one field or table are written, as far as its texts have shown.
+    """The number format of one field or table, inferred from the texts seen so far.
 
     Args:
-        decimal: The decimal mark, `.` or `,`, if somebody has said it.
+        decimal: The decimal mark, `.` or `,`, if it is configured.
     """
 
     __slots__ = ("_decimal", "_has_ids", "_modes", "_seen", "has_numbers")
-    _clear = "."
-    """This mark is a decimal one as long as nothing else is known: so all programs write it."""
+    _default_decimal = "."
+    """The mark that counts as decimal while there is no other evidence: the point, which all programs write."""
 
     def __init__(self, decimal: str = "") -> None:
         self._decimal = decimal
         self._seen = ""
-        """The decimal marks of the numbers."""
+        """The decimal marks seen so far."""
         self.has_numbers = False
-        """Whether one of its texts was a number."""
+        """Whether any text so far was a number."""
         self._has_ids = False
         self._modes: tuple[str, ...] = ()
 
     def note(self, text: str) -> bool:
-        """Learn from a text. Return whether it has shown anything."""
-        text = self._plain(text)
+        """Learn from a text, and return whether it was evidence about the notation."""
+        text = self._normalised(text)
         if _USUAL.fullmatch(text):
-            shown = "."
+            seen_mark = "."
         elif not _LIKE_A_NUMBER.fullmatch(text):
             return self._note_word(text)
         elif _ID.fullmatch(text):
             self._has_ids = True
             return True
         else:
-            shown = "" if _THOUSANDS.fullmatch(text) else _decimal_in(text) or ""
-        if shown not in self._seen:
-            self._seen += shown
+            seen_mark = "" if _THOUSANDS.fullmatch(text) else _decimal_in(text) or ""
+        if seen_mark not in self._seen:
+            self._seen += seen_mark
         self.has_numbers = self.has_numbers or self.number(text) is not None
         return self.has_numbers
 
@@ -131,8 +133,8 @@ class Notation:
         return len(self._modes) >= _MODES_MIN
 
     def number(self, text: str) -> float | None:
-        """Return the number that a text is; None if it is none, or may be something else."""
-        text = self._plain(text)
+        """Parse a text as a number; None if it is not a number or is ambiguous."""
+        text = self._normalised(text)
         if _USUAL.fullmatch(text):
             return float(text)
         if not _LIKE_A_NUMBER.fullmatch(text) or self._is_id(text):
@@ -140,22 +142,25 @@ class Notation:
         thousands = _THOUSANDS.fullmatch(text)
         decimal = self.decimal if thousands else _decimal_in(text)
         if decimal is None and thousands and text.count(thousands[1]) == 1:
-            decimal = thousands[1] if thousands[1] == self._clear else None
+            decimal = thousands[1] if thousands[1] == self._default_decimal else None
         return None if decimal is None else _number(text, decimal)
 
     def doubt(self, text: str) -> str:
-        """Return which two numbers a text may be; empty if it is clear."""
+        """Describe the two numbers that an ambiguous text may mean; empty if the text is unambiguous."""
         if "," not in text and "." not in text:
             return ""
-        text = self._plain(text)
+        text = self._normalised(text)
         thousands = _THOUSANDS.fullmatch(text)
         mark = thousands[1] if thousands and text.count(thousands[1]) == 1 else ""
-        if self.decimal or mark in {"", self._clear}:
+        if self.decimal or mark in {"", self._default_decimal}:
             return ""
         return f"may be {text.replace(mark, '.')} or {text.replace(mark, '')}"
 
-    def _plain(self, text: str) -> str:
-        """Return a text without what only pads a number, if it is known to be one."""
+    def _normalised(self, text: str) -> str:
+        """Normalise a text.
+
+        If the field is known to be numeric, also remove zero padding and accept spaced thousands.
+        """
         text = text.strip().replace("\u2212", "-")  # the minus of Swedish, Finnish and others
         if not (self.has_numbers or self._decimal):
             return text
@@ -174,24 +179,25 @@ class Notation:
 
 
 class TableNotation(Notation):
-    """The same for a table of numbers, where zeros in front and many digits make no id.
+    """The number format of a table of numbers, in which leading zeros and many digits do not indicate an id.
 
     Args:
-        is_local: Whether a spreadsheet may have written it that has a decimal comma, and so points between thousands.
+        is_local: Whether the table may come from a localised spreadsheet, with a decimal comma and points as thousands
+            separators.
     """
 
-    __slots__ = ("_clear",)
+    __slots__ = ("_default_decimal",)
 
     def __init__(self, *, is_local: bool) -> None:
         super().__init__()
-        self._clear = "" if is_local else "."
+        self._default_decimal = "" if is_local else "."
 
     def _is_id(self, text: str) -> bool:
         return _ID_IN_TABLE.fullmatch(text) is not None
 
 
 def value_of(text: str, notation: Notation | None = None) -> str | float | bool | None:
-    """Return what a text means; None if it stands for no value."""
+    """Parse a text into a number, a boolean or the text itself; None if it stands for a missing value."""
     stripped = text.strip()
     if stripped.lower() in _MISSING:
         return None
@@ -203,17 +209,17 @@ def value_of(text: str, notation: Notation | None = None) -> str | float | bool 
 
 
 def names_an_id(field: str) -> bool:
-    """Return whether the name of a field says that its texts are no quantities."""
+    """Return whether a field's name implies that its texts are ids rather than quantities."""
     return _ID_FIELD.search(field) is not None
 
 
 def says_nothing(value: object) -> bool:
-    """Return whether a value is a text that only says that there is none."""
-    return isinstance(value, str) and value.strip().lower() in _NOTHING
+    """Return whether a value is a placeholder text for a missing value, such as `unavailable`."""
+    return isinstance(value, str) and value.strip().lower() in _PLACEHOLDERS
 
 
 def _decimal_in(text: str) -> str | None:
-    """Return the decimal mark of a number; empty if it has none, None if the text is no number."""
+    """Return the decimal mark of a number; empty if it has none, None if the text is not a number."""
     for mark, form in _FORMS.items():
         if form.fullmatch(text):
             return mark if mark in text else ""
@@ -221,11 +227,13 @@ def _decimal_in(text: str) -> str | None:
 
 
 def _number(text: str, decimal: str) -> float | None:
-    """Return the number in a text; None if it is too large, or has another form."""
+    """Parse a number with this decimal mark; None if it is too large or does not match the mark."""
     if decimal and not _FORMS[decimal].fullmatch(text):
         return None
     digits = "".join(
-        char for char in text if char not in _APART and (char == decimal or char not in ".,")
+        char
+        for char in text
+        if char not in _GROUPING_MARKS and (char == decimal or char not in ".,")
     )
     if digits.lstrip("+-").isdecimal() and len(digits) < 20:
         return int(digits)

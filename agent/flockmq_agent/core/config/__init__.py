@@ -1,1 +1,1 @@
-"""Reads and checks device.toml, and reports mistakes with their place."""
+"""Reads and validates device.toml, and reports errors with their location."""

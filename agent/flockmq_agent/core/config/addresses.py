@@ -1,6 +1,6 @@
-"""Parses addresses that people write, and tells whether an address is reachable from other machines.
+"""Tolerant parsing of network addresses written by users, and the check for loopback addresses.
 
-Accepts `host` and `host:port` with a scheme in front, brackets, capitals, a dot or slash at the end, spaces around it,
+Accepts `host` and `host:port` with a scheme in front, brackets, capitals, a trailing dot or slash, surrounding spaces,
 and IPv6 with or without brackets and zone. Error messages never contain a password.
 """
 
@@ -16,24 +16,24 @@ _ENCRYPTED: Final = {
     **dict.fromkeys(("mqtt", "tcp", "http"), False),
     **dict.fromkeys(("mqtts", "ssl", "tls", "https"), True),
 }
-"""By scheme: whether it asks for TLS."""
+"""Whether each URL scheme implies TLS."""
 _SHORT: Final = {"127.1": "127.0.0.1", "0": "0.0.0.0"}  # noqa: S104 - compared only
-"""Usual abbreviations. Others are mostly typing errors: 192.168.10 would be 192.168.0.10."""
+"""Accepted abbreviations of IPv4 addresses. Others are mostly typing errors: 192.168.10 would mean 192.168.0.10."""
 _SHOWN_MAX: Final = 80
-"""Characters of an invalid address that a message shows."""
+"""Maximum characters of an invalid address quoted in an error message."""
 
 
 class AddressInvalid(ValueError):
-    """The text is not an address; one line with the reason."""
+    """The text is not an address. The message gives the reason in one line."""
 
 
 class Address(NamedTuple):
-    """Where a broker listens."""
+    """The host and port of a broker."""
 
     host: str
     """Address or name, without brackets."""
     port: int = 0
-    """0 if the text has none."""
+    """The port; 0 if none was given."""
 
     def __str__(self) -> str:
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -41,7 +41,7 @@ class Address(NamedTuple):
 
 
 def is_loopback(host: str) -> bool:
-    """Return whether only this machine can reach a listener there. Of names, only localhost counts."""
+    """Return whether a host is reachable only from this machine. The only loopback name recognised is localhost."""
     if host == "localhost":
         return True
     try:
@@ -60,16 +60,16 @@ def asks_for_tls(text: str) -> bool:
 def parse_address(
     text: str, port: int = 0, *, tls: bool = True, port_behind_ipv6: bool = True
 ) -> Address:
-    """Return host and port of an address that a person wrote.
+    """Parse an address written by a user into host and port.
 
     Args:
         text: The address.
-        port: The port if the address has none.
-        tls: Whether the connection will be encrypted; otherwise a scheme that asks for TLS is an error.
-        port_behind_ipv6: Whether `::1:1883` means port 1883 of `::1`; otherwise it is all host.
+        port: The default port.
+        tls: Whether the connection will be encrypted; if not, a scheme that implies TLS is an error.
+        port_behind_ipv6: Whether `::1:1883` means port 1883 of `::1`; if not, the whole text is the host.
 
     Raises:
-        AddressInvalid: It is not an address.
+        AddressError: The text is not an address.
     """
     text = text.strip()
     shown = repr(text[:_SHOWN_MAX])
@@ -117,10 +117,10 @@ def _is_ip(text: str) -> bool:
 
 
 def _host(host: str, shown: str) -> str:
-    """Return a host in its usual spelling.
+    """Return a host in its canonical spelling.
 
     Raises:
-        AddressInvalid: It cannot be a host.
+        AddressError: The text is neither an IP address nor a host name.
     """
     if _is_ip(host):
         return str(ipaddress.ip_address(host))
@@ -144,7 +144,10 @@ def _host(host: str, shown: str) -> str:
 
 
 def _ipv4(text: str, shown: str) -> str:
-    """Return an address without leading zeros, which routers and printers show and C takes for octal numbers."""
+    """Normalise an IPv4 address.
+
+    Leading zeros, which routers and printers display, are removed: C reads them as octal.
+    """
     plain = _SHORT.get(text) or ".".join(part.lstrip("0") or part[:1] for part in text.split("."))
     if not _is_ip(plain):
         raise AddressInvalid(f"{shown} is not an IPv4 address: that has four numbers up to 255")

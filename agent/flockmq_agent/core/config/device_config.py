@@ -1,7 +1,7 @@
-"""device.toml: the settings of one device, with their defaults and ranges.
+"""The schema and loader of device.toml: the settings of one device, with their defaults and ranges.
 
-Unknown keys are errors, so that a misspelt one is not silently ignored. Each error is one line with the file, the key
-and what to do.
+Unknown keys are errors, so that a misspelt key is not silently ignored. Each error message is one line with the file,
+the key and a remedy.
 """
 
 from __future__ import annotations
@@ -80,30 +80,30 @@ Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
 HostName: TypeAlias = Annotated[str, Meta(pattern=HOST_NAME_PATTERN)]
 
 NEIGHBOURS_MAX: Final = 64
-"""The limit of links of a node (flockmq_broker/server/links/manager.py)."""
+"""A node's maximum number of links (flockmq_broker/server/links/manager.py)."""
 HUBS_MAX: Final = 4
-"""Two hubs with a spare each. Guess."""
+"""Maximum hubs: two, with a spare each. The value is an estimate, not measured."""
 BRIDGES_MAX: Final = 8
-"""Every message is looked up once for each of them. Guess."""
+"""Maximum bridges; every message is looked up once per bridge. The value is an estimate, not measured."""
 HOST_NAMES_MAX: Final = 16
-"""A proxy has one or two. Guess."""
+"""Maximum host names of the web page; a proxy has one or two. The value is an estimate, not measured."""
 SEEDS_MAX: Final = 16
-"""Two or three are enough; each is asked every minute."""
+"""Maximum seeds. Two or three are enough, and each is queried every minute."""
 
 
 class BrokerConfig(ConfigTable, frozen=True):
     """`[broker]`: where this device's broker listens."""
 
     host: str = "127.0.0.1"
-    """Address for plain MQTT. Any other than loopback needs `plain_listen`; use [tls] for other machines."""
+    """Address for plain MQTT. A non-loopback address needs `plain_listen`; use [tls] for other machines."""
     port: Port = 1883
-    """0 chooses a free one."""
+    """Port for plain MQTT; 0 chooses a free port."""
     websocket_port: Port | None = None
     """Port for MQTT over WebSocket; default: none."""
     plain_listen: bool = False
     """Allow unencrypted connections from and to other machines. Only for closed networks."""
     plugins: dict[str, dict[str, Any]] = msgspec.field(default_factory=dict)
-    """amqtt plugins that authenticate plain clients or check their topics: class path to its options."""
+    """amqtt plugins that authenticate plain clients or check their topics, as a map from class path to options."""
 
 
 class TlsConfig(ConfigTable, frozen=True):
@@ -114,20 +114,20 @@ class TlsConfig(ConfigTable, frozen=True):
     host: str = "0.0.0.0"  # noqa: S104 - only certificates of the fleet are accepted
     """Address to listen on."""
     port: Port = 8883
-    """0 chooses a free one."""
+    """Port for MQTT over TLS; 0 chooses a free port."""
     tags: Literal["mac", "signed"] = "mac"
-    """How bundles prove their origin, except on the control lane, which is always signed. The same on all devices."""
+    """How bundles are authenticated. The control lane is always signed. Use the same value on all devices."""
     tls_1_2: bool = False
     """Accept clients with TLS 1.2 too, such as microcontrollers. Links between devices always use 1.3."""
     steady_kbit_s: Annotated[int, Meta(ge=KBIT_S_MIN, le=KBIT_S_MAX)] | None = None
-    """What each link sends all the time, to hide when something happens; default: only what there is to send."""
+    """Constant-rate padding: each link always sends at this rate, to hide when events happen. Default: no padding."""
 
 
 class UsersConfig(ConfigTable, frozen=True):
     """`[users]`: names and passwords for the unencrypted listeners."""
 
     file: str = "users"
-    """Created by `flockmq user add`; mode 0600."""
+    """The users file, created by `flockmq user add`; mode 0600."""
     anonymous: Literal["refused", "viewer", "device"] = "refused"
     """Rights of clients without a name: none, read only, or those of any program on the device."""
 
@@ -136,11 +136,12 @@ class TopologyConfig(ConfigTable, frozen=True):
     """`[topology]`: which known devices this one dials."""
 
     kind: Kind | None = None
-    """Default: `nearest` if devices are discovered, else `static`, which dials all in [[neighbour]]."""
+    """The kind of topology. Default: `nearest` if discovery is on, otherwise `static`, which dials every [[neighbour]].
+    """
     near: Annotated[int, Meta(ge=0, le=NEAR_MAX)] = 3
-    """For `nearest`: links to the devices with the shortest round-trip time."""
+    """For `nearest`: the number of links to the devices with the shortest round-trip time."""
     far: Annotated[int, Meta(ge=0, le=FAR_MAX)] = 2
-    """For `nearest`: links to other devices, chosen at random."""
+    """For `nearest`: the number of links to randomly chosen devices."""
 
 
 class DiscoveryConfig(ConfigTable, frozen=True):
@@ -149,13 +150,13 @@ class DiscoveryConfig(ConfigTable, frozen=True):
     mdns: bool = False
     """Announce this device, and find others, on the networks that its broker listens on."""
     seeds: Annotated[tuple[str, ...], Meta(max_length=SEEDS_MAX)] = ()
-    """`host:port` of devices whose ids are unknown."""
+    """`host:port` of devices to contact; their ids need not be known."""
     mqtt_name: Annotated[str, Meta(pattern=MQTT_NAME_PATTERN)] | None = None
-    """By which name, with `.local`, MQTT clients find a living device; empty: by none. Default: `mqtt` if boards can
-    connect."""
+    """The mDNS name, without `.local`, under which MQTT clients find a running device; empty disables it. Default:
+    `mqtt` with `plain_listen`."""
 
     def __post_init__(self) -> None:
-        """Accept the name as clients write it."""
+        """Accept `mqtt_name` with the suffix `.local`, as clients write it."""
         if self.mqtt_name:
             msgspec.structs.force_setattr(self, "mqtt_name", self.mqtt_name.removesuffix(".local"))
 
@@ -164,7 +165,7 @@ class NeighbourConfig(ConfigTable, frozen=True):
     """`[[neighbour]]`: a known device, which a `static` topology dials."""
 
     name: Id
-    """The device's id; each only once, and never this device's own."""
+    """The neighbour's id. It must be unique, and differ from this device's id."""
     host: str
     """Address or name of its broker."""
     port: FarPort | None = None
@@ -182,26 +183,26 @@ class HttpConfig(ConfigTable, frozen=True):
     """`[http]`: the device's HTTP server."""
 
     host: str = "127.0.0.1"
-    """Address to listen on. Any other than loopback needs [tls]."""
+    """Address to listen on. A non-loopback address needs [tls]."""
     port: Port = 8080
-    """0 chooses a free one."""
+    """Port for HTTP; 0 chooses a free port."""
     grpc_port: Port | None = None
     """Port for the Open Inference Protocol over gRPC, with [share] or [ask]; default: none."""
     operator: str | None = None
-    """Identity folder of an operator, with which the page rolls models back; default: none."""
+    """Identity folder of an operator, which the web page uses to roll back models; default: none."""
     names: Annotated[tuple[HostName, ...], Meta(max_length=HOST_NAMES_MAX)] = ()
-    """Host names by which a reverse proxy serves the page."""
+    """Host names under which a reverse proxy serves the web page."""
 
 
 class HistoryConfig(ConfigTable, frozen=True):
-    """`[history]`: readings and events are kept for the page, and survive restarts."""
+    """`[history]`: stores readings and events for the web page, across restarts."""
 
     days: Annotated[int, Meta(ge=1, le=3_650)] = 7
-    """For how long."""
+    """Retention period in days."""
     mb: Annotated[int, Meta(ge=1, le=100_000)] = 100
-    """Room on the disk; the oldest hours go if it is full."""
+    """Disk quota. When it is reached, the oldest hours are deleted."""
     pictures_mb: Annotated[int, Meta(ge=1, le=1_000_000)] = 200
-    """The same for pictures of cameras, which are kept for `days` as well. Also counts without `[history]`."""
+    """Disk quota for camera images, which are also kept for `days`. The default applies even without `[history]`."""
 
 
 class Config(ConfigTable, frozen=True):
@@ -210,14 +211,14 @@ class Config(ConfigTable, frozen=True):
     device: Id
     """The device's id, unique in the fleet."""
     site: Id = "home"
-    """Part of every topic of the contract; devices ignore those of other sites."""
+    """The device's site. It is part of every topic of the contract; devices ignore the topics of other sites."""
     state: str = ""
     """Folder for the device's state; default: `state/{device}` beside device.toml."""
     broker: BrokerConfig = BrokerConfig()
     tls: TlsConfig | None = None
-    """Without it links are unencrypted, and only on loopback unless plain_listen allows more."""
+    """If absent, links are unencrypted, and limited to loopback unless plain_listen is set."""
     users: UsersConfig | None = None
-    """Without it names and passwords are not checked."""
+    """If absent, user names and passwords are not checked."""
     store: StoreConfig = StoreConfig()
     topology: TopologyConfig = TopologyConfig()
     discovery: DiscoveryConfig = DiscoveryConfig()
@@ -227,25 +228,25 @@ class Config(ConfigTable, frozen=True):
     bridge: Annotated[tuple[BridgeConfig, ...], Meta(max_length=BRIDGES_MAX)] = ()
     """Third-party brokers whose clients take part in the mesh."""
     sensor: SensorsConfig = None
-    """One, or several with names. Without any the device only relays and knows the world."""
+    """One sensor, or several with names. Without sensors the device only relays messages and maintains the world."""
     model: ModelConfig | None = None
-    """Without it the device runs no model."""
+    """If absent, the device runs no model."""
     share: ShareConfig | None = None
-    """Without it this device infers for no other."""
+    """If absent, this device runs no inference for other devices."""
     ask: AskConfig | None = None
-    """Without it no other device infers for this one."""
+    """If absent, this device does not offload inference to other devices."""
     learn: LearnConfig | None = None
-    """Without it nobody can teach this device labels."""
+    """If absent, this device cannot be taught labels."""
     rule: Annotated[tuple[RuleConfig, ...], Meta(max_length=RULES_MAX)] = ()
-    """What happens when a value of the fleet passes a limit."""
+    """Alerts and actions for when a value of the fleet crosses a threshold."""
     hourly: Annotated[tuple[HourlyConfig, ...], Meta(max_length=HOURLY_MAX)] = ()
-    """What is counted for each hour and published with noise."""
+    """Hourly counts, published with noise for privacy."""
     home_assistant: HomeAssistantConfig | None = None
-    """Without it nothing is published for Home Assistant."""
+    """If absent, nothing is published for Home Assistant."""
     http: HttpConfig | None = None
-    """Without it there is no HTTP server."""
+    """If absent, there is no HTTP server."""
     history: HistoryConfig | None = None
-    """Without it nothing is recorded."""
+    """If absent, no history is recorded."""
 
     @property
     def sensors(self) -> tuple[SensorConfig, ...]:
@@ -261,33 +262,33 @@ class Config(ConfigTable, frozen=True):
 
     @property
     def kind(self) -> Kind:
-        """The kind of topology; the default depends on the discovery."""
-        found = self.discovery.mdns or self.discovery.seeds
-        return self.topology.kind or ("nearest" if found else "static")
+        """The kind of topology; the default depends on whether discovery is on."""
+        discovers = self.discovery.mdns or self.discovery.seeds
+        return self.topology.kind or ("nearest" if discovers else "static")
 
     def listeners(self) -> dict[str, tuple[str, int]]:
         """Return address and port of each listener, by its key in device.toml."""
         broker, tls, http = self.broker, self.tls, self.http
-        found = {"port in [broker]": (broker.host, broker.port)}
+        listeners = {"port in [broker]": (broker.host, broker.port)}
         if broker.websocket_port is not None:
-            found["websocket_port in [broker]"] = (broker.host, broker.websocket_port)
+            listeners["websocket_port in [broker]"] = (broker.host, broker.websocket_port)
         if tls is not None:
-            found["port in [tls]"] = (tls.host, tls.port)
+            listeners["port in [tls]"] = (tls.host, tls.port)
         if http is not None:
-            found["port in [http]"] = (http.host, http.port)
+            listeners["port in [http]"] = (http.host, http.port)
             if http.grpc_port is not None:
-                found["grpc_port in [http]"] = (http.host, http.grpc_port)
-        return found
+                listeners["grpc_port in [http]"] = (http.host, http.grpc_port)
+        return listeners
 
 
 def load(path: Path | str | Mapping[str, Any]) -> Config:
     """Read a device.toml, for `Device`. The modules that it names may be in the same folder.
 
     Args:
-        path: Its path, or its tables as a dictionary, where paths begin at the working folder.
+        path: The file's path, or its tables as a dictionary, whose paths are then relative to the working folder.
 
     Raises:
-        ConfigError: It cannot be used.
+        ConfigError: The configuration cannot be read, or is invalid.
     """
     if isinstance(path, Mapping):
         table, path = _copied(path), Path("the configuration")
@@ -303,16 +304,17 @@ def load(path: Path | str | Mapping[str, Any]) -> Config:
     problem = _problem(config)
     if problem:
         raise ConfigError(f"{path}: {one_line(problem)}")
-    here = str(path.parent.resolve())
-    if here not in sys.path:
-        sys.path.append(here)
+    folder = str(path.parent.resolve())
+    if folder not in sys.path:
+        sys.path.append(folder)
     state = Path(config.state) if config.state else Path("state") / config.device
     if config.model is not None:
         model = config.model
         if model.directory:
             model = msgspec.structs.replace(model, directory=str(path.parent / model.directory))
         library = model.edge_tpu_library
-        # The linker finds a name without a slash. Release 0.1.0 looked in the working folder.
+        # A name without a slash is left to the linker. A path that exists relative to the working folder is kept, since
+        # release 0.1.0 looked there.
         if "/" in library and not exists(Path(library)):
             library = str(path.parent.absolute() / library)
             model = msgspec.structs.replace(model, edge_tpu_library=library)
@@ -343,7 +345,7 @@ def load(path: Path | str | Mapping[str, Any]) -> Config:
 
 
 def _copied(value: Any) -> Any:
-    """Return tables from a program as a TOML file would have them."""
+    """Deep-copy a configuration given as a dictionary, converted to the types that a TOML file would yield."""
     if isinstance(value, Mapping):
         return {name: _copied(each) for name, each in value.items()}
     if isinstance(value, list | tuple):
@@ -352,7 +354,7 @@ def _copied(value: Any) -> Any:
 
 
 def _problem(config: Config) -> str:
-    """Return what is wrong that types cannot express; empty if nothing is."""
+    """Check the rules that types cannot express. Return the first error, or an empty string."""
     if config.learn is not None and config.model is None:
         return "[learn] uses the features that a model gives, and there is no [model]; add it, or remove [learn]"
     names = [neighbour.name for neighbour in config.neighbour]
@@ -419,7 +421,7 @@ def _port_problem(config: Config) -> str:
 
 
 def _loop_problem(config: Config) -> str:
-    """Find a bridge to a device of this mesh, which would repeat its messages without end."""
+    """Detect a bridge to a device of this mesh, which would loop messages endlessly."""
     own = {(_numeric(host), port): key for key, (host, port) in config.listeners().items()}
     neighbours = {
         (_numeric(each.host), each.port or config.links_port): each.name
@@ -452,13 +454,13 @@ def _listening_problem(config: Config) -> str:
             "network is closed"
         )
     if tls is None:
-        far = [f"[[neighbour]] {n.name}" for n in config.neighbour if not is_loopback(n.host)]
-        far += [
+        remote = [f"[[neighbour]] {n.name}" for n in config.neighbour if not is_loopback(n.host)]
+        remote += [
             f'seed "{s}"' for s in config.discovery.seeds if not is_loopback(parse_address(s).host)
         ]
-        if far:
+        if remote:
             return (
-                f"{far[0]} is on another machine, and without [tls] links are not encrypted; get an identity with "
+                f"{remote[0]} is on another machine, and without [tls] links are not encrypted; get an identity with "
                 "`flockmq fleet enroll`, or write plain_listen = true in [broker] if the network is closed"
             )
     return ""
@@ -481,7 +483,7 @@ def _http_problem(config: Config) -> str:
 
 
 def _explain(error: str) -> str:
-    """Return a message of msgspec in terms of device.toml."""
+    """Rewrite a msgspec validation error in terms of device.toml."""
     from flockmq_agent.core.config.errors import Explainer  # noqa: PLC0415 - few files have errors
 
     explainer = Explainer(

@@ -1,6 +1,6 @@
-"""Translates the error messages of TOML's parser and of msgspec about device.toml, and adds what to do.
+"""Rewrites TOML syntax errors and msgspec validation errors in terms of device.toml, and adds a remedy.
 
-It matches the messages of the pinned version of msgspec; an unknown message is passed on unchanged.
+The patterns match the messages of the pinned version of msgspec; an unknown message is passed on unchanged.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _KINDS: Final = {
     "array": "a list",
     "object": "a table",
 }
-"""By msgspec's name of a type: how a message calls it. Dates and times keep msgspec's name."""
+"""The wording in error messages for each of msgspec's type names. Dates and times keep msgspec's name."""
 _PLACE: Final = re.compile(r" - at `\$\.?(?P<place>[^`]*)`$")
 _UNKNOWN: Final = re.compile(r"unknown field `(?P<key>.*)`$", re.DOTALL)
 _ABSENT: Final = re.compile(r"missing required field `(?P<key>.*)`$")
@@ -41,15 +41,15 @@ _QUOTES: Final = re.compile("[\u00ab\u00bb\u2018-\u201f\u2032\u2033]")
 _SPACES: Final = re.compile("[\u00a0\u2000-\u200f\u202f\u2060\u3000\ufeff]")
 """Characters that look like a space or are invisible, but that TOML does not accept."""
 _COMMA: Final = re.compile(r"=\s*[+-]?\d+[, ']\d")
-"""A number as many people write it: 30,5 or 10,000."""
+"""A number with a decimal comma or thousands separator, such as 30,5 or 10,000."""
 _NUMBER: Final = re.compile(r"(?<=[=\[,])\s*([+-]?(?:\.\d+|\d+\.|0\d+(?:\.\d*)?))\s*(?=[,\]}#]|$)")
-"""A number without a digit before or after its point, or with zeros before it."""
+"""A number without a digit before or after its point, or with leading zeros."""
 _BARE_NAME: Final = re.compile(r"(?<![\w-])[\w-]*[^\x00-\x7f][\w-]*(?=\s*=)")
-"""A key without quotes, with letters such as umlauts."""
+"""An unquoted key with non-ASCII letters, such as umlauts."""
 
 
 def explain_syntax(text: str, error: str) -> str:
-    """Return what is wrong and what to do, from the line that the parser names."""
+    """Explain a TOML syntax error and its remedy, by inspecting the line that the parser names."""
     if error.startswith("Cannot overwrite"):
         return f"{error}: the same key is there twice; remove one"
     place = re.search(r"line (\d+)", error)
@@ -83,19 +83,19 @@ def explain_syntax(text: str, error: str) -> str:
 
 
 def number_meant(word: str) -> str:
-    """Return how TOML and JSON write a number such as `.5`, `5.` or `007`; empty if it is none."""
+    """Return the valid TOML and JSON spelling of a number such as `.5`, `5.` or `007`; empty if it is not a number."""
     number = TableNotation(is_local=False).number(word)
     return "" if number is None else repr(number)
 
 
 class Explainer:
-    """Explains errors of a configuration.
+    """Rewrites msgspec's validation errors for a configuration in the user's terms.
 
     Args:
         tables: The struct of each TOML table, by name; "" for the whole file.
-        patterns: By regular expression: what it asks for, in words.
-        above: The tables above these in device.toml, such as `sensor.`.
-        more_keys: By table: keys that it may have beside those of its struct.
+        patterns: A description in words of each regular expression.
+        above: Prefix of the tables that enclose these tables in device.toml, such as `sensor.`.
+        more_keys: By table, the keys that are allowed in addition to those of its struct.
     """
 
     def __init__(
@@ -111,9 +111,11 @@ class Explainer:
         self._patterns = {repr(pattern): words for pattern, words in patterns.items()}
 
     def explain(self, text: str) -> str:
-        """Return a message of msgspec in terms of device.toml, with what to do."""
-        found = _PLACE.search(text)
-        place = found["place"].replace("[...]", ".NAME") if found else ""  # a key that users choose
+        """Rewrite a msgspec error message in terms of device.toml, with a remedy."""
+        location = _PLACE.search(text)
+        place = (
+            location["place"].replace("[...]", ".NAME") if location else ""
+        )  # `[...]`: a user-chosen key
         text = _PLACE.sub("", text)
         if unknown := _UNKNOWN.search(text):
             key = unknown["key"]
@@ -156,13 +158,13 @@ class Explainer:
 
 
 def _in_words(wanted: str) -> str:
-    """Return types as msgspec names them, such as `bool | int | null`, for people."""
+    """Describe a msgspec type such as `bool | int | null` in words."""
     types = [each for each in wanted.split(" | ") if each != "null"]
     kinds = _KINDS | {"float": "a number"} | ({"int": "a number"} if "float" in types else {})
     words = dict.fromkeys(kinds.get(each, each) for each in types)
     return ", ".join(
         sorted(words, key=_KINDS["bool"].__eq__)
-    )  # "true or false" sounds best at the end
+    )  # "true or false" reads best at the end
 
 
 def _literals(hint: Any) -> tuple[str, ...]:

@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 __all__ = ["read_table"]
 
 _BYTES_MAX: Final = 1024 * 1024
-"""Ten times the largest useful configuration."""
+"""Maximum file size: ten times the largest useful configuration."""
 
 
 def read_table(path: Path) -> dict[str, Any]:
     """Return the contents of device.toml.
 
     Raises:
-        ConfigError: It cannot be read, or is not TOML.
+        ConfigError: The file cannot be read, or is not TOML.
     """
     try:
         text = read_text(path, "the configuration", bytes_max=_BYTES_MAX)

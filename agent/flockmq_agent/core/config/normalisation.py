@@ -1,7 +1,7 @@
-"""Normalizes the values of device.toml before their types are checked.
+"""Normalises the values of device.toml before their types are checked.
 
-A port in `host` sets `port`, paths may contain `~` and variables, and `60000.0` is a whole number. Paths in the
-`options` of shipped factories are relative to the working directory if the file exists there, else to the folder of
+A port in `host` sets `port`, paths may contain `~` and variables, and `60000.0` is an integer. Paths in the `options`
+of built-in factories are relative to the working directory if the file exists there, otherwise to the folder of
 device.toml. Values of a wrong type stay unchanged, for the type check to report.
 """
 
@@ -30,7 +30,7 @@ __all__ = ["normalize_values"]
 
 _LISTENERS: Final = ("broker", "tls", "http")
 _FOREIGN: Final = ("hub", "bridge")
-_FAR: Final = ("neighbour", *_FOREIGN)
+_REMOTE: Final = ("neighbour", *_FOREIGN)
 _TLS_FILES: Final = frozenset({"ca_file", "certificate_file", "private_key_file"})
 _PATHS: Final = frozenset(
     {"state", "identity", "file", "directory", "edge_tpu_library", "operator"}
@@ -41,9 +41,9 @@ _PATH_OPTIONS: Final = {
     "flockmq_agent.sensors.camera.sensor:make": ("source", "model", "edge_tpu_model", "labels"),
     "flockmq_agent.apps.traffic.forecast:make": ("network",),
 }
-"""By factory: its options that are paths of files or folders."""
+"""The options of each factory that are paths of files or folders."""
 _NOT_A_PATH: Final = re.compile(r".*://|picamera(:|$)|\s*\d{1,3}\s*$")
-"""An address, a Raspberry Pi's camera module, or the number of a camera."""
+"""Matches camera sources that are not paths: a URL, a Raspberry Pi camera module, or a camera number."""
 _DEFAULTS: Final = {
     "sensor": ("factory", "flockmq_agent.apps.traffic.sensor:make"),
     "model": ("features", "flockmq_agent.apps.traffic.forecast:make"),
@@ -71,8 +71,8 @@ def normalize_values(table: dict[str, Any], folder: Path) -> dict[str, Any]:
     for _, entry in [("", table), *_tables(table, *table)]:
         _expand_paths(entry, folder)
     has_tls = "tls" in table
-    for name, entry in _tables(table, *_LISTENERS, *_FAR):
-        if entry.get("host") != "" or name in _FAR:  # an empty host listens on all addresses
+    for name, entry in _tables(table, *_LISTENERS, *_REMOTE):
+        if entry.get("host") != "" or name in _REMOTE:  # an empty host listens on all addresses
             tls = _is_encrypted(entry) if name in _FOREIGN else has_tls and name != "broker"
             _normalize_host(name, entry, tls=tls)
     _normalize_seeds(table, tls=has_tls)
@@ -88,8 +88,8 @@ def normalize_values(table: dict[str, Any], folder: Path) -> dict[str, Any]:
 def _tables(table: dict[str, Any], *names: str) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the existing tables, and entries of arrays of tables, with these names."""
     for name in names:
-        found = table.get(name)
-        for entry in found if isinstance(found, list) else [found]:
+        value = table.get(name)
+        for entry in value if isinstance(value, list) else [value]:
             if isinstance(entry, dict):
                 yield name, entry
 
@@ -150,13 +150,13 @@ def _with_paths(name: str, entry: dict[str, Any], options: Any, folder: Path) ->
     key, usual = _DEFAULTS[name]
     if not isinstance(options, dict):
         return options
-    found = dict(options)
+    resolved = dict(options)
     module, _, function = str(entry.get(key, usual)).partition(":")
     for option in _PATH_OPTIONS.get(f"{current_name(module)}:{function}", ()):
-        value = found.get(option)
+        value = resolved.get(option)
         if isinstance(value, str) and value and not _NOT_A_PATH.match(value):
-            found[option] = str(_option_path(value, folder))
-    return found
+            resolved[option] = str(_option_path(value, folder))
+    return resolved
 
 
 def _option_path(value: str, folder: Path) -> Path:

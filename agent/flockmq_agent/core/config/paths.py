@@ -1,4 +1,4 @@
-"""Checks whether files exist, creates temporary folders, and reports what prevents it as a user's error."""
+"""File existence checks and temporary folders, with failures reported as `ConfigError`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def path_exists(path: Path) -> bool:
     """Return whether a file or folder exists.
 
     Raises:
-        ConfigError: The folder around it may not be read.
+        ConfigError: A parent folder is not accessible.
     """
     try:
         return path.exists()
@@ -30,10 +30,10 @@ def path_exists(path: Path) -> bool:
 
 @contextmanager
 def temporary_folder(prefix: str = "flockmq-") -> Iterator[Path]:
-    """Create a folder, and delete it afterwards.
+    """Create a temporary folder, and delete it afterwards.
 
     Raises:
-        ConfigError: The disk is full, or nothing may be written there.
+        ConfigError: The disk is full, or is not writable.
     """
     import tempfile  # noqa: PLC0415 - devices do not need it
 

@@ -1,4 +1,4 @@
-"""Reads the `options` that device.toml gives to a sensor."""
+"""Validates the `options` that device.toml gives to a sensor."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = ["read_options"]
 
 _CHOSEN: Final = re.compile(r" - at `\$\.(?P<option>\w+)\[\.\.\.\]")
 _STRUCTURE: Final = re.compile(r"[][.`]")
-"""Characters with a meaning in the places that msgspec names."""
+"""Characters that have a special meaning in msgspec's error locations."""
 _Options = TypeVar("_Options", bound=msgspec.Struct)
 
 
@@ -29,13 +29,13 @@ def read_options(
     page: str,
     tables: Mapping[str, type[msgspec.Struct]] | None = None,
 ) -> _Options:
-    """Return the options of a sensor as a struct.
+    """Convert a sensor's options to a struct.
 
     Args:
-        options: From device.toml.
-        form: The struct.
-        page: Where they are documented.
-        tables: The structs of tables within the options, by name.
+        options: The options from device.toml.
+        form: The struct type.
+        page: The documentation page, named in error messages.
+        tables: The structs of nested tables, by name.
 
     Raises:
         SensorError: An option is unknown or invalid.
@@ -51,11 +51,11 @@ def read_options(
 
 
 def _with_name(problem: str, options: Mapping[str, Any], form: type[msgspec.Struct]) -> str:
-    """Return an error of msgspec with the key that the user has chosen, such as the name of a zone."""
-    found = _CHOSEN.search(problem)
-    if found is None:
+    """Replace `[...]` in a msgspec error with the user-chosen key that caused it, such as a zone's name."""
+    match = _CHOSEN.search(problem)
+    if match is None:
         return problem
-    option = found["option"]
+    option = match["option"]
     for name, value in options[option].items():
         try:
             msgspec.convert({option: {name: value}}, form)

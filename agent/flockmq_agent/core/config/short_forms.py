@@ -5,8 +5,8 @@
     source = 0                means     factory = "flockmq_agent.sensors.camera.sensor:make"
     model = "coco.tflite"               options = { source = 0, model = "coco.tflite" }
 
-One key chooses a shipped factory, and all keys that are not the table's own are its options. The factory refuses those
-that it does not know.
+One key selects a built-in factory, and all keys that do not belong to the table itself become the factory's options.
+The factory rejects options that it does not know.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ SHORT_FORMS: Final = {
     },
     "model": {"inputs": "flockmq_agent.inference.local.field_inputs:make"},
 }
-"""By table: the keys that choose a factory."""
+"""By table: each key that selects a factory, and that factory."""
 
 
 def expand_short_form(name: str, entry: dict[str, Any]) -> None:
-    """Give a `[sensor]` or `[model]` its factory and options, if it is written in the short form.
+    """Fill in the factory and options of a `[sensor]` or `[model]` that is written in the short form.
 
     Raises:
-        ConfigError: Its keys contradict each other.
+        ConfigError: The table's keys contradict each other.
     """
     factories = SHORT_FORMS[name]
     chosen = [key for key in factories if key in entry]
@@ -54,7 +54,7 @@ def expand_short_form(name: str, entry: dict[str, Any]) -> None:
             )
         return
     given = [each for each in entry if each not in SensorConfig.__struct_fields__]
-    if name == "model":  # it has many keys of its own, and only this option
+    if name == "model":  # [model] has many keys of its own; only the selecting key is an option
         given = chosen
     options = entry.setdefault("options", {})
     if not isinstance(options, dict):

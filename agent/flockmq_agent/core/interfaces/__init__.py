@@ -1,1 +1,1 @@
-"""What a user's own sensor and features must offer."""
+"""The protocols that a user's own sensors and features implement."""

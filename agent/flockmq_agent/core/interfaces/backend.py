@@ -1,15 +1,16 @@
-"""The interface that a runtime implements to run models.
+"""Backend interface for model runtimes, with the tensor descriptions and errors that they share.
 
-Decides what callers see: an array for each input and each output (`run`), or all values in a row as float32 (`invoke`).
-The latter is faster for models with one input and one output of a fixed size. A backend quantises and dequantises,
-except for callers that already have the input's integers (`tensors/image_input.py`). Models are passed as verified
-bytes, never as a path: the process dies with SIGBUS if a file is overwritten while an interpreter uses it (measured).
+A backend has two entry points. `run` works with one array per input and output. `invoke` works with flattened tensors:
+the values of all inputs, or of all outputs, concatenated as float32. It is faster for "plain" models, which have one
+input and one output of a fixed size. A backend quantises and dequantises, unless the caller already has the input's
+integers (`tensors/image_input.py`). Models are passed as verified bytes, never as a path: the process dies with SIGBUS
+if a file is overwritten while an interpreter uses it (measured).
 
-Assumes that a backend may crash its process at any call, so it only runs in the worker. On failure: `ModelRejected` for
-a model that the runtime refuses, `RuntimeUnavailable` for a runtime that does not work, `InvokeFailed` for an inference
-that failed.
+A backend may crash its process in any call, so backends run only in the worker process. They raise `ModelRejected` for
+a model that the runtime refuses, `RuntimeUnavailable` for a runtime that does not work, and `InvokeFailed` for a failed
+inference.
 
-Both sides import this module, so it imports nothing heavy except numpy.
+Both the device and the worker import this module, so it imports nothing heavy except numpy.
 """
 
 from __future__ import annotations
@@ -51,21 +52,24 @@ __all__ = [
 Array = npt.NDArray[Any]
 FloatArray = npt.NDArray[np.float32]
 InputArray = npt.NDArray[Any]
-"""float32, uint8 for a picture, or the integers of a quantised input."""
+"""A model input: float32, uint8 for an image, or the integers of a quantised input."""
 
 FLOAT32_BYTES = 4
 NAME_CHARACTERS_MAX = 128
-"""Names of exported tensors have up to 60. Guess."""
+"""Maximum length of a tensor name. Exported models use up to 60 characters; the limit is an estimate."""
 
 
 class InferenceError(Exception):
-    """Base class of all inference errors. `reason` is one line for people.
+    """Base class of all inference errors. `reason` is a one-line, human-readable explanation.
+
+    The inference loop shows an error's class name in the device's status, so renaming a subclass changes the output.
 
     InferenceError
-    ├── ModelRejected        the model is refused; the previous one stays in use
+    ├── ModelRejected        the model is refused; the previous model stays in use
     ├── NoRoom               not enough memory for the model or its tensors; retry later
-    ├── InvokeFailed         this inference failed; the model and the worker stay
-    │   ├── InputUnknown
+    ├── LoadTimeoutError     loading the model timed out; retry with a longer time-out
+    ├── InvokeFailed         this inference failed; the model and the worker stay in use
+    │   ├── UnknownCategoryError
     │   └── OutputNotFinite
     ├── RuntimeUnavailable   no runtime of this kind works on this machine
     └── (records.py) WorkerLost, NoModel, Busy, InputRefused
@@ -85,7 +89,7 @@ class NoRoom(InferenceError):
 
 
 class NoTime(InferenceError):
-    """The worker was late with a model, which may hang, or the device is slow or busy; retry with more time."""
+    """Loading timed out because the model hangs or the device is slow or busy; retry with more time."""
 
 
 class InvokeFailed(InferenceError):
@@ -101,7 +105,7 @@ class OutputNotFinite(InvokeFailed):
 
 
 class RuntimeUnavailable(InferenceError):
-    """No runtime could be imported and used. `reason` lists the ones that were tried."""
+    """No runtime could be imported and used. `reason` lists the runtimes that were tried."""
 
 
 class TensorInfo(NamedTuple):
@@ -111,32 +115,32 @@ class TensorInfo(NamedTuple):
     """
 
     shape: tuple[int, ...]
-    """Open dimensions count as 1; those of an output as in the first inference."""
+    """The shape. A dynamic dimension is 1 for an input; for an output it has its length in the first inference."""
     dtype: str
-    """As numpy calls it; `str` for text."""
+    """The numpy name of the element type; `str` for text."""
     scale: float = 0.0
     zero_point: int = 0
     name: str = ""
     open: tuple[int, ...] = ()
-    """The dimensions that may have any length."""
+    """Indices of the dynamic dimensions, which may have any length."""
     labels: tuple[str, ...] = ()
-    """The names of the last dimension's values, if the file has them."""
+    """Names of the values along the last dimension, such as class names, if the file has them."""
     known: tuple[str | float | None, ...] = ()
-    """Of an input with categories: one that the model knows for each value of a row, for samples; None: any will do."""
+    """For a categorical input: one valid category per column, used to build sample inputs. None allows any value."""
 
     @property
     def float_bytes(self) -> int:
-        """Size in bytes as float32, which callers see."""
+        """Size in bytes as float32, the type that callers see."""
         return math.prod(self.shape) * FLOAT32_BYTES
 
     @property
     def is_float(self) -> bool:
-        """Whether callers see float32."""
+        """Whether callers see the tensor as float32, which includes quantised tensors."""
         return self.dtype == "float32" or self.scale > 0
 
     @property
     def is_text(self) -> bool:
-        """Whether its values are text."""
+        """Whether the tensor's elements are strings."""
         return self.dtype == "str"
 
 
@@ -144,38 +148,39 @@ class Backend(Protocol):
     """A loaded model, ready to run. Not thread-safe."""
 
     inputs: tuple[TensorInfo, ...]
-    """The inputs, in the file's order, with different names."""
+    """The inputs, in the file's order, with unique names."""
     outputs: tuple[TensorInfo, ...]
     """The outputs. Their shapes are known after the first inference."""
     plain: bool
-    """Whether there is one input and one output, callers see both as float32, and the output's size is fixed."""
+    """Whether the model is plain: one input and one output, both float32 for callers, and a fixed output size."""
 
     @property
     def input(self) -> TensorInfo:
-        """What `invoke` takes."""
+        """The flattened input that `invoke` accepts."""
         return in_a_row(self.inputs)
 
     @property
     def output(self) -> TensorInfo:
-        """What `invoke` returns."""
+        """The flattened output that `invoke` returns."""
         return in_a_row(self.outputs)
 
     def tensor_names(self) -> list[tuple[str, str]]:
-        """Return what the file calls its input and its output; several pairs if it has several names for them."""
+        """Return the file's (input name, output name) pairs; there are several if the file has aliases."""
 
     def invoke(self, features: InputArray) -> FloatArray:
-        """Run one inference on the values of all inputs in a row, and return those of all outputs.
+        """Run one inference on the flattened inputs, and return the flattened outputs.
 
-        Takes finite float32 of the shape of `input`, or the integers of an only input. Returns float32 of the shape of
-        `output`, which the caller may keep. Raises InvokeFailed.
+        `features` is finite float32 with the shape of `input`; a model with a single input also accepts that input's
+        quantised integers. The result is float32 with the shape of `output`, and the caller may keep it. Raises
+        InvokeFailed.
         """
         return join_row(self.run(split_row(features, self.inputs)), self.outputs)
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference.
+        """Run one inference on one array per input, and return one array per output.
 
-        Takes an array for each input, of its type, or float32 if it is quantised. Open dimensions may have any length.
-        Returns an array for each output, which the caller may keep. Raises InvokeFailed.
+        Each array has its input's type, or float32 if the input is quantised. Dynamic dimensions may have any length.
+        The caller may keep the results. Raises InvokeFailed.
         """
 
 
@@ -192,10 +197,10 @@ class Runtime(NamedTuple):
 def quantise(
     values: FloatArray, tensor: TensorInfo, steps: FloatArray, into: npt.NDArray[Any]
 ) -> npt.NDArray[Any]:
-    """Convert float32 to a tensor's integers and return them. Values out of range saturate.
+    """Quantise float32 values to a tensor's integers and return them. Values out of range saturate.
 
-    `steps` (float32) and `into` (the tensor's integers) are overwritten and can be reused. With new arrays, a picture
-    of 224 x 224 took 2.4 ms instead of 0.4 ms (measured).
+    `steps` (float32) and `into` (the tensor's integer type) are reusable buffers, and are overwritten. With newly
+    allocated arrays, an image of 224 x 224 took 2.4 ms instead of 0.4 ms (measured).
     """
     bounds = np.iinfo(into.dtype)
     np.divide(values, np.float32(tensor.scale), out=steps)
@@ -207,7 +212,7 @@ def quantise(
 
 
 def in_a_row(tensors: Sequence[TensorInfo]) -> TensorInfo:
-    """Describe tensors as one: the only one, or a row with the values of all, as float32. Text has no values."""
+    """Describe tensors as one flattened float32 vector, without text. A single numeric tensor is unchanged."""
     if len(tensors) == 1 and not tensors[0].is_text:
         return tensors[0]
     values = sum(math.prod(tensor.shape) for tensor in tensors if not tensor.is_text)
@@ -215,7 +220,7 @@ def in_a_row(tensors: Sequence[TensorInfo]) -> TensorInfo:
 
 
 def split_row(values: InputArray, tensors: Sequence[TensorInfo]) -> list[Array]:
-    """Return the arrays of all inputs from their values in a row. Integers are rounded; texts are those of samples."""
+    """Split flattened values into one array per input. Integers are rounded; text inputs get sample text."""
     arrays: list[Array] = []
     row, start = values.reshape(-1), 0
     for tensor in tensors:
@@ -232,7 +237,7 @@ def split_row(values: InputArray, tensors: Sequence[TensorInfo]) -> list[Array]:
 
 
 def with_categories(values: InputArray, tensors: Sequence[TensorInfo]) -> InputArray:
-    """Return a sample's values of all inputs in a row, with known categories where the model takes no others."""
+    """Return a flattened sample input with a valid category in each column that accepts no other values."""
     if not any(tensor.known and not tensor.is_text for tensor in tensors):
         return values
     row, start = values.flatten(), 0
@@ -248,7 +253,7 @@ def with_categories(values: InputArray, tensors: Sequence[TensorInfo]) -> InputA
 
 
 def join_row(arrays: Sequence[Array], tensors: Sequence[TensorInfo]) -> FloatArray:
-    """Return the values of all outputs in a row, with as many of each as `tensors` says. Missing ones are 0."""
+    """Flatten the outputs into one vector. Each is truncated or zero-padded to its size in `tensors`."""
     row = np.zeros(in_a_row(tensors).shape, np.float32)
     values, start = row.reshape(-1), 0
     for array, tensor in zip(arrays, tensors, strict=True):
@@ -261,7 +266,7 @@ def join_row(arrays: Sequence[Array], tensors: Sequence[TensorInfo]) -> FloatArr
 
 
 def distinct_names(names: Sequence[str], kind: str) -> list[str]:
-    """Return different names for tensors. One without a usable name is called `kind`, with a number if necessary."""
+    """Return unique tensor names. An unusable name is replaced by `kind`, with a number if necessary."""
     found: list[str] = []
     for number, name in enumerate(names, 1):
         usable = 0 < len(name) <= NAME_CHARACTERS_MAX and name not in found
@@ -279,8 +284,8 @@ def first_line(problem: BaseException) -> str:
 def is_finite(values: FloatArray) -> bool:
     """Return whether all values are finite.
 
-    If the sum of squares is finite, so is every value; otherwise each value is checked. This is one pass without a new
-    array, and the fastest way in numpy: 600 KB take 31 us, their plain sum 40 us; 100 values, after a pause of 12 ms,
-    take 50 and 100 us (measured).
+    If the sum of squares is finite, so is every value; otherwise each value is checked. This needs one pass and no
+    allocation, and is the fastest method in numpy. It takes 31 us for 600 KB, against 40 us for a plain sum; for 100
+    values after a pause of 12 ms it takes 50 us, against 100 us (measured).
     """
     return math.isfinite(np.vdot(values, values)) or bool(np.isfinite(values).all())

@@ -1,4 +1,4 @@
-"""Features: what fills a model's input from observations and the world.
+"""The `Features` protocol: code that builds a model's input from observations and the world.
 
 `[model] features` in device.toml names a `make(device, options)` that returns an object with the methods of `Features`.
 """
@@ -35,15 +35,15 @@ __all__ = [
 ]
 
 INSTEAD: Final = {"fill": "inputs"}
-"""Features need no `fill` if they have `inputs`."""
+"""Required methods and their substitutes: features need no `fill` if they have `inputs`."""
 PENDING_MAX: Final = 256
-"""Forecasts whose time has not come. Clocks that jump may cause more than KEPT."""
-KEPT: Final = 128
-"""Forecasts per horizon that are compared: all, with a horizon of 30 s and four readings a second."""
+"""Maximum forecasts that wait for their outcome. Clock jumps may cause more than `SAMPLES_PER_HORIZON`."""
+SAMPLES_PER_HORIZON: Final = 128
+"""Forecasts that are scored per horizon. With a horizon of 30 s and four readings a second, that is all of them."""
 
 LATE_MAX: Final = 0.1
-"""Readings rarely come at the exact second of a forecast. The next one counts if it is later by at most this share of
-the horizon, since the values have hardly changed."""
+"""How late a reading may be, as a fraction of the horizon, and still count as a forecast's outcome. Readings rarely
+come at the exact second of a forecast, and the values hardly change within this time."""
 
 
 class Features(Protocol):
@@ -53,9 +53,9 @@ class Features(Protocol):
     """How far ahead the model forecasts."""
 
     def note(self, observation: Observation, world: Snapshot) -> bool | None:
-        """Take in an observation and the world at that moment; called for each observation, in order.
+        """Record an observation and the world at that moment. Called for each observation, in order.
 
-        Return False if the observation is not for the model: then no inference runs.
+        Return False if the observation is not meant for the model; no inference runs then.
         """
 
     def fill(self, into: FloatArray) -> None:
@@ -70,7 +70,7 @@ class Features(Protocol):
 
 
 class GivesInputs(Protocol):
-    """Features for any model: with several inputs, other numbers than float32, or several rows. Instead of `fill`."""
+    """Features that provide `inputs` instead of `fill`, for models with several inputs or rows, or other dtypes."""
 
     def inputs(self) -> Mapping[str, ArrayLike]:
         """Return the values of each input, by its name in the model's file.
@@ -86,8 +86,8 @@ class GivesInputs(Protocol):
 class FollowsValues(Protocol):
     """Features with `inputs` that use values of the fleet instead of this device's sensor. Optional.
 
-    The model runs when a message with one of the values arrives. `note` is called just before, with an observation
-    without a reading.
+    The model runs when a message with one of the values arrives. `note` is called just before, with an observation that
+    has no reading.
     """
 
     paths: Sequence[ValuePath]
@@ -98,24 +98,24 @@ class HearsMessages(Protocol):
     """Features with `paths` that need each message, not only the newest values. Optional."""
 
     def hear(self, messages: Sequence[Delivered], world: Snapshot) -> bool:
-        """Take in messages with values at `paths`, in order. Return whether the model should run."""
+        """Process the messages that have values at `paths`, in order. Return whether the model should run."""
 
 
 @runtime_checkable
 class FitsModel(Protocol):
-    """Features with `inputs` that depend on what the model takes. Optional."""
+    """Features with `inputs` that adapt to the model's input tensors. Optional."""
 
     oldest: str
-    """Names the oldest value in `inputs`, for people."""
+    """A human-readable name of the oldest value in `inputs`."""
 
     def missing(self, world: Snapshot) -> str:
-        """Describe what is missing for `inputs` now, for people; empty if nothing is."""
+        """Return a human-readable description of the values that `inputs` currently lacks; empty if it lacks none."""
 
     def fit(self, tensors: Sequence[TensorInfo]) -> None:
-        """Take in the inputs of the model for which `inputs` is called next.
+        """Adapt to the input tensors of the model for which `inputs` is called next.
 
         Raises:
-            ValueError: These features do not fit it.
+            ValueError: These features do not fit the model.
         """
 
 
@@ -129,10 +129,13 @@ class MeasuresOutcome(Protocol):
 
 @runtime_checkable
 class KnowsDoubt(Protocol):
-    """Features that can tell how unsure an answer is, for `teacher` in [ask]. Optional."""
+    """Features that can rate the uncertainty of an output, for `teacher` in [ask]. Optional."""
 
     def doubt(self, output: FloatArray) -> float:
-        """Return how unsure an output is; larger is less sure. By default the two best classes of it are compared."""
+        """Return the uncertainty of an output; larger is less certain.
+
+        By default, its two best classes are compared.
+        """
 
 
 @runtime_checkable
@@ -140,16 +143,17 @@ class UsesOtherSites(Protocol):
     """Features that use readings of other sites (docs/sites.md). Optional."""
 
     topics_of_other_sites: Sequence[str]
-    """Their topics, such as `flock/v1/north/sensor/j-6-1/junction`. In `Snapshot`, their device is `north/j-6-1`."""
+    """The readings' topics, such as `flock/v1/north/sensor/j-6-1/junction`. In `Snapshot`, that device is
+    `north/j-6-1`."""
 
 
 class InputOrigin(NamedTuple):
-    """Where an input comes from, for a device that decides about it."""
+    """The timing of the data from which a model's input was built."""
 
     captured_ns: int
     """When the reading was captured, on the monotonic clock."""
     state_age_ns: int
-    """The age of the state of other devices in it."""
+    """The age of other devices' state in the input."""
     tick_s: float
     """The second of the observation."""
     horizon_s: float
@@ -160,37 +164,37 @@ class Judged(NamedTuple):
 
     error: float
     persistence_error: float
-    """Of the forecast that everything stays as it is."""
+    """The error of the persistence baseline, which forecasts that nothing changes."""
     values: int
 
 
 class Judge:
-    """Compares forecasts with what was measured at their time."""
+    """Scores forecasts against the values that were later measured."""
 
     def __init__(self, horizon_s: float) -> None:
         self._horizon_s = horizon_s
         self._pending: deque[tuple[float, Sequence[float], Sequence[float]]] = deque()
-        self._part = -1.0
-        """The part of time, of KEPT in a horizon, to which the last forecast belongs."""
+        self._slot = -1.0
+        """The time slot of the last stored forecast. A horizon has `SAMPLES_PER_HORIZON` slots."""
         self.due_s = 0.0
-        """The second that the last compared forecast was for."""
+        """The second that the last scored forecast was made for."""
 
     def forecast(self, made_at_s: float, now: Sequence[float], forecast: Sequence[float]) -> None:
-        """Remember a forecast, made at second `made_at_s` when the values were `now`.
+        """Store a forecast, made at second `made_at_s` when the values were `now`.
 
-        With a long horizon only some are remembered. They are those of the same seconds for every version of a model.
+        With a long horizon only a sample is stored, at the same seconds for every version of a model.
         """
         if self._horizon_s <= 0:
             return
-        part = made_at_s * KEPT // self._horizon_s
-        if part != self._part and len(self._pending) < PENDING_MAX:
-            self._part = part
+        slot = made_at_s * SAMPLES_PER_HORIZON // self._horizon_s
+        if slot != self._slot and len(self._pending) < PENDING_MAX:
+            self._slot = slot
             self._pending.append((made_at_s + self._horizon_s, tuple(now), tuple(forecast)))
 
     def came(self, at_s: float, truth: Sequence[float]) -> Judged | None:
-        """Return the error of the last forecast for second `at_s` or shortly before; None if there was none."""
+        """Score the last forecast for second `at_s` or shortly before against `truth`; None if there was none."""
         judged: Judged | None = None
-        # A forecast for a later second than possible was made before the clock was set back.
+        # A forecast that is due more than one horizon ahead was made before the clock was set back.
         while self._pending and not at_s < self._pending[0][0] <= at_s + self._horizon_s:
             due_s, then, forecast = self._pending.popleft()
             in_time = 0 <= at_s - due_s <= LATE_MAX * self._horizon_s

@@ -1,6 +1,6 @@
-"""How a part of the device adds its pages and calls to the HTTP server.
+"""Route registration: lets a part of the device add its endpoints to the HTTP server.
 
-Its method `routes` (`flockmq_agent/core/parts/base.py`) gets an `HttpRoutes`:
+The part's method `routes` (`flockmq_agent/core/parts/base.py`) gets an `HttpRoutes`:
 
     def routes(self, routes: HttpRoutes) -> None:
         routes.add("GET", "/version", show_version)
@@ -8,9 +8,9 @@ Its method `routes` (`flockmq_agent/core/parts/base.py`) gets an `HttpRoutes`:
     async def show_version(request: web.Request) -> web.Response:
         return web.json_response({"version": VERSION, "reader": client_of(request).name})
 
-Handlers are those of aiohttp. When one is called, the request has passed all checks, and its body has arrived:
-`body_of(request)` returns it. A live stream is a `web.StreamResponse` or `web.WebSocketResponse`; its handler
-is cancelled when the client disconnects, may no longer read, or the device stops.
+Handlers are ordinary aiohttp handlers. When a handler is called, the request has passed all checks and its body has
+arrived; `body_of(request)` returns it. A live stream is a `web.StreamResponse` or `web.WebSocketResponse`. Its handler
+is cancelled when the client disconnects or loses read access, or when the device stops.
 """
 
 from __future__ import annotations
@@ -34,27 +34,27 @@ __all__ = ["HttpRoutes", "RouteAccess", "Rule"]
 
 
 class RouteAccess(Enum):
-    """Who may use a route: whoever has a right (`flockmq_broker/security/acl/rights.py`), or anyone."""
+    """The right (`flockmq_broker/security/acl/rights.py`) that a client needs to use a route, if any."""
 
     ANYONE = None
     """Without a login, from any address that can reach the server."""
     READ = Right.READ
-    """Whoever is let in, viewers included."""
+    """Every admitted client, including viewers."""
     PUBLISH = Right.OTHER
-    """Whoever may publish anything. The route still has to ask about the topic (`HttpClient.may_publish`)."""
+    """Clients that may publish on some topic. The handler must still check the topic (`HttpClient.may_publish`)."""
     INFER = Right.INFER
     ACT = Right.MANAGE
 
 
 class Rule(NamedTuple):
-    """What is checked before a route's handler is called."""
+    """The access right and body limit that are checked before a route's handler is called."""
 
     access: RouteAccess = RouteAccess.READ
     body_bytes_max: int = BODY_BYTES_MAX
 
 
-_OTHER: Final = Rule()
-"""Of requests that no route takes."""
+_DEFAULT_POLICY: Final = Rule()
+"""The policy for requests that match no route."""
 
 
 class HttpRoutes:
@@ -67,8 +67,8 @@ class HttpRoutes:
     def __init__(self, app: web.Application) -> None:
         self.app = app
         self.durations: defaultdict[str, Histogram] = defaultdict(Histogram)
-        """How long requests took, from the end of their headers, by path. Live streams are left out."""
-        self._rules: dict[web.AbstractRoute, Rule] = {}
+        """Request durations by path, measured from the end of the headers. Live streams are left out."""
+        self._policies: dict[web.AbstractRoute, Rule] = {}
 
     def add(
         self,
@@ -82,18 +82,18 @@ class HttpRoutes:
         """Add a route.
 
         Args:
-            method: Such as GET, which also answers HEAD.
+            method: The HTTP method. A GET route also answers HEAD.
             path: May contain `{name}`, for `request.match_info`.
             handler: Returns the response.
-            access: Who may use it; by default GET is for all who are let in, and the rest `RouteAccess.ACT`.
-            body_bytes_max: The longest body; a longer one is answered with 413.
+            access: The required right. The default is `RouteAccess.READ` for GET, and `RouteAccess.ACT` otherwise.
+            body_bytes_max: Maximum size of the body; a longer one is answered with 413.
         """
         if access is None:
             access = RouteAccess.READ if method == "GET" else RouteAccess.ACT
         for name in (method, "HEAD") if method == "GET" else (method,):
             route = self.app.router.add_route(name, path, handler)
-            self._rules[route] = Rule(access, body_bytes_max)
+            self._policies[route] = Rule(access, body_bytes_max)
 
     def rule(self, request: web.Request) -> Rule:
-        """Return what is checked for a request."""
-        return self._rules.get(request.match_info.route, _OTHER)
+        """Return the policy of a request's route."""
+        return self._policies.get(request.match_info.route, _DEFAULT_POLICY)

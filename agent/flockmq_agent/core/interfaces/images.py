@@ -1,4 +1,4 @@
-"""What a sensor with pictures offers the device, if its owner allows that."""
+"""The protocols through which a sensor offers images to the device, if its owner allows that."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 __all__ = ["HasPictures", "PictureAccess", "Pictures", "Shot", "pictures_of"]
 
 PictureAccess: TypeAlias = Literal["device", "fleet"]
-"""Where pictures may go: they stay on the device, or others may see them."""
+"""Who may see images: only this device, or the whole fleet."""
 
 
 class Shot(NamedTuple):
-    """The best picture of an object so far."""
+    """The best image of an object so far."""
 
     id: str
-    """The object's, unique until the sensor starts again."""
+    """The object's id, unique until the sensor restarts."""
     kind: str
     picture: npt.NDArray[np.uint8]
     """RGB, shape (height, width, 3)."""
@@ -30,27 +30,27 @@ class Shot(NamedTuple):
 
 @runtime_checkable
 class Pictures(Protocol):
-    """The pictures of one sensor. All calls are quick."""
+    """The images of one sensor. All methods return quickly."""
 
     access: PictureAccess
 
     def newest(self) -> npt.NDArray[np.uint8] | None:
-        """Return the newest picture, RGB; None if there is none."""
+        """Return the newest frame, RGB; None if there is none."""
 
     def take(self) -> tuple[Sequence[Shot], frozenset[str]]:
-        """Return what has become better since the last call, and the ids of all objects in sight."""
+        """Return the shots that have improved since the last call, and the ids of all objects in sight."""
 
 
 @runtime_checkable
 class HasPictures(Protocol):
-    """A sensor with pictures. Optional."""
+    """A sensor that offers images. Optional."""
 
     pictures: Pictures | None
-    """None: its owner does not allow that pictures are kept or shown."""
+    """None if the owner does not allow images to be kept or shown."""
 
 
 def pictures_of(sensors: Mapping[str, object]) -> dict[str, Pictures]:
-    """Return the pictures of those sensors whose owner allows any, by name."""
+    """Return the image source of each sensor whose owner allows images, by sensor name."""
     return {
         name or UNNAMED: sensor.pictures
         for name, sensor in sensors.items()

@@ -1,4 +1,4 @@
-"""An interface for drills and measurements, such as `flockmq demo`, to follow what a device does.
+"""`Observer`: callbacks through which fault injection and measurement tools, such as `flockmq demo`, watch a device.
 
 The device calls the methods synchronously on its event loop, so they must return quickly.
 """
@@ -9,20 +9,20 @@ __all__ = ["Observer"]
 
 
 class Observer:
-    """Base class whose methods do nothing; override those that you need. All times are monotonic nanoseconds."""
+    """Callbacks for a device's events; override the ones you need. All times are monotonic nanoseconds."""
 
     drills: Sequence[str] = ()
-    """What operators may ask for on the device's page."""
+    """Names of the fault injections ("drills") that operators may trigger on the device's page."""
 
     def request_drill(self, drill: str, subject: str) -> None:
-        """Called when an operator asks for one of the `drills`, with the device or model that it is about."""
+        """Called when an operator triggers one of the `drills`. `subject` is the targeted device or model."""
 
     def obstacle_published(self, key: str, published_ns: int) -> None:
         """Called when an obstacle event is acknowledged.
 
         Args:
             key: origin/id/version/state.
-            published_ns: The time before its publish.
+            published_ns: The time just before the event was published.
         """
 
     def obstacle_applied(self, origin: str, key: str, applied_ns: int, rebuild: bool) -> None:  # noqa: FBT001 - by position, as all of them

@@ -26,9 +26,9 @@ __all__ = [
 
 
 SENSOR_NAME: Final = "junction"
-"""The name in the topic of readings whose sensor does not choose one."""
+"""The default name of a reading in its topic."""
 UNNAMED: Final = "sensor"
-"""Stands for a sensor without a name where each needs one."""
+"""The placeholder for an unnamed sensor wherever a name is required."""
 WORKING_STATES: Final = ("delivering", "starting", "opening")
 """States of a sensor that need no attention."""
 
@@ -37,40 +37,40 @@ class Sighting(NamedTuple):
     """An obstacle that the sensor sees now."""
 
     id: str
-    """The sensor's id for it, `[a-z0-9-]{1,32}`; the same from one observation to the next."""
+    """The sensor's id for the obstacle, `[a-z0-9-]{1,32}`; the same from one observation to the next."""
     kind: str
-    """What it is, 1 to 32 characters."""
+    """The type of obstacle, 1 to 32 characters."""
     approach: str
-    """Which way it lies, at most 8 characters; may be empty."""
+    """The direction in which the obstacle lies, at most 8 characters; may be empty."""
     distance_m: float
-    """From this device, 0 to 10,000."""
+    """Distance from this device in metres, 0 to 10,000."""
     x_m: float | None = None
     y_m: float | None = None
     z_m: float | None = None
-    """Where it is, if the sensor knows."""
+    """The obstacle's position in metres, if the sensor knows it."""
     frame: str = ""
     """The coordinate frame of `x_m`, `y_m` and `z_m`, such as `map`; at most 32 characters."""
     zones: tuple[str, ...] = ()
-    """Names of the zones that it is in, `[a-z0-9-]{1,32}`; at most 32."""
+    """Names of the zones that contain the obstacle, `[a-z0-9-]{1,32}`; at most 32."""
 
 
 class Observation(NamedTuple):
     """What a sensor measured at one moment."""
 
     captured_ns: int
-    """On the monotonic clock, `time.monotonic_ns()`."""
+    """The time of the measurement, from `time.monotonic_ns()`."""
     reading: Any
-    """A mapping, msgspec struct or dataclass, published as one JSON object; None: there is none."""
+    """A mapping, msgspec struct or dataclass, published as one JSON object; None if there is no reading."""
     sightings: tuple[Sighting, ...] | None = None
-    """All obstacles in sight now: one that is missing has gone. None: nothing is known about obstacles.
+    """All obstacles currently in sight; any obstacle that is not listed has gone. None: nothing is known about
+    obstacles.
 
-    Report them at least twice per `ttl_ms`, or they expire at the other devices.
-    """
+    Report them at least twice per `ttl_ms`, or they expire on the other devices."""
     name: str = SENSOR_NAME
     """Names the reading in its topic, `flock/v1/{site}/sensor/{device}/{name}`; `[a-z0-9-]{1,32}`."""
     counts: tuple[tuple[str, int], ...] = ()
-    """What to add to the fleet's counters, `flock/v1/{site}/count/{device}/{name}`: names and numbers, below 0 to count
-    down. The same name may be there twice."""
+    """Increments for the fleet's counters, `flock/v1/{site}/count/{device}/{name}`, as (name, number). A negative
+    number counts down. The same name may occur twice."""
 
 
 class Sensor(Protocol):
@@ -80,7 +80,7 @@ class Sensor(Protocol):
     """How long other devices keep an obstacle that is not reported again."""
 
     def observations(self) -> AsyncIterator[Observation]:
-        """Yield observations until the sensor ends. After any exception but SensorError it is called again.
+        """Yield observations until the sensor ends. After any exception but SensorError, the method is called again.
 
         Raises:
             SensorError: The sensor cannot continue.
@@ -91,14 +91,14 @@ class SensorReport(NamedTuple):
     """A sensor's state, for `flockmq status`."""
 
     source: str
-    """What it reads, without secrets."""
+    """The source that the sensor reads, without secrets."""
     state: str
     """`delivering` if all is well."""
     last_problem: str
-    """Without secrets; empty if there was none."""
+    """The most recent problem, without secrets; empty if there was none."""
     counters: dict[str, int]
     runs_on: str = ""
-    """What its model runs on, and why not on an Edge TPU; empty if it has no model."""
+    """The runtime of the sensor's model, and the reason if that is not an Edge TPU; empty without a model."""
 
 
 @runtime_checkable
@@ -109,16 +109,16 @@ class ChecksModel(Protocol):
         """Load the model once.
 
         Raises:
-            SensorError: It can never be used.
+            SensorError: The model can never be used.
         """
 
 
 @runtime_checkable
 class KnowsName(Protocol):
-    """A sensor that publishes something else if device.toml gives it a name. Optional."""
+    """A sensor whose output depends on the name that device.toml gives it. Optional."""
 
     def take_name(self, name: str) -> None:
-        """Take the name; empty if it has none. Called once before `observations`."""
+        """Receive the sensor's name, which is empty if it has none. Called once before `observations`."""
 
 
 @runtime_checkable
@@ -130,5 +130,5 @@ class Reporting(Protocol):
 
 
 def silent_sensors(states: Mapping[str, str]) -> list[str]:
-    """Return the names of the sensors that neither deliver nor start, by the state of each."""
+    """Return the names of the sensors that are neither delivering nor starting, given the state of each."""
     return [name for name, state in states.items() if state not in WORKING_STATES]

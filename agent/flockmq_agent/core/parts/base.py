@@ -1,8 +1,8 @@
-"""What each part of a device may do, and the events by which parts tell each other what happens.
+"""`Part`, the interface of a device's features, and the events that parts send to each other.
 
-A part is a class in a folder of its own, with a row in `PARTS` of `flockmq_agent/device.py`. It is created with the
-device's `Home`, and overrides what it needs. All is called on the device's event loop. `supervisor.py` says what
-happens if a part fails.
+A part is a class in a folder of its own, with a row in `PARTS` of `flockmq_agent/device.py`. Its constructor receives
+the device's `PartContext`, and it overrides the methods that it needs. All methods are called on the device's event
+loop. `supervisor.py` describes what happens if a part fails.
 """
 
 from __future__ import annotations
@@ -51,56 +51,65 @@ class Part:
     """A feature of a device."""
 
     def listens(self) -> Listeners:
-        """Return the functions to call, by topic class or by type of event.
+        """Return the part's listeners, keyed by topic class or by event type.
 
-        That of a topic class, such as `sensor`, gets each message and what the world did with it. That of an event gets
-        the event.
+        A listener for a topic class, such as `sensor`, receives each message and the `Outcome` of applying it to the
+        world. A listener for an event type receives the event.
         """
         return {}
 
     async def start(self) -> None:
-        """Do what must be done before the device counts as started. The node runs."""
+        """Do the work that must finish before the device counts as started. The node is already running."""
 
     def runs(self) -> Runs:
-        """Return its tasks, by their names in the log. They begin after `start`, and are cancelled before `stop`."""
+        """Return the part's background tasks by log name. They begin after `start` and are cancelled before `stop`."""
         return {}
 
     async def stop(self) -> None:
-        """Close what it has opened; also called without `start`. The node and the parts before it still work."""
+        """Release the part's resources. May be called without `start`; the node and earlier parts still work."""
 
     def report(self, report: dict[str, Any]) -> None:
-        """Add its state to the report for `flockmq status`: a struct of `reports/fields.py`, or plain values."""
+        """Add the part's state to the report that `flockmq status` shows.
+
+        The state is a struct of `reports/fields.py`, or plain values.
+        """
 
     def problems(self) -> Iterable[Found]:
-        """Return what is wrong now, and what to do."""
+        """Return the part's current problems, each with its remedy."""
         return ()
 
     def resources(self, resources: Resources) -> Resources:
-        """Return what the device tells others about itself, with the fields of this part."""
+        """Return the device's `Resources` message with this part's fields filled in."""
         return resources
 
     def names(self) -> Mapping[str, Collection[str]]:
-        """Return the names under which it publishes retained values, by topic class. The device deletes all others."""
+        """Return the names under which the part publishes retained values, by topic class.
+
+        The device deletes its retained values under names that no part returns.
+        """
         return {}
 
     def current(self, topic_filter: str) -> Current:  # noqa: ARG002 - for those that override it
-        """Return topic, payload and QoS of what a new subscriber gets besides retained values."""
+        """Return topic, payload and QoS of the messages that a new subscriber receives besides retained values."""
         return ()
 
     def routes(self, routes: HttpRoutes) -> None:
-        """Add its routes to the HTTP server, if the device has one."""
+        """Add the part's routes to the HTTP server, if the device has one."""
 
     def drills(self) -> Drills:
-        """Return what operators may ask for on the page, by name. Each gets the device or model that it is about."""
+        """Return the fault injections that operators may trigger on the page, by name.
+
+        Each function receives the name of the targeted device or model.
+        """
         return {}
 
 
 class Event(msgspec.Struct, frozen=True):
-    """Something that one part tells the others. A named tuple would take three times the memory for each kind."""
+    """Base class of the events between parts. A named tuple would take three times the memory for each event type."""
 
 
 class Batch(Event, frozen=True):
-    """Messages have arrived together, and the world has them."""
+    """A batch of messages has been applied to the world."""
 
     messages: Sequence[Delivered]
     outcomes: Sequence[Outcome]
@@ -114,25 +123,25 @@ class LinkChanged(Event, frozen=True):
 
 
 class Observed(Event, frozen=True):
-    """A sensor of this device has given an observation."""
+    """A sensor of this device has produced an observation."""
 
     observation: Observation
 
 
 class Silent(Event, frozen=True):
-    """Which readings of this device's sensors no longer come; told regularly."""
+    """Lists the readings that this device's sensors have stopped producing. Emitted periodically."""
 
     readings: Sequence[str]
 
 
 class Counted(Event, frozen=True):
-    """A sensor of this device adds to the fleet's counters, or obstacles have come into its sight."""
+    """A sensor of this device adds to the fleet's counters, or has seen new obstacles."""
 
     counts: Sequence[tuple[str, int]]
 
 
 class ObstaclePublished(Event, frozen=True):
-    """An obstacle event of this device is stored."""
+    """An obstacle event of this device has been stored."""
 
     key: str
     """origin/id/version/state."""
@@ -140,14 +149,14 @@ class ObstaclePublished(Event, frozen=True):
 
 
 class Decided(Event, frozen=True):
-    """The device's own model has given a result."""
+    """The device's own model has produced a result."""
 
     latency_ns: int
-    """From the capture of the reading."""
+    """Time from the capture of the reading to the result."""
 
 
 class Judged(Event, frozen=True):
-    """A forecast was compared with what came true; errors are sums over `values` values."""
+    """A forecast was compared with the actual outcome. The errors are sums over `values` values."""
 
     error: float
     persistence_error: float
@@ -155,7 +164,7 @@ class Judged(Event, frozen=True):
 
 
 class ModelRuns(Event, frozen=True):
-    """A version of a model runs on this device."""
+    """A model version has started to run on this device."""
 
     name: str
     version: str
@@ -163,16 +172,16 @@ class ModelRuns(Event, frozen=True):
 
 
 class OffersChanged(Event, frozen=True):
-    """The device runs other models for others than before, so its resources cannot wait."""
+    """The models that this device serves to others have changed, so `Resources` must be published at once."""
 
 
 class Note(Event, frozen=True):
-    """Something that belongs to the events on the page."""
+    """A line of text for the event list on the status page."""
 
     text: str
 
 
 class Reported(Event, frozen=True):
-    """The device has published its report, as it does each second."""
+    """The device has published its status report, which happens every second."""
 
     report: Mapping[str, Any]

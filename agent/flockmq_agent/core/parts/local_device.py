@@ -1,6 +1,6 @@
-"""The device that the code runs on: its name, site, node and time, and how it publishes typed messages.
+"""The local device: its name, site, node and clock, with helpers that publish typed messages.
 
-A message that is invalid, or that the node refuses, is logged and dropped. Nothing here waits.
+A message that is invalid, or that the node refuses, is logged and dropped. No method blocks.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class LocalDevice:
 
 
 def _as_json(report: dict[str, Any]) -> bytes:
-    """Return a report as JSON, whatever a user's sensor has put into it: a file name that is no valid text, say."""
+    """Encode a report as JSON, even if a user's sensor has added invalid data such as an undecodable file name."""
     try:
         return orjson.dumps(report)
     except TypeError:

@@ -1,8 +1,9 @@
-"""Calls the parts of one device, and keeps the failure of one from all others.
+"""Supervisor of a device's parts: dispatches messages and events to them, and isolates their failures.
 
-Decides the order: parts start, listen and report as they were added, and stop the other way round.
-On failure: an exception in a part is a bug. It is logged, and the part is named in the list of problems. A task or a
-start that has failed is repeated after a pause; any other function is called again at the next occasion.
+Parts start, listen and report in the order in which they were added, and stop in reverse order.
+
+An exception in a part is a bug. It is logged, and the part is named in the list of problems. A failed task or start is
+retried with exponential back-off; any other function is simply called again the next time that it is due.
 """
 
 from __future__ import annotations
@@ -42,15 +43,16 @@ __all__ = ["Home", "Parts"]
 logger = get_logger(__name__)
 
 PAUSE_S: Final = 1.0
-"""Before a task that has failed runs again. It doubles with each failure in a row."""
+"""Initial back-off before a failed task is restarted. It doubles with each consecutive failure."""
 PAUSE_S_MAX: Final = 60.0
-"""So a task that always fails costs little. A part's failures are logged this often at most. Guess."""
+"""Maximum back-off, so that a task that always fails costs little. Also the minimum interval between log entries about
+one part's failures. An estimate."""
 TASKS_S: Final = 5.0
-"""How long `stop` waits for the tasks. All end at once, except those of a sensor with a bare `except`."""
+"""How long `stop` waits for cancelled tasks. They normally end at once, unless a sensor has a bare `except`."""
 
 
 class Home(NamedTuple):
-    """What each part is created with."""
+    """The services passed to each part's constructor."""
 
     config: Config
     node: Node
@@ -60,22 +62,22 @@ class Home(NamedTuple):
     tls: TlsAt | None
     """The device's identity, if it has one."""
     sensors: Mapping[str, Sensor]
-    """By name, which is empty for one without."""
+    """The device's sensors by name. An unnamed sensor has the empty name."""
     observer: Observer | None
     parts: Parts
-    """Finds the parts before this one, and passes events on."""
+    """Gives access to the parts created earlier, and dispatches events."""
 
 
 @dataclass(slots=True)
 class _Guard:
-    """One part and its failures. As a context manager it notes exceptions, and lets the caller go on."""
+    """Wraps one part and counts its failures. As a context manager, it records and suppresses exceptions."""
 
     device: str
     name: str
     part: Part
     tasks: list[asyncio.Task[None]]
     is_cancelled: bool = False
-    """Not `Task.cancelling`, which a task group that has failed leaves set before Python 3.13."""
+    """Used instead of `Task.cancelling`, which a failed task group leaves set before Python 3.13."""
     failures: int = 0
     reason: str = ""
     log_at_s: float = 0.0
@@ -92,7 +94,7 @@ class _Guard:
         return True
 
     def note(self, error: BaseException) -> None:
-        """Count a failure."""
+        """Count a failure, and log it unless one was logged recently."""
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
         self.failures += 1
@@ -102,7 +104,7 @@ class _Guard:
             logger.error("%s: %s has failed: %s", self.device, self.name, traceback_of(error))
 
     def call(self, function: Callable[..., None], *arguments: object) -> None:
-        """Call a function of the part."""
+        """Call a function of the part, recording any exception."""
         with self:
             function(*arguments)
 
@@ -118,7 +120,7 @@ class _Guard:
         self.tasks.append(asyncio.create_task(run(), name=f"{self.device} {name}"))
 
     async def repeat(self, run: Callable[[], Awaitable[None]], pause_s: float = 0.0) -> None:
-        """Run a function after a pause, and again until it ends without failing."""
+        """Run a function after `pause_s`, and retry with back-off until it returns without an exception."""
         while not self.is_cancelled:
             if pause_s:
                 await asyncio.sleep(pause_s)
@@ -133,10 +135,10 @@ class _Guard:
 
 
 class Parts:
-    """The parts of one device. Most methods call those of the same name of all parts.
+    """Supervises the parts of one device. Most methods call the `Part` method of the same name on every part.
 
     Args:
-        world: Its world, which gets each message before them.
+        world: The device's world, which receives each message before the parts do.
     """
 
     def __init__(self, world: World) -> None:
@@ -145,15 +147,17 @@ class Parts:
         self._listeners: dict[str | type, list[tuple[_Guard, Callable[..., None]]]] = {}
 
     def add(self, name: str, part: Part) -> None:
-        """Add a part, before the start.
+        """Add a part. Call this before `start`.
 
         Raises:
-            ValueError: It listens to a topic class that does not exist.
+            ValueError: The part listens to a topic class that does not exist.
         """
         guard = self._guards[name] = _Guard(self._world.device, name, part, [])
         for what, listener in part.listens().items():
             if isinstance(what, str) and all(row.name != what for row in TABLE):
-                raise ValueError(f"{name} listens to {what}, which is no class of topics.md")
+                raise ValueError(
+                    f"{name} listens to {what}, which is not a topic class in topics.md"
+                )
             self._listeners.setdefault(what, []).append((guard, listener))
 
     def get(self, name: str) -> Any:
@@ -190,10 +194,10 @@ class Parts:
                 await part.stop()
 
     def deliver(self, batch: Sequence[Delivered]) -> None:
-        """Apply messages to the world, and pass each on with what that did."""
+        """Apply a batch of messages to the world, then pass each message and its outcome to the listeners."""
         now_ns = time.monotonic_ns()
         if batch[0].made_ns and now_ns - batch[0].made_ns > READING_MS * 1_000_000:
-            # Readings that were kept through an outage are for subscribers: no rule or model must take them for news.
+            # Readings buffered during an outage are only for subscribers: rules and models must not treat them as new.
             batch = [message for message in batch if classify(message.topic).name != "sensor"]
         outcomes, listeners = self._world.apply_batch(batch, now_ns), self._listeners
         if Batch in listeners:
@@ -206,7 +210,7 @@ class Parts:
                     guard.note(error)
 
     def tell(self, event: object) -> None:
-        """Pass on one of the events of `base.py`."""
+        """Dispatch one of the events of `base.py` to its listeners."""
         for guard, listener in self._listeners.get(type(event), ()):
             try:
                 listener(event)
@@ -214,28 +218,28 @@ class Parts:
                 guard.note(error)
 
     def is_heard(self, event: type) -> bool:
-        """Return whether a part listens to such events."""
+        """Return whether any part listens to this event type."""
         return event in self._listeners
 
     def report(self, report: dict[str, Any]) -> None:
-        """Add to the report."""
+        """Let every part add its state to the status report."""
         for guard in self._guards.values():
             with guard as part:
                 part.report(report)
 
     def problems(self) -> list[Found]:
-        """Return the problems that parts name, and the parts that have failed."""
-        found: list[Found] = []
+        """Return the problems that the parts report, plus one for each part that has failed."""
+        collected: list[Found] = []
         for name, guard in self._guards.items():
             with guard as part:
-                found += part.problems()
+                collected += part.problems()
             if guard.failures:
-                what = f"{name} has failed because of a bug, and goes on"
+                what = f"{name} has failed because of a bug, but keeps running"
                 do = "report the traceback in the device's log"
-                found.append(
+                collected.append(
                     Found("part", what, guard.reason, do, about=name, times=guard.failures)
                 )
-        return found
+        return collected
 
     def resources(self, resources: Resources) -> Resources:
         """Return the resources with the fields of all parts."""
@@ -245,35 +249,35 @@ class Parts:
         return resources
 
     def names(self) -> Mapping[str, set[str]] | None:
-        """Return the names in use, for any topic class; None if a part cannot say, so nothing may be deleted."""
-        found: defaultdict[str, set[str]] = defaultdict(set)
+        """Return the names in use by topic class; None if a part fails to answer, so that nothing is deleted."""
+        collected: defaultdict[str, set[str]] = defaultdict(set)
         for guard in self._guards.values():
             failures = guard.failures
             with guard as part:
                 for topic_class, names in part.names().items():
-                    found[topic_class].update(names)
+                    collected[topic_class].update(names)
             if guard.failures > failures:
                 return None
-        return found
+        return collected
 
     def current(self, topic_filter: str) -> list[tuple[str, bytes, int]]:
-        """Return what a new subscriber gets."""
-        found: list[tuple[str, bytes, int]] = []
+        """Return the messages that the parts provide for a new subscriber."""
+        collected: list[tuple[str, bytes, int]] = []
         for guard in self._guards.values():
             with guard as part:
-                found += part.current(topic_filter)
-        return found
+                collected += part.current(topic_filter)
+        return collected
 
     def routes(self, routes: HttpRoutes) -> None:
-        """Add the routes."""
+        """Let every part add its HTTP routes."""
         for guard in self._guards.values():
             with guard as part:
                 part.routes(routes)
 
     def drills(self) -> Drills:
-        """Return the drills."""
-        found: dict[str, Callable[[str], None]] = {}
+        """Return the fault injections of all parts, by name."""
+        collected: dict[str, Callable[[str], None]] = {}
         for guard in self._guards.values():
             with guard as part:
-                found |= {name: partial(guard.call, run) for name, run in part.drills().items()}
-        return found
+                collected |= {name: partial(guard.call, run) for name, run in part.drills().items()}
+        return collected

@@ -1,1 +1,1 @@
-"""What is wrong in the fleet: one list for the page, `flockmq status` and `top`, `/healthz` and metrics."""
+"""Problem detection: one list of problems for the live page, `flockmq status` and `top`, `/healthz` and metrics."""

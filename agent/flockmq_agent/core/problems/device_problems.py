@@ -1,4 +1,4 @@
-"""The problems that one device knows of: its own, and those of the fleet."""
+"""Combines a device's own problems with the problems of its fleet."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ __all__ = ["DeviceProblems", "free_share"]
 
 
 class DeviceProblems:
-    """Knows the problems of one device and of its fleet.
+    """Tracks the problems of one device and of its fleet.
 
     Args:
         world: The device's world.
@@ -38,12 +38,12 @@ class DeviceProblems:
         self._list = ProblemList()
         self._was_linked = False
         self.now: tuple[Problem, ...] = ()
-        """All problems when the device last looked, the worst first."""
+        """All problems at the last check, worst first."""
         self._own: frozenset[tuple[str, str, str]] = frozenset()
-        """The keys of those that it finds itself, and others cannot."""
+        """Keys of the problems that only this device can detect."""
 
     def look(self, report: dict[str, Any], of_parts: Iterable[Found] = ()) -> tuple[Problem, ...]:
-        """Return all problems now, with those that parts name themselves, the worst first."""
+        """Check for problems and return them, worst first, including those that parts report in `of_parts`."""
         fields = msgspec.convert(report, DeviceReport)
         world, now_ns = self._world.snapshot(), self._clock()
         self._was_linked |= any(link.established for link in fields.links)
@@ -56,13 +56,13 @@ class DeviceProblems:
         return self.now
 
     def to_tell(self) -> tuple[Problem, ...]:
-        """Return what others cannot see for themselves, for the device's resources."""
+        """Return the problems that other devices cannot detect, for this device's resources message."""
         own = (each for each in self.now if (each.kind, each.device, each.about) in self._own)
         return tuple(own)[:PROBLEMS_SENT_MAX]
 
 
 def free_share(folder: str) -> float | None:
-    """Return which share of a folder's disk is free; None if that is unknown."""
+    """Return the free fraction of the disk that holds a folder; None if it is unknown."""
     with suppress(OSError):
         disk = os.statvfs(folder)
         return disk.f_bavail / disk.f_blocks if disk.f_blocks else None

@@ -1,4 +1,4 @@
-"""What the parts of a device say of a problem, before it is known whether it lasts."""
+"""A raw finding of a problem, before `ProblemList` has checked that it persists."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ __all__ = ["Found"]
 
 
 class Found(NamedTuple):
-    """A problem that there is now. Its first fields are those of `Problem`."""
+    """A problem that is present now. The first fields are those of `Problem`."""
 
     kind: str
     what: str
@@ -20,18 +20,18 @@ class Found(NamedTuple):
     device: str = ""
     about: str = ""
     for_s: float = 0.0
-    """How long it has lasted already, if that is known."""
+    """How long the problem has already lasted, if that is known."""
     after_s: float = 0.0
-    """It only counts once it has lasted for so long."""
+    """Debounce time: the problem is listed only once it has lasted this long."""
     times: int = 0
-    """How often it has happened, if it is an event: then it only counts while that rises."""
+    """For events, the number of occurrences. An event is listed only while this number keeps rising."""
 
     @property
     def key(self) -> tuple[str, str, str]:
-        """What stays the same as long as it is the same problem, whichever device says so."""
-        if self.kind == "link":  # both ends see it
+        """The deduplication key, which is the same whichever device reports the problem."""
+        if self.kind == "link":  # both ends report a link
             first, second = sorted((self.device, self.about))
             return self.kind, first, second
-        if self.kind in {"certificate", "signed"}:  # many devices see the same one
+        if self.kind in {"certificate", "signed"}:  # many devices report the same object
             return self.kind, "", self.about
         return self.kind, self.device, self.about

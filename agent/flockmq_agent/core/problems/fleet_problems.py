@@ -1,4 +1,4 @@
-"""Finds the problems that a device learns of from others: lost devices, alerts, models, and what each reports."""
+"""Finds fleet-wide problems in the world: lost devices, alerts, failed models, and problems that devices report."""
 
 from __future__ import annotations
 
@@ -18,27 +18,27 @@ if TYPE_CHECKING:
 __all__ = ["fleet_problems"]
 
 UNHEARD_S: Final = 10.0
-"""After the start: heartbeats come at least every three seconds."""
+"""Grace period after a start, before a device without heartbeats is reported. Heartbeats come at least every 3 s."""
 ALERT_AGE_MAX_S: Final = 30 * 86_400
-"""If an alert seems older, one of the two clocks is probably wrong. Guess."""
+"""Maximum plausible age of an alert; above it, one of the two clocks is probably wrong. An estimate, not measured."""
 HOT_C: Final = 80.0
-"""From here on a Raspberry Pi slows down. Source: raspberrypi.com/documentation, frequency management."""
+"""Temperature at which a Raspberry Pi throttles. Source: raspberrypi.com/documentation, frequency management."""
 _MODEL_PROBLEMS: Final = frozenset({"failed", "held", "refused", "rolled-back"})
-"""States of a model that do not pass without a person."""
+"""Model states that persist until an operator intervenes."""
 
 
 def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterator[Found]:
-    """Yield what is wrong in the world, in no order.
+    """Yield the problems that are visible in the world, in no particular order.
 
     Args:
-        world: What a device knows.
+        world: A device's snapshot of the world.
         now_ns: Monotonic time.
-        without: Leave out what this device reports: it knows its problems better.
+        without: A device whose reported problems are skipped, because it knows them first-hand.
     """
     states = world.states(now_ns)
     for heard in world.alerts.values():
         if heard.message.state == "on":
-            yield _alert(heard.message, _lasts_s(heard.message, (now_ns - heard.heard_ns) / 1e9))
+            yield _alert(heard.message, _duration_s(heard.message, (now_ns - heard.heard_ns) / 1e9))
     yield from _lost(world, states, now_ns)
     for device, about in world.resources.items():
         resources = about.message
@@ -46,11 +46,11 @@ def fleet_problems(world: Snapshot, now_ns: int, *, without: str = "") -> Iterat
             continue
         for each in resources.problems:
             if each.kind == "device" and states.get(each.device) == "up":
-                continue  # it has just come
+                continue  # the device has just come up
             yield Found(
                 each.kind, each.what, each.why, each.do, each.level, each.device or device, each.about, each.for_s,
             )  # fmt: skip
-        for sensor in silent_sensors(resources.sensors):  # earlier releases say no more
+        for sensor in silent_sensors(resources.sensors):  # earlier releases report only the state
             yield Found(
                 "sensor", f"{sensor} is silent", f"its state is {resources.sensors[sensor]}",
                 f"`flockmq status` on {device} says more", device=device, about=sensor,
@@ -87,8 +87,8 @@ def _lost(world: Snapshot, states: Mapping[str, str], now_ns: int) -> Iterator[F
             )  # fmt: skip
 
 
-def _lasts_s(alert: Alert, heard_s: float) -> float:
-    """Return for how long an alert is on. A device that has just started hears of old ones."""
+def _duration_s(alert: Alert, heard_s: float) -> float:
+    """Return how long an alert has been on. Its arrival time understates this on a device that has just started."""
     by_clocks_s = (wall_ms() - alert.at_ms) / 1000
     return by_clocks_s if heard_s < by_clocks_s < ALERT_AGE_MAX_S else heard_s
 

@@ -1,7 +1,7 @@
-"""Finds the problems of one device in its report, to which each of its parts adds its state.
+"""Finds a device's own problems in its report, to which each part adds its state.
 
-Decides what counts as a problem, and what to do about it. It keeps no state, so `flockmq status` can also ask it about
-the report of an earlier release, or of a broker without an agent.
+This module defines what is a problem, and the advice for each. It is stateless, so `flockmq status` can also apply it
+to the report of an earlier release, or of a broker without an agent.
 """
 
 from __future__ import annotations
@@ -22,20 +22,22 @@ if TYPE_CHECKING:
 __all__ = ["full_tables", "own_problems"]
 
 ALONE_S: Final = 10.0
-"""Longer than a neighbour's restart takes, and shorter than the 30 s after which Docker gives up by default. Guess."""
+"""How long a missing connection is tolerated. The estimate is longer than a neighbour's restart, and shorter than the
+30 s after which Docker gives up by default."""
 DETOUR_S: Final = 60.0
-"""For how long a device may reach a neighbour through others only: either side tries again meanwhile. Guess."""
+"""How long a neighbour may be reachable only through other devices, while both sides redial. An estimate."""
 SLOW_MS: Final = 250.0
-"""Round trip of a slow link. Mobile networks need up to 100 ms, and other continents 200."""
+"""Round-trip time above which a link is slow. Mobile networks need up to 100 ms, and other continents 200 ms."""
 SLOW_S: Final = 10.0
-"""For how long it must be slow: a busy device answers late now and then. Guess."""
+"""How long a link must stay slow, because a busy device occasionally answers late. An estimate, not measured."""
 LATE_SHARE: Final = 0.01
-"""Messages may wait in so much of the time, such as while a link starts or a model is fetched. Guess."""
+"""Fraction of the uptime in which messages may wait on steady links, such as while a link starts or a model is fetched.
+The value is an estimate, not measured."""
 DISK_FREE_MIN: Final = 0.03
-"""Share of the disk that should be free. Some systems keep 5 % for root, and those are not counted as free."""
+"""Minimum free fraction of the disk. The 5 % that some systems reserve for root are not counted as free."""
 
 _LOG: Final = "its log has the whole story"
-_MEND_DISK: Final = "free some space or replace the disk; `flockmq doctor` names the folder"
+_FIX_DISK: Final = "free some space or replace the disk; `flockmq doctor` names the folder"
 _STEADY: Final = "raise steady_kbit_s in device.toml"
 MIB: Final = 1024 * 1024
 _DELETE: Final = "delete unused topics by publishing an empty retained message"
@@ -44,12 +46,12 @@ _DELETE: Final = "delete unused topics by publishing an empty retained message"
 def own_problems(
     report: DeviceReport, states: Mapping[str, str], *, was_linked: bool = False
 ) -> Iterator[Found]:
-    """Yield the problems of a device, in no order.
+    """Yield the problems of a device, in no particular order.
 
     Args:
         report: The device's report.
-        states: The state of each device that it knows, from `Snapshot.states`.
-        was_linked: Whether it has had a link since its start.
+        states: The state of each known device, from `Snapshot.states`.
+        was_linked: Whether the device has had a link since its start.
     """
     yield from _disk(report)
     yield from _links(report, states, was_linked=was_linked)
@@ -79,7 +81,7 @@ def _disk(report: DeviceReport) -> Iterator[Found]:
         yield Found(
             "storage", "nothing can be stored, so messages of QoS 1 and 2 are not acknowledged",
             report.store_problem,
-            _MEND_DISK, FAILING,
+            _FIX_DISK, FAILING,
         )  # fmt: skip
     elif report.disk_free is not None and report.disk_free < DISK_FREE_MIN:
         yield Found(
@@ -112,7 +114,7 @@ def _links(report: DeviceReport, states: Mapping[str, str], *, was_linked: bool)
         )  # fmt: skip
     for name, failure in report.dial_failures.items():
         if name not in linked:
-            yield from _missing(name, report.closed_links.get(name, failure), states.get(name))
+            yield from _unreachable(name, report.closed_links.get(name, failure), states.get(name))
     for link in report.links:
         if link.established and link.rtt_ms is not None and link.rtt_ms > SLOW_MS:
             yield Found(
@@ -141,8 +143,8 @@ def _links(report: DeviceReport, states: Mapping[str, str], *, was_linked: bool)
         )  # fmt: skip
 
 
-def _missing(name: str, reason: str, state: str | None) -> Iterator[Found]:
-    """Yield what there is to say of a device that cannot be linked to."""
+def _unreachable(name: str, reason: str, state: str | None) -> Iterator[Found]:
+    """Yield the problem, if any, for a device to which no link can be opened."""
     if state == "up":
         yield Found(
             "link", f"no direct link to {name}, so messages take a detour", reason,
@@ -236,7 +238,7 @@ def _models(report: DeviceReport) -> Iterator[Found]:
 
 
 def full_tables(report: DeviceReport) -> Iterator[Found]:
-    """Yield which tables have no free places, and what did not fit."""
+    """Yield a problem for each table that is full or has dropped entries."""
     for table, crowd in report.crowds.items():
         if crowd:
             yield Found(
@@ -305,38 +307,38 @@ _EVENTS: Final = (
     ("streams_refused", "", "messages of new devices refused: the mesh has had too many device names",
      "it takes new ones after all devices were started with empty state folders"),
 )  # fmt: skip
-"""Counters in a report, the field that describes the last event, and what to say."""
+"""For each kind of event: its counter in the report, the field that describes the last one, the text, and advice."""
 
-_AFTER_LOSS: Final[dict[str, str]] = {
-    Cause.NOT_STORED: _MEND_DISK,
+_LOSS_ADVICE: Final[dict[str, str]] = {
+    Cause.NOT_STORED: _FIX_DISK,
     Cause.DAMAGED: "replace the disk if this happens again",
     Cause.SOURCE_LACKS: "raise the sensor's keep, or log_mb in [store] of its device",
     Cause.SOURCE_AWAY: "bring the sensor's device back sooner, or raise the bridge's keep",
 }
-"""What to do about losses that are not the fault of the one who waited."""
+"""Advice by cause, for message losses that are not the fault of the waiting client or bridge."""
 
 
-def _after_loss(report: DeviceReport, name: str, usual: str) -> str:
-    """Return what to do about the last loss of a client or bridge."""
+def _loss_advice(report: DeviceReport, name: str, usual: str) -> str:
+    """Return the advice for the last message loss of a client or bridge."""
     cause = next((each.cause for each in report.delivery_log.lost if each.name == name), "")
-    return _AFTER_LOSS.get(cause, usual)
+    return _LOSS_ADVICE.get(cause, usual)
 
 
 def _events(report: DeviceReport) -> Iterator[Found]:
-    """Yield what has happened at least once."""
+    """Yield a finding for each kind of event that has occurred at least once."""
     for counter, field, what, do in _EVENTS:
         last = getattr(report, field) if field else ""
         count = report.counters.get(counter, 0)
         if count or last:
             why = f"{count}, the last: {last}" if last and count else last or f"{count} times"
-            advice = _after_loss(report, last, do) if field == "last_dropped" else do
+            advice = _loss_advice(report, last, do) if field == "last_dropped" else do
             yield Found(counter, what, why, advice, NOTE, times=max(count, 1))
     if losses := [each for each in report.delivery_log.lost if each.kind == Kind.BRIDGE]:
         loss = losses[0]
         yield Found(
             "bridge_lost", "messages dropped that waited for a bridge",
             f"{loss.messages} for {loss.name}, as {loss.cause}",
-            _after_loss(report, loss.name, "raise its keep, or log_mb in [store]"), NOTE,
+            _loss_advice(report, loss.name, "raise its keep, or log_mb in [store]"), NOTE,
             times=sum(each.messages for each in losses),
         )  # fmt: skip
     refusals = (
@@ -348,7 +350,9 @@ def _events(report: DeviceReport) -> Iterator[Found]:
     for kind, what, counted, last in refusals:
         if counted:
             do = "find the device or program that sends them, and correct or update it"
-            yield Found(kind, what, _counted(counted, last), do, NOTE, times=sum(counted.values()))
+            yield Found(
+                kind, what, _format_counts(counted, last), do, NOTE, times=sum(counted.values())
+            )
     identity = report.identity
     counted = (
         {why: times for why, times in identity.refused.items() if why not in UNFINISHED}
@@ -360,11 +364,11 @@ def _events(report: DeviceReport) -> Iterator[Found]:
             "" if any(why in identity.last_refused for why in UNFINISHED) else identity.last_refused
         )
         yield Found(
-            "refused_certificates", "certificates refused", _counted(counted, last),
+            "refused_certificates", "certificates refused", _format_counts(counted, last),
             "enrol that device again, or remove it", NOTE, times=sum(counted.values()),
         )  # fmt: skip
 
 
-def _counted(counted: Mapping[str, int], last: str) -> str:
+def _format_counts(counted: Mapping[str, int], last: str) -> str:
     text = ", ".join(f"{name} {number}" for name, number in counted.items())
     return f"{text}, the last: {last}" if last else text

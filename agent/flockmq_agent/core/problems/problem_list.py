@@ -1,7 +1,7 @@
-"""The list of problems that answers "is everything fine?", for all who ask: the worst first.
+"""Deduplicates, debounces and ranks findings into the problem list that answers "is everything fine?".
 
-A device looks once a second. So it knows since when there is each problem, and leaves out what passes by itself. An
-event, such as a refused login, is a problem for some minutes after it has happened last.
+A device checks once a second, so it knows since when each problem has existed, and can leave out transient ones. An
+event, such as a refused login, stays listed for some minutes after its last occurrence.
 """
 
 from __future__ import annotations
@@ -18,68 +18,69 @@ if TYPE_CHECKING:
 __all__ = ["ProblemList", "problem_of"]
 
 PROBLEMS_MAX: Final = 100
-"""More than anybody reads. The worst are kept."""
+"""Maximum length of the list, which is more than anybody reads. The worst problems are kept."""
 ALIKE_MAX: Final = 8
-"""Further problems of one kind, or alerts of one rule, give way to all others. Guess."""
+"""Number of problems of one kind, or alerts of one rule, beyond which they are dropped first. An estimate."""
 RECENT_S: Final = 300.0
-"""For how long an event is a problem after it has happened last. Guess."""
+"""How long an event stays listed after its last occurrence. The value is an estimate, not measured."""
 
 LOST_TOGETHER: Final = 4
-"""From so many lost devices on they are one problem: the network may be split."""
+"""Number of lost devices from which they are merged into one problem, because the network may be partitioned."""
 NAMED_MAX: Final = 8
-"""Devices that such a problem names."""
+"""Maximum number of devices that the merged problem names."""
 
 
-class _Known(NamedTuple):
-    """What is remembered of a problem."""
+class _ProblemHistory(NamedTuple):
+    """The history of one problem."""
 
     since_s: float
     times: int = 0
     rose_s: float = 0.0
-    """When the count has last risen."""
+    """When `times` last rose."""
 
 
 class ProblemList:
-    """Remembers since when there are problems."""
+    """Tracks since when each problem has existed."""
 
     def __init__(self) -> None:
-        self._known: dict[tuple[str, str, str], _Known] = {}
+        self._histories: dict[tuple[str, str, str], _ProblemHistory] = {}
 
-    def look(self, found: Iterable[Found], now_s: float) -> tuple[Problem, ...]:
-        """Return the problems that count now, the worst first.
+    def look(self, findings: Iterable[Found], now_s: float) -> tuple[Problem, ...]:
+        """Record the current findings and return the problems to list, worst first.
 
         Args:
-            found: What there is. Of two about the same, the first counts, with the reason of the other if it has none.
+            findings: The current findings. Of two with the same key the first is used, with the reason of the second
+                if it has none.
             now_s: Monotonic time.
         """
         merged: dict[tuple[str, str, str], Found] = {}
-        for each in found:
+        for each in findings:
             first = merged.setdefault(each.key, each)
             if not first.why and each.why:
                 merged[each.key] = first._replace(why=each.why)
-        before, self._known = self._known, {}
+        before, self._histories = self._histories, {}
         problems = []
         for key, each in merged.items():
-            known = _now(each, before.get(key), now_s)
-            self._known[key] = known
-            if each.times and now_s - known.rose_s >= RECENT_S:
+            history = _updated_history(each, before.get(key), now_s)
+            self._histories[key] = history
+            if each.times and now_s - history.rose_s >= RECENT_S:
                 continue
-            if now_s - known.since_s >= each.after_s:
-                problems.append(problem_of(each, now_s - known.since_s))
-        return _worst(_with_lost_together(problems))
+            if now_s - history.since_s >= each.after_s:
+                problems.append(problem_of(each, now_s - history.since_s))
+        return _worst(_merge_lost_devices(problems))
 
 
-def problem_of(found: Found, for_s: float = 0.0) -> Problem:
-    """Return a problem as others get it."""
+def problem_of(finding: Found, for_s: float = 0.0) -> Problem:
+    """Convert a finding to its published form, with bounded fields."""
     return Problem(
-        found.kind[:32], found.what[:TEXT_CHARACTERS_MAX], found.level, found.device,
-        found.about[:TEXT_CHARACTERS_MAX], found.why[:TEXT_CHARACTERS_MAX],
-        found.do[:TEXT_CHARACTERS_MAX], max(0, int(min(for_s, FOR_S_MAX))),
+        finding.kind[:32], finding.what[:TEXT_CHARACTERS_MAX], finding.level, finding.device,
+        finding.about[:TEXT_CHARACTERS_MAX], finding.why[:TEXT_CHARACTERS_MAX],
+        finding.do[:TEXT_CHARACTERS_MAX], max(0, int(min(for_s, FOR_S_MAX))),
     )  # fmt: skip
 
 
 def _worst(problems: Iterable[Problem]) -> tuple[Problem, ...]:
-    """Return those that fit, the worst first. Many of one kind, as about passing phones, keep out no other."""
+    """Truncate and sort the list. A burst of one kind, as from passing phones, displaces no other problem."""
     counted: Counter[tuple[str, str]] = Counter()
     placed = []
     for each in sorted(problems, key=_rank):
@@ -90,31 +91,33 @@ def _worst(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     return tuple(sorted((each for _, each in kept), key=_rank))
 
 
-def _with_lost_together(problems: list[Problem]) -> list[Problem]:
-    """Return the problems with a single one in place of many lost devices."""
+def _merge_lost_devices(problems: list[Problem]) -> list[Problem]:
+    """Replace the problems of many lost devices with a single problem."""
     lost = [each for each in problems if each.kind == "device"]
     if len(lost) < LOST_TOGETHER:
         return problems
     names = sorted(each.device for each in lost)
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    found = Found(
+    finding = Found(
         "devices", f"{len(names)} devices are lost", f"{', '.join(names[:NAMED_MAX])}{more}",
         "check the network first: it may be split",
     )  # fmt: skip
     since_s = sorted((each.for_s for each in lost), reverse=True)[LOST_TOGETHER - 1]
     others = [each for each in problems if each.kind != "device"]
-    others.insert(problems.index(lost[0]), problem_of(found, since_s))
+    others.insert(problems.index(lost[0]), problem_of(finding, since_s))
     return others
 
 
-def _now(found: Found, known: _Known | None, now_s: float) -> _Known:
-    """Return what to remember of a problem."""
-    if known is None:
-        return _Known(now_s - found.for_s, found.times, now_s)
-    if found.times <= known.times:
-        return known
-    is_over = now_s - known.rose_s >= RECENT_S
-    return _Known(now_s if is_over else known.since_s, found.times, now_s)
+def _updated_history(
+    finding: Found, history: _ProblemHistory | None, now_s: float
+) -> _ProblemHistory:
+    """Return the history of a problem, updated with a new finding."""
+    if history is None:
+        return _ProblemHistory(now_s - finding.for_s, finding.times, now_s)
+    if finding.times <= history.times:
+        return history
+    is_over = now_s - history.rose_s >= RECENT_S
+    return _ProblemHistory(now_s if is_over else history.since_s, finding.times, now_s)
 
 
 def _rank(problem: Problem) -> int:

@@ -1,4 +1,4 @@
-"""Returns the problems that a device's report names, also if its release does not list them."""
+"""Extracts the problem list from a report, or derives it if the reporting release has none."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["report_problems"]
 
 
 def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
-    """Return all problems, the worst first. Brokers without an agent and releases up to 0.3.0 list none themselves."""
+    """Return all problems, worst first. Brokers without an agent and releases up to 0.3.0 send no list."""
     if report.problems is not None:
         return report.problems
     states = {name: "up" if is_up else "lost" for name, is_up in report.peers.items()}
@@ -26,7 +26,7 @@ def report_problems(report: DeviceReport) -> tuple[Problem, ...]:
     own = (
         each._replace(device=each.device or report.device) for each in own_problems(report, states)
     )
-    found = [
+    findings = [
         each._replace(after_s=0.0) for each in (*lost, *own) if each.after_s <= report.uptime_s
     ]
-    return ProblemList().look(found, report.uptime_s)
+    return ProblemList().look(findings, report.uptime_s)

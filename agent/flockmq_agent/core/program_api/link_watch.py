@@ -48,6 +48,6 @@ class LinkWatch:
             raise ConfigError(f"{device} was stopped, so {neighbour} cannot link to it")
 
     def close(self) -> None:
-        """End all waiting, since the node stops."""
+        """Wake all waiters, because the node is stopping."""
         self._is_closed = True
         self._changed.set()

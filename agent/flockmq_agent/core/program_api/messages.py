@@ -1,4 +1,4 @@
-"""Messages of a node as async iterators, and a node's will."""
+"""Public message types: `Message`, the async iterator `MessageStream`, and a node's `Will`."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 __all__ = ["Message", "MessageStream", "QoS", "Will"]
 
 MESSAGES_MAX: Final = 10_000
-"""Messages that wait for a slow reader: as many as the embedded broker keeps for a slow subscriber."""
+"""Maximum messages queued for a slow reader; equal to the embedded broker's limit for a slow subscriber."""
 BYTES_MAX: Final = 8 * 1024 * 1024
-"""Payload bytes that wait for a slow reader; the same."""
+"""Maximum payload bytes queued for a slow reader; also equal to the embedded broker's limit."""
 
 
 QoS: TypeAlias = Literal[0, 1, 2]
@@ -34,29 +34,29 @@ class Message(NamedTuple):
     topic: str
     payload: bytes
     qos: QoS
-    """The QoS that it was published with: 0, 1 or 2."""
+    """The QoS with which the message was published: 0, 1 or 2."""
     retained: bool
-    """True for a retained value that was there before the stream began."""
+    """True for a retained value that existed before the stream began."""
     origin: str
-    """The device that published it."""
+    """The device that published the message."""
 
     @property
     def retain(self) -> bool:
-        """The same as `retained`, by the name that paho has."""
+        """An alias of `retained`, for compatibility with paho."""
         return self.retained
 
     def json(self) -> Any:
-        """Return the payload's value.
+        """Return the payload, parsed as JSON.
 
         Raises:
-            ValueError: The payload is no JSON.
+            ValueError: The payload is not JSON.
         """
         return json_value(self.payload, f"the payload on {self.topic}")
 
     def __enter__(self) -> Self:
-        """Begin to work on a message of a work queue, which is done at the end of the `with` or `async with` block.
+        """Begin processing a work queue message. It counts as done when the `with` or `async with` block ends.
 
-        If an exception leaves the block, the message goes back to the queue.
+        If the block raises an exception, the message goes back to the queue.
         """
         return self
 
@@ -66,7 +66,7 @@ class Message(NamedTuple):
         error: BaseException | None,
         at: TracebackType | None,
     ) -> None:
-        """Do nothing for messages that are not of a work queue."""
+        """Do nothing, as this message is not from a work queue."""
 
     async def __aenter__(self) -> Self:
         return self.__enter__()
@@ -92,10 +92,10 @@ class Will(_WillFields):
 
     Args:
         topic: A topic name.
-        payload: As `Node.publish` takes it; at most 16 KiB.
+        payload: Any payload that `Node.publish` accepts; at most 16 KiB.
         qos: 0, 1 or 2.
-        retained: The same as `retain`, from earlier releases.
-        retain: Whether it replaces the topic's retained value.
+        retained: An alias of `retain`, for compatibility with earlier releases.
+        retain: Whether the will replaces the topic's retained value.
     """
 
     __slots__ = ()
@@ -109,26 +109,26 @@ class Will(_WillFields):
         *,
         retain: bool = False,
     ) -> Self:
-        """Create it."""
+        """Create the will, accepting either `retain` or `retained`."""
         return super().__new__(cls, topic, payload, qos, retain or retained)
 
 
 class MessageStream:
     """Messages whose topics match a filter: first the retained values, then each message as it arrives.
 
-    `Node.messages` returns it; read it with `async for`. It ends when it is closed, when its `async with` block ends,
-    when the node stops, or when the program drops it. For a slow program it keeps 10,000 messages or 8 MiB, and then
-    drops the oldest.
+    `Node.messages` returns the stream; read it with `async for`. It ends when it is closed, when its `async with` block
+    ends, when the node stops, or when the program drops its last reference. If the program reads too slowly, the stream
+    queues up to 10,000 messages or 8 MiB, and then drops the oldest.
 
     Args:
-        topic_filter: An MQTT topic filter; it has been checked.
+        topic_filter: A validated MQTT topic filter.
         retained: The retained values that match.
-        versions: The version of each of them, by topic.
+        versions: The version of each retained value, by topic.
     """
 
     topic_filter: str
     dropped: int
-    """Messages that were dropped because the program read too slowly."""
+    """The number of messages dropped because the program read too slowly."""
 
     def __init__(
         self,
@@ -140,9 +140,9 @@ class MessageStream:
         self.dropped = 0
         self._matches = topic_matcher(topic_filter)
         self._retained = deque(retained)
-        """They are bounded by the fleet's retained topics, and are never dropped."""
+        """Unread initial retained values. They are never dropped, as the fleet's retained topics are bounded."""
         self._versions = dict(versions)
-        """Of the retained values from before, until a live one arrives."""
+        """The version of each retained value already returned, by topic, until a newer live value arrives."""
         self._waiting: deque[Message] = deque()
         self._waiting_bytes = 0
         self._arrived = asyncio.Event()
@@ -173,19 +173,19 @@ class MessageStream:
         return self._pop()
 
     def close(self) -> None:
-        """End the stream. Messages that wait are dropped."""
+        """End the stream and drop any queued messages."""
         self._closed = True
         self._retained.clear()
         self._waiting.clear()
         self._arrived.set()
 
     def offer(self, message: Message, version: Version | None = None) -> None:
-        """Add a message if its topic matches. The node calls this.
+        """Queue a message if its topic matches. The node calls this method.
 
         Args:
             message: The message.
-            version: That of a retained value. If it is not newer than the one with which the stream began, it was
-                published before, in the same turn, and is left out.
+            version: The version of a retained value. A value that is not newer than the stream's initial one was
+                published earlier in the same turn, and is skipped.
         """
         if self._closed or not self._matches(message.topic):
             return
@@ -194,7 +194,7 @@ class MessageStream:
                 return
             del self._versions[message.topic]
         elif message.retained and not message.payload:
-            return  # an earlier deletion of a value that the program has not had
+            return  # an old deletion of a value that the program never received
         if version is not None and message.retained:
             self._versions[message.topic] = version
         self._add(message)

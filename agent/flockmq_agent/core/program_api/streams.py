@@ -1,4 +1,4 @@
-"""The messages of a node for programs of its process, as async iterators."""
+"""Fans a node's messages out to the `MessageStream`s of programs in the same process."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Streams:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._open: WeakSet[MessageStream] | None = None
-        """None before the first one: most nodes have none."""
+        """The open streams; None until the first is opened, as most nodes never have any."""
         self._is_closed = False
         node.border.show = self._show
 
@@ -41,12 +41,14 @@ class Streams:
         check_text(session, "session")
         matched = matched_filter(topic_filter)
         if topic_filter and not matched:
-            raise ValueError(f"{topic_filter!r} is no work queue; write $share/NAME/FILTER")
+            raise ValueError(
+                f"{topic_filter!r} is not a valid work queue; write $share/NAME/FILTER"
+            )
         check_topic_filter(matched)
         if session and (matched == topic_filter or not is_id(session)):
             raise ValueError(
-                f"session={session!r} does not fit: it names a place in a work queue ($share/NAME/FILTER), "
-                "with 1 to 32 of a-z, 0-9 and -"
+                f"session={session!r} is invalid: a session needs a work queue ($share/NAME/FILTER), "
+                "and a name with 1 to 32 of a-z, 0-9 and -"
             )
         if self._open is None:
             self._open = WeakSet()
@@ -64,13 +66,13 @@ class Streams:
         return stream
 
     def abandon_work(self) -> None:
-        """Leave all work queues although the last message of each is not done."""
+        """Leave all work queues without marking their current messages as done."""
         for stream in self._open or ():
             if isinstance(stream, WorkStream):
                 stream.abandon()
 
     def close(self) -> None:
-        """End all streams, also later ones."""
+        """End all streams. Streams opened later end immediately."""
         self._is_closed = True
         for stream in self._open or ():
             if isinstance(stream, WorkStream):
@@ -78,16 +80,16 @@ class Streams:
             stream.close()
 
     def _join(self, topic_filter: str, session: str) -> WorkStream:
-        """Become a member of a work queue, until the stream is closed or dropped."""
+        """Join a work queue until the stream is closed or garbage-collected."""
         stream = WorkStream(topic_filter, self._node)
         if self._is_closed:
             return stream
         clients, member = self._node.clients, stream.member
-        place = f"@program/{session}/{topic_filter}"  # no client's session has such a name
+        place = f"@program/{session}/{topic_filter}"  # no client session has such a name
         leave_place = clients.keep_place(place, topic_filter) if session else None
         clients.shares.subscribe(member, topic_filter, 1)
 
-        def leave() -> None:  # must not keep the stream
+        def leave() -> None:  # must not reference the stream
             clients.shares.unsubscribe(member, topic_filter)
             if leave_place is not None:
                 leave_place()
@@ -111,7 +113,8 @@ class Streams:
         for each in batch:
             version = (each.rank, each.clock, each.origin) if each.retained else None
             if each.rebuild:
-                # From before this node's start. The mesh delivers a retained value only if it is new here.
+                # The message predates this node's start. Pass it on only if it is the current retained value: the mesh
+                # delivers a retained value only if it is new to this node.
                 entry = self._node.retained_entry(each.topic)
                 if entry is None or entry.version != version:
                     continue
@@ -121,7 +124,7 @@ class Streams:
                 stream.offer(message, version)
 
     def _show(self, topic: str, payload: bytes, qos: int) -> None:
-        """Offer a value that has changed only for this node's programs (`flockmq_broker/node/site_filter.py`)."""
+        """Pass on a value that the site filter (`flockmq_broker/node/site_filter.py`) has changed for this node's programs only."""
         message = Message(
             topic, payload, cast("QoS", qos), retained=False, origin=self._origin(topic)
         )

@@ -1,8 +1,8 @@
-"""A program's part of a work queue: which messages it has in hand, and when each is done.
+"""Work queue consumer (`$share/...`): tracks the jobs that a program is processing, and when each is done.
 
-Decides: a message in a `with` block ends with the block, whatever the program asks for meanwhile. Any other is done
-when the task that got it asks again. That a message is done is sent and stored before the program goes on, so a kill
-repeats only those in hand.
+A job used in a `with` block ends with the block, even if the program requests other jobs meanwhile. Any other job is
+done when the task that received it requests the next one. Completion is sent and stored before the program continues,
+so killing the program repeats only the jobs in progress.
 """
 
 from __future__ import annotations
@@ -33,25 +33,25 @@ logger = get_logger(__name__)
 
 
 class Job(Message):
-    """A message of a work queue above QoS 0, which knows the stream that it came from."""
+    """A work queue message above QoS 0, with a reference to the stream that it came from."""
 
     stream: ref[WorkStream]
     end: End
     worker: ref[asyncio.Task[object]] | None = None
-    """The task that got it."""
+    """The task that received the job."""
     held_stream: WorkStream | None = None
-    """Set within its block, so that the stream lasts as long."""
+    """A strong reference that keeps the stream alive during the job's `with` block."""
 
     def __repr__(self) -> str:
         return repr(Message(*self))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Let copies, as for another process, be plain messages."""
+        """Pickle and copy the job as a plain `Message`, for example for another process."""
         return Message, tuple(self)
 
     def __enter__(self) -> Self:
         stream = self.stream()
-        if stream is not None and stream.has_in_hand(self):
+        if stream is not None and stream.is_in_progress(self):
             self.held_stream = stream
         else:
             text = (
@@ -72,25 +72,26 @@ class Job(Message):
 
 
 class WorkStream(MessageStream):
-    """This program's part of a work queue, `$share/{name}/{filter}`.
+    """This program's membership of a work queue, `$share/{name}/{filter}`.
 
     Args:
-        topic_filter: The shared subscription; it has been checked.
+        topic_filter: The validated shared subscription.
         node: The node.
     """
 
     def __init__(self, topic_filter: str, node: Node) -> None:
         super().__init__(topic_filter, ())
-        # The queue keeps its members, but not a stream that the program has dropped.
+        # The queue references its members. A weak reference lets a dropped stream be garbage-collected anyway.
         self.member = ProgramMember(partial(_deliver, ref(self)))
         self.leave: finalize[[], WorkStream] | None = None
-        """Ends the membership, also when the program drops the stream."""
+        """Ends the membership; also runs when the stream is garbage-collected."""
         self._node = node
         self._loop = asyncio.get_running_loop()
-        self._in_hand: dict[int, Job] = {}
-        """By `id`, since two may be equal: what the program works on. Others get these if it fails."""
-        self._asking = 0
-        """How many tasks wait for a message."""
+        self._in_progress: dict[int, Job] = {}
+        """The jobs in progress, keyed by `id` because two jobs may be equal. Other members receive them if this program
+        fails."""
+        self._waiting_tasks = 0
+        """The number of tasks waiting for a message."""
         self._had_job = False
         """Whether the last message was above QoS 0."""
         self._workers: WeakSet[asyncio.Task[object]] = WeakSet()
@@ -109,63 +110,64 @@ class WorkStream(MessageStream):
     async def __anext__(self) -> Message:
         task = asyncio.current_task()
         if self._had_job:
-            # A task that was just given the job begins its block. And jobs that never wait leave time for links.
+            # Yield, so that a task that was just handed the previous job can enter its block, and so that jobs that
+            # never await do not starve the links.
             await asyncio.sleep(0)
         for job in self._without_block():
             worker = None if job.worker is None else job.worker()
             if worker is None or worker is task or worker.done():
                 self._end(job, is_done=worker is None or not _has_failed(worker))
                 self._node.report_jobs()
-        self._asking += 1
+        self._waiting_tasks += 1
         try:
-            self._ask()
+            self._update_demand()
             self.member.hand_out()
             message = await super().__anext__()
         finally:
-            self._asking -= 1
-            self._ask()
+            self._waiting_tasks -= 1
+            self._update_demand()
         self._had_job = isinstance(message, Job)
         if isinstance(message, Job):
-            self._take(message, task)
+            self._begin_job(message, task)
         return message
 
     def close(self) -> None:
-        """End the stream. Messages without a block are done; those with one end with it."""
+        """End the stream. Jobs outside a `with` block count as done; the others end with their block."""
         for job in self._without_block():
             self._end(job, is_done=True)
         self.abandon()
 
     def abandon(self) -> None:
-        """End the stream, and leave the messages without a block to other members."""
+        """End the stream, and leave the jobs outside a `with` block to other members."""
         for job in self._without_block():
-            del self._in_hand[id(job)]
+            del self._in_progress[id(job)]
         super().close()
-        self._ask()
-        if self.leave is not None and not self._in_hand:
+        self._update_demand()
+        if self.leave is not None and not self._in_progress:
             self.leave()
 
-    def has_in_hand(self, job: Job) -> bool:
-        """Return whether the program still works on a job."""
-        return id(job) in self._in_hand
+    def is_in_progress(self, job: Job) -> bool:
+        """Return whether the program is still processing a job."""
+        return id(job) in self._in_progress
 
     def end_block(self, job: Job, *, is_done: bool) -> None:
-        """Note that the program is done with a job, or hand it back. A script calls this in a thread of its own."""
+        """Mark a job as done or return it to the queue. Thread-safe, as blocking scripts call it from their thread."""
         if not _runs_here(self._loop):
             call_soon(self._loop, partial(self.end_block, job, is_done=is_done))
             return
         job.held_stream = None
-        if self.has_in_hand(job):
+        if self.is_in_progress(job):
             self._end(job, is_done=is_done)
             self._node.report_jobs()
             if self._closed:
                 self.abandon()
 
     def forget_blocks(self) -> None:
-        """Leave the jobs whose blocks are open to other members, since the node stops."""
-        self._in_hand = {id(job): job for job in self._without_block()}
+        """Leave the jobs with open `with` blocks to other members, because the node is stopping."""
+        self._in_progress = {id(job): job for job in self._without_block()}
 
     def deliver(self, shared: SharedMessage, end: End | None) -> None:
-        """Take a message from the queue."""
+        """Accept a message that the queue has assigned to this member."""
         topic, origin = shared.topic_field[2:].decode(), shared.message_id[0] or self._node.device
         qos = cast("QoS", shared.qos)
         message = Message(topic, shared.payload, qos, retained=False, origin=origin)
@@ -173,10 +175,10 @@ class WorkStream(MessageStream):
             message = job = Job(*message)
             job.stream, job.end = ref(self), end
         self._add(message)
-        self._ask()
+        self._update_demand()
 
     def worker_ended(self, task: asyncio.Task[object]) -> None:
-        """Hand back the job of a task that was cancelled or failed, though the program may still have the stream."""
+        """Return the job of a cancelled or failed task to the queue, even if the stream stays open."""
         for job in self._without_block():
             if job.worker is not None and job.worker() is task and _has_failed(task):
                 if not task.cancelled():
@@ -184,11 +186,11 @@ class WorkStream(MessageStream):
                     logger.error(text, job.topic, exc_info=task.exception())
                 self._end(job, is_done=False)
 
-    def _ask(self) -> None:
-        self.member.takes_shared = not self._closed and self._asking > len(self._waiting)
+    def _update_demand(self) -> None:
+        self.member.takes_shared = not self._closed and self._waiting_tasks > len(self._waiting)
 
-    def _take(self, job: Job, task: asyncio.Task[object] | None) -> None:
-        self._in_hand[id(job)] = job
+    def _begin_job(self, job: Job, task: asyncio.Task[object] | None) -> None:
+        self._in_progress[id(job)] = job
         if task is not None:
             job.worker = ref(task)
             if task not in self._workers:
@@ -196,15 +198,15 @@ class WorkStream(MessageStream):
                 task.add_done_callback(partial(_on_worker_end, ref(self)))
 
     def _without_block(self) -> list[Job]:
-        return [job for job in self._in_hand.values() if job.held_stream is None]
+        return [job for job in self._in_progress.values() if job.held_stream is None]
 
     def _end(self, job: Job, *, is_done: bool) -> None:
-        del self._in_hand[id(job)]
+        del self._in_progress[id(job)]
         job.end(is_done)
 
 
 def call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], None]) -> None:
-    """Call back from the event loop, if it still runs. Python may drop a stream in another thread, or at the end."""
+    """Schedule a callback unless the loop is closed. Streams may be finalised in another thread or at exit."""
     if not loop.is_closed():
         loop.call_soon_threadsafe(callback)
 
@@ -221,10 +223,10 @@ def _has_failed(task: asyncio.Task[object]) -> bool:
 
 
 def _on_worker_end(stream: ref[WorkStream], task: asyncio.Task[object]) -> None:
-    if (found := stream()) is not None:
-        found.worker_ended(task)
+    if (alive := stream()) is not None:
+        alive.worker_ended(task)
 
 
 def _deliver(stream: ref[WorkStream], message: SharedMessage, end: End | None) -> None:
-    if (found := stream()) is not None:
-        found.deliver(message, end)
+    if (alive := stream()) is not None:
+        alive.deliver(message, end)

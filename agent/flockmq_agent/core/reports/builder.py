@@ -29,10 +29,10 @@ if TYPE_CHECKING:
 __all__ = ["SHARES", "device_report", "identity_report", "node_report"]
 
 REVOKED_SHOWN: Final = 16
-"""Revoked devices that are named; a person does not read more. Guess."""
+"""Maximum number of revoked devices that the report names. An estimate of how many a person reads."""
 
 SHARES: Final = ("programs", "flockmq", "control")
-"""Groups of retained values, in the order of `broker.mesh.retained.room`."""
+"""Names of the quotas for retained values, in the order of `broker.mesh.retained.room`."""
 _CLIENT_COUNTERS: Final = (
     "shed",
     "dropped_offline",

@@ -1,8 +1,7 @@
-"""The fields of a device's report, for the parts that write them and the commands that show them.
+"""Schema of a device's report, shared by the parts that write it and the commands that show it.
 
-Missing ones count as empty, since earlier releases have fewer.
-
-Annotations are not postponed, since msgspec would evaluate them at each start, for 3 ms (measured).
+Missing fields default to empty, because earlier releases have fewer fields. Annotations are not postponed, because
+msgspec would evaluate them at each start, which takes 3 ms (measured).
 """
 
 import msgspec
@@ -55,7 +54,7 @@ class LinkStatus(msgspec.Struct, frozen=True):
 
 
 class RetainedShare(msgspec.Struct, frozen=True):
-    """How full one share of the retained table is."""
+    """Usage of one quota of the table of retained values."""
 
     topics: int = 0
     topics_max: int = 0
@@ -69,7 +68,7 @@ class RetainedShare(msgspec.Struct, frozen=True):
 
 
 class RetainedUse(msgspec.Struct, frozen=True):
-    """How full the table of retained values is."""
+    """Usage of the table of retained values."""
 
     shares: dict[str, RetainedShare] = {}
     """By owner: `programs`, `flockmq`, `control`."""
@@ -77,7 +76,7 @@ class RetainedUse(msgspec.Struct, frozen=True):
     last_not_retained: str = ""
     gave_way: int = 0
     crowd: str = ""
-    """Who has most topics of programs, if they are nearly full."""
+    """The common prefix of most topics of programs, if their quota is nearly used up."""
 
 
 class ModelState(msgspec.Struct, frozen=True):
@@ -86,7 +85,7 @@ class ModelState(msgspec.Struct, frozen=True):
     version: str | None = None
     state: str = ""
     about: str | None = None
-    """The version that `state` is about; null: that which runs."""
+    """The version that `state` refers to; null for the running version."""
     reason: str = ""
     refused: dict[str, int] = {}
     last_refused: str = ""
@@ -100,7 +99,7 @@ class LearningState(msgspec.Struct, frozen=True):
 
     labels: int = 0
     now: str = ""
-    """That of the newest result."""
+    """The label of the newest result."""
     problem: str = ""
 
 
@@ -144,20 +143,20 @@ class WorkerStatus(msgspec.Struct, frozen=True):
     workers_lost: int = 0
     ended: str = ""
     problem: str = ""
-    """Why the model gives no results now; empty if nothing is known against them."""
+    """Why the model currently gives no results; empty if no problem is known."""
 
 
 class SensorState(msgspec.Struct, frozen=True):
-    """The sensor."""
+    """The state of one sensor."""
 
     source: str = ""
     state: str = ""
     last_problem: str = ""
     runs_on: str | UnsetType = UNSET
-    """Left out if the sensor reports nothing of itself."""
+    """Omitted if the sensor reports no status of its own."""
     counters: dict[str, int] = {}
     quiet_s: float | UnsetType = UNSET
-    """Since its last observation, or since the start; left out if that was a short time ago."""
+    """Seconds since the last observation, or since the start; omitted if the time is short."""
 
 
 class SilentReading(msgspec.Struct, frozen=True):
@@ -197,9 +196,9 @@ class HistoryStatus(msgspec.Struct, frozen=True):
 
     values: int = 0
     left_out: int = 0
-    """Values for which there is no place."""
+    """Number of values that are not recorded for lack of slots."""
     crowd: str = ""
-    """Who has taken the places, if some are left out."""
+    """The common prefix of the names that fill the slots, if any values are left out."""
     problem: str = ""
 
 
@@ -211,15 +210,15 @@ class HttpStatus(msgspec.Struct, frozen=True):
     connections: int = 0
     refused: dict[str, int] = {}
     refused_requests: dict[str, int] = {}
-    """Those to infer, by reason."""
+    """Refused inference requests, by reason."""
 
 
 class ServedStatus(msgspec.Struct, frozen=True):
-    """A model or stage that a device runs, for others or for its own stages."""
+    """A model or stage that a device runs, for other devices or for its own stages."""
 
     version: str | None = None
     why_not: str = ""
-    """Why others do not get it; empty if they do."""
+    """Why it is not offered to other devices; empty if it is offered."""
     runtime: str = ""
     waiting: int = 0
     served: int = 0
@@ -227,15 +226,15 @@ class ServedStatus(msgspec.Struct, frozen=True):
 
 
 class WantedStatus(msgspec.Struct, frozen=True):
-    """A model or stage for which a device asks others."""
+    """A model or stage that a device offloads to other devices."""
 
     devices: dict[str, float] = {}
-    """Who could answer, in how many milliseconds."""
+    """By device that could answer: the expected latency in milliseconds."""
     why_not: str = ""
 
 
 class HelperStatus(msgspec.Struct, frozen=True):
-    """How another device has answered."""
+    """Results of the requests offloaded to one remote worker (a "helper")."""
 
     answered: int = 0
     wrong: int = 0
@@ -245,11 +244,11 @@ class HelperStatus(msgspec.Struct, frozen=True):
 
 
 class TogetherStatus(msgspec.Struct, frozen=True):
-    """Which devices infer for each other."""
+    """The state of inference offloading ("together"), as server and as client."""
 
     serves: dict[str, ServedStatus] = {}
     helped: dict[str, int] = {}
-    """Requests that were answered, by the device that asked."""
+    """Number of answered requests, by requesting device."""
     asks: dict[str, WantedStatus] = {}
     helpers: dict[str, HelperStatus] = {}
     privacy_left: float | None = None
@@ -301,7 +300,7 @@ class KnownDeviceStatus(msgspec.Struct, frozen=True):
 
 
 class DiscoveryStatus(msgspec.Struct, frozen=True):
-    """How a device finds others, and the results."""
+    """The state of device discovery."""
 
     mdns: str = "off"
     mqtt_name: str = ""
@@ -316,25 +315,25 @@ class RuleStatus(msgspec.Struct, frozen=True):
     """A rule of a device."""
 
     when: str = ""
-    """Its condition, for people; empty from devices of earlier releases."""
+    """The rule's condition in words; empty from devices of earlier releases."""
     acts: bool = False
-    """Whether this device acts; else another one does, or it has just started."""
+    """Whether this device is active for the rule; false if it stands by or has just started."""
     values: int = 0
-    """How many values it watches."""
+    """Number of values that the rule watches."""
     on: int = 0
-    """For how many its condition holds."""
+    """Number of values whose alert is on."""
     problem: str = ""
 
 
 class HourlyStatus(msgspec.Struct, frozen=True):
-    """What a device counts for each hour."""
+    """The state of a device's hourly counts."""
 
     problem: str = ""
     """Why nothing is published."""
     last_ms: int | None = None
-    """When the last hour began that has a result."""
+    """The start of the last hour that has a result."""
     values: dict[str, str] = {}
-    """By name: what is wrong with it."""
+    """By count name: the problem with that count."""
 
 
 class NodeReport(msgspec.Struct, frozen=True):
@@ -345,7 +344,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     uptime_s: float
     links: list[LinkStatus] = []
     store_problem: str = ""
-    """Why the device can store nothing; empty: it can."""
+    """Why the device cannot store anything; empty if it can."""
     damaged_files: tuple[str, ...] = ()
     last_problem: str = ""
     last_problem_ago_s: float | None = None
@@ -369,37 +368,37 @@ class NodeReport(msgspec.Struct, frozen=True):
     last_forbidden: str = ""
     last_login_refused: str = ""
     crowds: dict[str, str] = {}
-    """By table: who has taken all its places; empty if some are free."""
+    """By table: the common prefix of the names that have filled it; empty if it has free slots."""
     users: int | None = None
     """Number of users with a password; None: the device has no users file."""
     users_problem: str = ""
 
 
 class DeviceReport(NodeReport, frozen=True):
-    """A device's report: that of its node, and what its parts add."""
+    """A device's report: the node's report plus the fields that its parts add."""
 
     site: str | None = None
-    """None: a broker without an agent."""
+    """None for a broker without an agent."""
     identity: IdentityState | None = None
-    """None: no identity, so links are not encrypted."""
+    """None if the device has no identity, so that its links are not encrypted."""
     http: HttpStatus | None = None
-    """None: there is no HTTP server."""
+    """None if there is no HTTP server."""
     history: HistoryStatus | None = None
-    """None: nothing is recorded."""
+    """None if no history is recorded."""
     topology: TopologyStatus = TopologyStatus()
     known: dict[str, KnownDeviceStatus] = {}
     discovery: DiscoveryStatus = DiscoveryStatus()
     peers: dict[str, bool] = {}
     obstacles: int = 0
     sensor: SensorState | None = None
-    """The one without a name; None: there is none, or nothing to say."""
+    """The unnamed sensor; None if there is none or it has nothing to report."""
     sensors: dict[str, SensorState] = {}
-    """Those with a name."""
+    """The named sensors, by name."""
     silent_readings: dict[str, SilentReading] = {}
     rules: dict[str, RuleStatus] = {}
     hourly: HourlyStatus | None = None
     follows: str | None = None
-    """The model that the device follows; None: none."""
+    """The model whose versions the device tracks and rolls out, if any."""
     models: dict[str, ModelState] = {}
     content: ContentState = ContentState()
     runtime: str | None = None
@@ -407,18 +406,18 @@ class DeviceReport(NodeReport, frozen=True):
     worker: WorkerStatus = WorkerStatus()
     learning: LearningState | None = None
     together: TogetherStatus | None = None
-    """None: the device shares no inference."""
+    """None if the device takes no part in inference offloading."""
     invalid: dict[str, int] = {}
     last_invalid: str = ""
     disk_free: float | None = None
-    """Share of the disk with the state folder that is free; None: unknown."""
+    """Free fraction of the disk that holds the state folder; None if unknown."""
     problems: tuple[Problem, ...] | None = None
-    """What is wrong in the fleet, the worst first; None: the device's release does not say."""
+    """The fleet's problems, worst first; None if the device's release does not list them."""
     left_out: dict[str, int] = {}
-    """Values of devices that took too much memory here, by class and device."""
+    """Number of values dropped here because their device exceeded its memory quota, by topic class and device."""
 
     def titled_sensors(self) -> list[tuple[str, SensorState]]:
-        """Return all sensors, each with what to call it."""
+        """Return all sensors, each with a title for display."""
         unnamed = [] if self.sensor is None else [(f"sensor {self.sensor.source}", self.sensor)]
         named = [(f"sensor {name} ({each.source})", each) for name, each in self.sensors.items()]
         return unnamed + named

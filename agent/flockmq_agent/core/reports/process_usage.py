@@ -1,4 +1,4 @@
-"""Reads processor time, memory and temperature of this process and its inference worker; 0 without /proc."""
+"""Reads CPU time, memory, battery and temperature for this process and its inference worker; 0 without /proc."""
 
 from __future__ import annotations
 
@@ -38,33 +38,33 @@ def battery_percent(folder: Path = _POWER) -> float | None:
             if not _is_peripheral(battery.parent):
                 return min(100.0, max(0.0, float(battery.read_text())))
         except (OSError, ValueError):
-            continue  # it was removed, or does not tell
+            continue  # the battery was removed or reports no charge
     return None
 
 
 def _is_peripheral(supply: Path) -> bool:
-    """Return whether a battery is that of a wireless keyboard, mouse or the like."""
+    """Return whether a battery belongs to a peripheral, such as a wireless keyboard or mouse."""
     scope = supply / "scope"
     return scope.exists() and scope.read_text().strip() == "Device"
 
 
 def temperature_c(zone: Path = _ZONE) -> float | None:
-    """Return the processor's temperature, if the kernel provides it. Some drivers give -274 for an unknown one."""
+    """Return the CPU temperature, or None if it is unavailable. Some drivers report -274 for unknown."""
     try:
-        found_c = int(zone.read_text()) / 1000
+        celsius = int(zone.read_text()) / 1000
     except (OSError, ValueError):
         return None
-    return found_c if -100 <= found_c <= 200 else None
+    return celsius if -100 <= celsius <= 200 else None
 
 
 class CpuMeter:
-    """Measures this process's processor time between two calls."""
+    """Measures this process's CPU usage between two calls."""
 
     def __init__(self) -> None:
         self._before = (time.monotonic(), time.process_time())
 
     def percent(self) -> float:
-        """Return the use since the last call, in percent of one core."""
+        """Return the CPU usage since the last call, in percent of one core."""
         wall, used = self._before
         self._before = (time.monotonic(), time.process_time())
         passed = self._before[0] - wall

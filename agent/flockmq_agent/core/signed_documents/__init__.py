@@ -1,1 +1,1 @@
-"""What operators sign: versions of models, and settings. Signs it, and decides what counts on a device."""
+"""Operator-signed documents (model manifests and settings): signing, validation and conflict resolution."""

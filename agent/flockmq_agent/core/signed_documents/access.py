@@ -1,4 +1,4 @@
-"""How an operator's program reaches the fleet: as an MQTT client of a device, or inside a device."""
+"""Interfaces through which an operator's program reaches the fleet, as an MQTT client or inside a device."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ class Message(Protocol):
 
     @property
     def topic(self) -> str:
-        """Its topic."""
+        """The message's topic."""
 
     @property
     def payload(self) -> bytes:
-        """Its payload."""
+        """The message's payload."""
 
 
 class Connection(Protocol):
-    """Subscribes, and publishes at QoS 1."""
+    """A connection to a broker that can subscribe, and publish at QoS 1."""
 
     @property
     def messages(self) -> AsyncIterator[Message]:
@@ -41,7 +41,7 @@ class Connection(Protocol):
 
 
 class FleetAccess(Protocol):
-    """Connects to a device of the fleet. As a string, it names the device or its address."""
+    """Opens connections to a device of the fleet. `str()` returns the device's name or address."""
 
     @property
     def identity(self) -> Path | None:
@@ -53,4 +53,4 @@ class FleetAccess(Protocol):
     def progress(
         self, describe: Callable[[], tuple[str, float | None]]
     ) -> AbstractContextManager[None]:
-        """Show how far something is: a text, and the share that is done, from 0 to 1; None: unknown."""
+        """Show a progress indicator. `describe` returns a text and the fraction done (0 to 1, None if unknown)."""

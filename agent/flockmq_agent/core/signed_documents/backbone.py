@@ -1,17 +1,18 @@
-"""Reads and publishes what operators sign, at the broker where sites meet.
+"""An operator's session at the backbone: reads and publishes signed documents for several sites.
 
-Several operators may publish the same at once. The value with the highest counter counts, and each has the same counter
-for all its sites (`next_counter`), so all sites end on the value of one operator. But the broker keeps what came last.
-So an operator notes all that others publish while it is connected, however long it stalls (`Sites.read`). It leaves a
-newer value alone, and puts one back that it has overwritten unknowingly, for sites that are away (`Sites.publish`).
+Several operators may publish on the same topic concurrently. The document with the highest counter wins, and an
+operator uses one counter for all sites (`next_counter`), so all sites converge on the same operator's document. The
+broker, however, retains whichever document arrived last. So a session records every document that others publish while
+it is connected, however long it stalls (`BackboneSession.read`). It never knowingly overwrites a newer document, and
+restores one that it has overwritten by accident, for the sake of sites that are offline (`BackboneSession.publish`).
 
-MQTT cannot change several topics at once. The values of AT_ONCE sites are sent without a pause, so a command that is
-killed has hardly ever changed only some of them. The next one brings all to its own value.
+MQTT cannot update several topics atomically. The documents for up to IN_FLIGHT_MAX sites are sent without waiting, so a
+killed command rarely updates only some of them. The next command brings all sites to its own document.
 
-Mosquitto keeps its values in memory, and forgets the newest ones if it is killed. `save` prevents that.
+Mosquitto holds retained values in memory, and loses the newest if it is killed. `save` prevents that.
 
-Only counters that an operator has signed are believed, and none of one who is revoked. One that is merely announced can
-raise the next counter by a day at most.
+A counter is trusted only if an operator who is not revoked has signed it. An unsigned, announced counter can raise the
+next counter by at most a day.
 """
 
 from __future__ import annotations
@@ -49,50 +50,53 @@ __all__ = [
     "save",
 ]
 
-_ASKING: Final = "flock/v1/all/asking"
-_READ: Final = ("flock/v1/+/summary", "flock/v1/+/revocation/+", *SIGNED_TOPICS)
+_MARKER_TOPIC: Final = "flock/v1/all/asking"
+_SESSION_FILTERS: Final = ("flock/v1/+/summary", "flock/v1/+/revocation/+", *SIGNED_TOPICS)
 WAIT_S: Final = 10.0
 ATTEMPTS: Final = 8
-"""How often values are published. A second time is for another operator who published at the same time. Guess."""
+"""Maximum rounds of publishing. A further round is needed only if another operator published concurrently. The value is
+an estimate, not measured."""
 AT_ONCE: Final = 100
-"""Messages that wait for the broker's answer: 300 sites have 11,000, and a broker may be 30 ms away."""
+"""Maximum number of unacknowledged publishes. 300 sites need 11,000 messages, and the broker may be 30 ms away."""
 SAVED_AFTER: Final = 300
-"""Changes after which Mosquitto writes everything to its disk (`flockmq fleet backbone`): 300 sites make as many in a
-minute."""
-_SAVED: Final = "flock/v1/all/saved"
+"""Number of changes after which Mosquitto saves to disk, as configured by `flockmq fleet backbone`. 300 sites make this
+many changes in a minute."""
+_DUMMY_TOPIC: Final = "flock/v1/all/saved"
 SPREAD: Final = 1_000_000
-"""Range of the random part of a counter: a second."""
+"""Range of the random part of a counter: one second, in microseconds."""
 
 
 class Sites:
-    """An operator at the broker where sites meet; `meet_sites` makes it."""
+    """An operator's session at the backbone. Create it with `open_backbone_session`."""
 
     def __init__(
         self, client: Connection, retained: dict[str, bytes], signer: Signer, chosen: list[str]
     ) -> None:
         self.client = client
         self.retained = retained
-        """What the broker had at the beginning."""
+        """The broker's retained values at the start of the session."""
         self.signer = signer
         self.chosen = chosen
-        """The sites that the operator has named."""
+        """The target sites that the operator has named."""
         self.heard: defaultdict[str, set[bytes]] = defaultdict(set)
-        """By topic: the other payloads that `read` has found since."""
+        """By topic: the payloads that `read` has seen and that differ from `retained`."""
 
     @property
     def are_all(self) -> bool:
-        """Whether these are all that the broker knows."""
+        """Whether the target sites are all the sites that the broker knows."""
         return set(self.chosen) == _sites_in(self.retained)
 
     def next_counter(self, topics: Iterable[str], announced: int = 0) -> int:
-        """Return the counter for what the operator publishes now on these topics.
+        """Return the counter for the document that the operator publishes next on these topics.
 
-        It has the microseconds since 1970, and so exceeds what a site has counted itself, which the broker does not
-        know. The random part lets two operators never have the same one, also if a clock was wrong.
+        The counter is based on the microseconds since 1970, so it exceeds any counter that was used within a site,
+        which the broker does not know. A random part keeps two operators from choosing the same counter, even if a
+        clock was wrong.
 
         Args:
-            topics: The topics.
-            announced: A counter that somebody is about to use. It is exceeded too, unless it is over a day ahead.
+            topics: The topics to publish on.
+            announced: A counter that another operator is about to use. The result exceeds it too, unless it is more
+                than a day ahead.
         """
         now_ms, current = wall_ms(), max(map(self.signer.highest_counter, topics))
         if announced < (now_ms + DAY_MS) * 1_000:
@@ -100,29 +104,33 @@ class Sites:
         return max(current, now_ms * 1_000) + 1 + randbelow(SPREAD)
 
     async def read(self, *filters: str) -> dict[str, bytes]:
-        """Return what the broker has on these topics, and what has changed on others since the last call.
+        """Return the retained values that match the filters, and all other updates since the last call.
 
         Raises:
-            NoDevice: It does not answer as Mosquitto does.
+            NoDevice: The broker does not answer as Mosquitto does.
         """
-        found = {}
-        for message in await _heard(self.client, *filters):
-            found[message.topic] = message.payload
+        received = {}
+        for message in await _drain(self.client, *filters):
+            received[message.topic] = message.payload
             if message.payload != self.retained.get(message.topic):
                 self.heard[message.topic].add(message.payload)
-        return found
+        return received
 
     async def publish(self, values: Mapping[str, bytes]) -> None:
-        """Let the broker keep signed values, on the same topic of each site, or newer ones of another operator.
+        """Make the broker retain these signed documents, or newer ones that another operator has published.
+
+        `values` has the same topic for each site.
 
         Raises:
-            NoDevice: It does not keep them.
+            NoDevice: The broker does not retain the documents.
         """
         filters = {re.sub(r"^flock/v1/[^/]+/", "flock/v1/+/", topic) for topic in values}
         for _ in range(ATTEMPTS):
-            kept = await self.read(*filters)
+            retained_now = await self.read(*filters)
             newest = [(topic, self._newest(topic, own)) for topic, own in values.items()]
-            missing = [(topic, payload) for topic, payload in newest if kept.get(topic) != payload]
+            missing = [
+                (topic, payload) for topic, payload in newest if retained_now.get(topic) != payload
+            ]
             if not missing:
                 await save(self.client)
                 return
@@ -132,12 +140,12 @@ class Sites:
         )
 
     def check_rivals(self, values: Mapping[str, bytes]) -> None:
-        """Raise `AgentError` if another operator has published at the same time, and devices take that."""
+        """Raise `AgentError` if another operator has published concurrently, and that document wins."""
         for topic, payload in values.items():
             self.signer.check_rivals(topic, payload, self.heard[topic] - {payload})
 
     def _newest(self, topic: str, own: bytes) -> bytes:
-        """Return the value with the highest counter."""
+        """Return the payload with the highest counter among `own` and those observed on the topic."""
         others = self.heard[topic] - {own}
         return max(own, *others, key=partial(self.signer.counter, topic)) if others else own
 
@@ -146,16 +154,16 @@ class Sites:
 async def meet_sites(
     access: FleetAccess, kind: Kind, sites: Sequence[str], *filters: str
 ) -> AsyncIterator[Sites]:
-    """Connect to the broker, and read what operators have signed.
+    """Connect to the backbone, read the signed documents there, and yield an operator's session.
 
     Args:
-        access: Connects to it.
-        kind: What the operator wants to publish.
-        sites: Their names; `all` means every site that has written a summary.
+        access: Connects to the backbone.
+        kind: The kind of document that the operator is going to publish.
+        sites: The target sites; `all` means every site that has published a summary.
         filters: Further topics to read.
 
     Raises:
-        IdentityUnusable: There is no identity, or it is not an operator's, or not valid now.
+        IdentityUnusable: The identity is missing, is not an operator's, or is not currently valid.
         SecretUnusable: Other users of this machine may read the key.
         NoDevice: The broker does not answer, or knows no such site.
     """
@@ -163,9 +171,11 @@ async def meet_sites(
         raise IdentityUnusable(
             f"sites accept only signed {kind.noun}s; add --identity, an operator's"
         )
-    read_operator(access.identity, wall_ms())  # the broker would only hang up
+    read_operator(
+        access.identity, wall_ms()
+    )  # fail with a clear error; the broker would just disconnect
     async with access.connect() as client:
-        retained = await retained_at_backbone(client, *_READ, *filters)
+        retained = await retained_at_backbone(client, *_SESSION_FILTERS, *filters)
         known = _sites_in(retained)
         chosen = sorted(known) if "all" in sites else list(dict.fromkeys(sites))
         unknown = [site for site in chosen if site not in known]
@@ -184,45 +194,45 @@ def _sites_in(retained: Iterable[str]) -> set[str]:
 
 
 async def retained_at_backbone(client: Connection, *filters: str) -> dict[str, bytes]:
-    """Return what the broker has retained on these topics.
+    """Return the broker's retained values that match the filters.
 
     Raises:
-        NoDevice: It does not answer as Mosquitto does.
+        NoDevice: The broker does not answer as Mosquitto does.
     """
-    return {message.topic: message.payload for message in await _heard(client, *filters)}
+    return {message.topic: message.payload for message in await _drain(client, *filters)}
 
 
 async def retain(client: Connection, values: Sequence[tuple[str, bytes]]) -> None:
-    """Publish retained values, given with their topics, AT_ONCE at a time."""
+    """Publish (topic, payload) pairs as retained values, IN_FLIGHT_MAX at a time."""
     for at in range(0, len(values), AT_ONCE):
         some = values[at : at + AT_ONCE]
         await asyncio.gather(*(client.publish(*each, retained=True) for each in some))
 
 
 async def save(client: Connection) -> None:
-    """Let Mosquitto write all values to its disk, and wait for that.
+    """Make Mosquitto save all retained values to disk, and wait until it has.
 
-    MQTT knows no command for it, so this makes as many changes as Mosquitto waits for.
+    MQTT has no command for this, so the function makes enough dummy changes to trigger Mosquitto's autosave.
     """
-    await retain(client, [(_SAVED, b"{}")] * SAVED_AFTER)
-    await _heard(client)  # it answers after it has written
+    await retain(client, [(_DUMMY_TOPIC, b"{}")] * SAVED_AFTER)
+    await _drain(client)  # the broker answers only after saving
 
 
-async def _heard(client: Connection, *filters: str) -> list[Message]:
-    """Subscribe, and return all messages until the broker has sent what it has retained."""
-    for topic_filter in (*filters, _ASKING):
+async def _drain(client: Connection, *filters: str) -> list[Message]:
+    """Subscribe, and return all messages received until the broker has sent its retained values."""
+    for topic_filter in (*filters, _MARKER_TOPIC):
         await client.subscribe(topic_filter)
-    asked = os.urandom(8).hex().encode()
-    await client.publish(_ASKING, asked)  # returns behind the retained values
-    found: list[Message] = []
+    marker = os.urandom(8).hex().encode()
+    await client.publish(_MARKER_TOPIC, marker)  # a marker, echoed after the retained values
+    received: list[Message] = []
     try:
         async with asyncio.timeout(WAIT_S):
             async for message in client.messages:
-                if message.payload == asked:
+                if message.payload == marker:
                     break
-                found.append(message)
+                received.append(message)
     except TimeoutError:
         raise NoDevice(
             "the broker does not return what an operator publishes; see its access rules"
         ) from None
-    return found
+    return received

@@ -1,9 +1,9 @@
-"""Lets all devices know of manifests that lost, so that each operator learns of the other one.
+"""Propagates conflicts between concurrent signed documents, so that both operators learn of them.
 
-In a split network two operators may publish the same model, or change the same setting. Afterwards all devices use one
-of the two manifests, but those that had it before never hear of the other one. So a device that has replaced a manifest
-by one whose operator did not know it publishes the former on `outdone/`, with its signature. A random delay comes
-first; usually another device publishes within it.
+In a split network, two operators may publish the same model or change the same setting. Afterwards all devices use the
+winning document, but the devices that had it from the start would never see the superseded one. So a device that
+replaces a document by a concurrent one publishes the superseded document, with its signature, on `outdone/`. It first
+waits for a random delay, within which another device usually publishes.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ if TYPE_CHECKING:
 __all__ = ["Rivals", "are_rivals", "outdone_topic_of"]
 
 TASKS_MAX: Final = 64
-"""Manifests that are stored or published at once. People publish fewer."""
+"""Maximum number of superseded documents being stored or published at once. Human operators publish fewer."""
 
 logger = get_logger(__name__)
 
 
 def are_rivals(topic: str, *payloads: bytes) -> bool:
-    """Return whether all these published manifests replaced the same one: no operator knew of the others."""
+    """Return whether these published documents are concurrent: all of them replace the same predecessor."""
     try:
         return len({read_document(None, topic, each).version.replaces for each in payloads}) == 1
     except SignatureInvalid:
@@ -45,22 +45,22 @@ def are_rivals(topic: str, *payloads: bytes) -> bool:
 
 
 def outdone_topic_of(topic: str) -> str:
-    """Return where a manifest is published that has lost on a topic."""
+    """Return the `outdone/` topic for a document that was superseded on `topic`."""
     named = parse(topic)
     kind = classify(topic).name.removeprefix("device-")
     return outdone_topic(site=named["site"], kind=kind, name=named["name"])
 
 
 class Rivals:
-    """The manifests of one kind that lost, on one device.
+    """Records and announces one device's superseded documents of one kind.
 
     Args:
-        kind: Class of the manifests' topics: model or setting.
+        kind: The topic class of the documents: `model` or `setting`.
         here: This device.
-        history: Its history of these manifests.
+        history: The device's history of these documents.
         trust: Verifies signatures; None if there are no identities.
         others: Returns how many other devices are alive.
-        on_learnt: Is called with the name and the manifest when this device learns of one.
+        on_learnt: Called with the key and the version when this device first learns of a superseded document.
     """
 
     def __init__(
@@ -78,18 +78,18 @@ class Rivals:
         self._trust = trust
         self._others = others
         self._on_learnt = on_learnt
-        self._heard: dict[str, None] = {}
-        """Payloads' digests that were published; the newest last."""
+        self._announced: dict[str, None] = {}
+        """Digests of the payloads already seen on `outdone/`, newest last."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
-        history.on_rival = self._on_rival
+        history.on_rival = self._on_conflict
 
     def start(self) -> None:
-        """Tell others from now on. Call it in the event loop."""
+        """Start announcing superseded documents. Call this in the event loop."""
         self._loop = asyncio.get_running_loop()
 
     def take(self, topic: str, payload: bytes) -> None:
-        """Take in a message on a topic of class `outdone`."""
+        """Handle a message on a topic of class `outdone`, which carries a superseded document."""
         ids = parse(topic)
         if (ids["site"], ids["kind"]) != (self._here.site, self._kind):
             return
@@ -99,47 +99,47 @@ class Rivals:
             return
         name = f"{device}/{ids['name']}" if device else ids["name"]
         if name in self._history.past():
-            self._heard[sha256(payload).hexdigest()] = None
-            while len(self._heard) > TASKS_MAX:
-                del self._heard[next(iter(self._heard))]
+            self._announced[sha256(payload).hexdigest()] = None
+            while len(self._announced) > TASKS_MAX:
+                del self._announced[next(iter(self._announced))]
             self._spawn(self.learn(name, payload))
 
     async def learn(self, name: str, payload: bytes) -> None:
-        """Store a manifest that lost, if an operator has signed it."""
+        """Add a superseded document to the history, if its signature is valid."""
         kind = f"device-{self._kind}" if "/" in name else self._kind
         topic = f"flock/v1/{self._here.site}/{kind}/{name}"
         try:
             version = read_document(self._trust, topic, payload).version
             is_new = await asyncio.to_thread(self._history.store_outdone, name, version)
         except (SignatureInvalid, SecretUnusable) as error:
-            logger.warning("%s: %s that lost: %s", self._here.device, topic, error)
+            logger.warning("%s: cannot record superseded %s: %s", self._here.device, topic, error)
             return
         if is_new:
             self._on_learnt(name, version)
 
     def close(self) -> None:
-        """Stop."""
+        """Cancel all pending tasks."""
         for task in self._tasks:
             task.cancel()
 
-    # Inside.
+    # Internal.
 
-    def _on_rival(self, name: str, payload: bytes) -> None:
-        is_stage = self._kind == "model" and "/" in name  # it is told with its model
+    def _on_conflict(self, name: str, payload: bytes) -> None:
+        is_stage = self._kind == "model" and "/" in name  # announced with its model
         if self._loop is not None and payload and not is_stage:
-            self._loop.call_soon_threadsafe(lambda: self._spawn(self._tell(name, payload)))
+            self._loop.call_soon_threadsafe(lambda: self._spawn(self._announce(name, payload)))
 
     def _spawn(self, run: Coroutine[None, None, None]) -> None:
         if len(self._tasks) >= TASKS_MAX:
             run.close()
             return
-        task = start_task(run, f"{self._here.device} {self._kind} that lost")
+        task = start_task(run, f"{self._here.device} superseded {self._kind}")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _tell(self, name: str, payload: bytes) -> None:
+    async def _announce(self, name: str, payload: bytes) -> None:
         await asyncio.sleep(random_pause_s(self._others()))
-        if sha256(payload).hexdigest() in self._heard:
+        if sha256(payload).hexdigest() in self._announced:
             return
         last = name.rpartition("/")[2]
         topic = outdone_topic(site=self._here.site, kind=self._kind, name=last)

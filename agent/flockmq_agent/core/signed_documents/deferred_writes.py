@@ -1,4 +1,4 @@
-"""Writes what a device must remember, as soon as its disk takes it."""
+"""Retries failed writes of a device's persistent state until the disk accepts them."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ __all__ = ["LateWrites"]
 logger = get_logger(__name__)
 
 RETRY_S: Final = 10.0
-"""How often a disk is tried that took nothing. Guess."""
+"""Interval between retries of a failed write. The value is an estimate, not measured."""
 
 
 class LateWrites:
-    """Repeats writes that have failed. There is one for each name: the newest."""
+    """Retries failed writes in the background. Only the newest write for each name is kept."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, Callable[[], None]] = {}
@@ -30,12 +30,12 @@ class LateWrites:
         self._task: asyncio.Task[None] | None = None
 
     async def write(self, name: str, step: Callable[[], None], until_then: str) -> None:
-        """Write something now, or later if that fails.
+        """Write now, and retry in the background if that fails.
 
         Args:
-            name: What it is about. An earlier write with this name that still waits is dropped.
-            step: Writes it. Blocks, and raises `SecretUnusable` if that fails.
-            until_then: What follows from a failure, for the log.
+            name: Identifies the data. A pending earlier write with this name is dropped.
+            step: Performs the write. It blocks, and raises `SecretUnusable` on failure.
+            until_then: The consequence of a failure, for the log.
         """
         async with self._writing:
             self._waiting.pop(name, None)
@@ -45,10 +45,10 @@ class LateWrites:
                 logger.error("%s, until the disk can be written: %s", until_then, error)
                 self._waiting[name] = step
         if self._waiting and (self._task is None or self._task.done()):
-            self._task = start_task(self._repeat(), "writing what the disk did not take")
+            self._task = start_task(self._repeat(), "retrying failed writes")
 
     def close(self) -> None:
-        """Give up what still waits."""
+        """Abandon the pending writes."""
         if self._task is not None:
             self._task.cancel()
 
@@ -61,4 +61,4 @@ class LateWrites:
                         await asyncio.to_thread(step)
                         del self._waiting[name]
                 except SecretUnusable:
-                    continue  # the log has the reason
+                    continue  # the first failure was logged

@@ -1,4 +1,4 @@
-"""The documents of one kind on one device: remembers them, and helps all devices to end on the same one."""
+"""Manages a device's signed documents of one kind: their history, conflicts, and convergence on the winner."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ logger = get_logger(__name__)
 
 
 class DeviceDocuments:
-    """The versions of models of one device, or its settings.
+    """One device's model manifests, or its settings.
 
     Args:
-        kind: Which of them.
+        kind: The kind of document: MODEL or SETTING.
         here: This device.
-        world: Its world.
+        world: The device's world.
         trust: Verifies signatures; None if there are no identities.
         state: The device's state folder.
-        note: Is called with a sentence about each one that has lost, for the events of the live page.
+        note: Called with a sentence about each document that lost a conflict, for the events of the live page.
     """
 
     def __init__(
@@ -58,37 +58,37 @@ class DeviceDocuments:
         self.history = ManifestHistory(state / kind.file, self._is_revoked)
         self.rivals = Rivals(kind.name, here, self.history, trust, self._others, self._on_lost)
         self._restorers: dict[str, ManifestRestorer] = {}
-        """By topic."""
+        """The restorer of each topic."""
         self._logged: set[tuple[str, str, str]] = set()
-        """The keys of the problems that there are."""
+        """Keys of the current problems, which have already been logged."""
 
     def problems(self, more: Iterable[Found] = ()) -> list[Found]:
-        """Return what revoked operators have left, after some other problems. Each is logged once."""
-        kind, found = self._kind, [*more]
+        """Return `more`, followed by a problem for each document of a revoked operator. Log each problem once."""
+        kind, findings = self._kind, [*more]
         for key, last in self.history.of_revoked().items():
             what = kind.is_revoked.format(
                 by=last.operator, version=last.version, about=in_words(key)
             )
             do = f"let another operator run `{kind.command}`"
-            found.append(Found("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}"))
-        for each in found:
+            findings.append(Found("signed", what, do=do, level=NOTE, about=f"{kind.name} {key}"))
+        for each in findings:
             if each.key not in self._logged:
                 logger.warning("%s: %s: %s", self._node.device, each.what, each.do)
-        self._logged = {each.key for each in found}
-        return found
+        self._logged = {each.key for each in findings}
+        return findings
 
-    def restore(self, topic: str, payload: bytes, lesser: bytes) -> None:
-        """Publish the document that counts again, if a topic keeps a lesser one; empty: none."""
+    def restore(self, topic: str, payload: bytes, loser: bytes) -> None:
+        """Republish the winning document while the topic retains the losing one (empty: no value at all)."""
         if topic not in self._restorers:
             self._restorers[topic] = ManifestRestorer(
                 self._others,
                 lambda payload: self._publish(topic, payload),
                 lambda: self._node.retained_value(topic) or b"",
             )
-        self._restorers[topic].restore(payload, lesser)
+        self._restorers[topic].restore(payload, loser)
 
     def close(self) -> None:
-        """Publish nothing any more."""
+        """Cancel all pending publishes."""
         self.rivals.close()
         for restorer in self._restorers.values():
             restorer.close()

@@ -1,13 +1,14 @@
-"""Stores what a device must remember about manifests: counters, keys, and which versions failed.
+"""A device's persistent history of signed documents: highest counters, newest keys, and failed versions.
 
-Counters and keys never go back, even after a restart. Those that a since revoked operator set are ignored, so that a
-stolen key cannot block a model by using the highest counter. Settings have such a history, too.
+Counters and keys never go back, even across restarts (rollback protection). Counters and keys of a revoked operator are
+ignored, so a stolen key cannot block a model by using the highest counter. Settings use the same kind of history;
+there, "model" means a setting's key.
 
-A version that failed is not tried again for the same manifest. The same holds for one under which the device restarted
-again and again: each boot that tries a version is counted before the trial begins.
+A version that failed is not tried again under the same manifest. Neither is a version under which the device restarted
+repeatedly: each boot that tries a version is recorded before the trial begins.
 
-The file is always replaced as a whole. If it is unreadable, it is renamed, and the device starts without history, like
-one with a new disk.
+The file is always replaced as a whole. An unreadable file is renamed, and the device starts without history, as with a
+new disk.
 
 Source: TUF, whose clients must remember the last trusted version (a client that forgot it was CVE-2022-29173).
 """
@@ -41,14 +42,17 @@ __all__ = [
 ]
 
 OPERATORS_MAX: Final = 64
-"""Operators whose counters are remembered. Only the fleet's authority can certify more. Guess."""
+"""Maximum number of operators whose counters are remembered. Only the fleet's authority can certify more operators. The
+value is an estimate, not measured."""
 BAD_MAX: Final = 16
-"""Failed manifests remembered for each model. Only the one on the topic can return, and its counter never decreases.
-The others are for operators who publish at the same time. Guess."""
+"""Maximum number of failed manifests remembered for each model. Only the manifest on the topic can reappear, and its
+counter never decreases; the further slots are for operators who publish concurrently. The value is an estimate, not
+measured."""
 
 
 PAST_MAX: Final = 32
-"""Versions of a model or setting that are remembered, for people who want to know who changed what. Guess."""
+"""Number of past versions remembered for each model or setting, as an audit trail of who changed what. The value is an
+estimate, not measured."""
 
 
 class KeySeen(msgspec.Struct, frozen=True):
@@ -80,36 +84,36 @@ class FailedManifest(msgspec.Struct, frozen=True):
 
 
 class PastVersion(msgspec.Struct, frozen=True):
-    """A manifest that this device has accepted, or that lost against one of another operator."""
+    """A history entry: a document that this device accepted, or that lost a conflict between operators."""
 
     version: str
-    """Of a model; the beginning of a setting's value."""
+    """The model's version name, or the beginning of the setting's value."""
     counter: int
     operator: str
-    """Who signed it; empty if nobody did."""
+    """The signing operator; empty if the document is unsigned."""
     made_ms: int
-    """When it was signed."""
+    """Time of signing, in milliseconds since 1970."""
     sha256: str
     replaces: str = ""
-    """Digest of the manifest that its operator replaced."""
+    """Digest of the document that the operator meant to replace."""
 
     @property
     def order(self) -> tuple[int, str]:
-        """Of two manifests, the one for which this is greater counts."""
+        """The sort key for conflicts: the document with the greater key wins."""
         return self.counter, self.sha256
 
 
 class TriedVersion(PastVersion, frozen=True):
-    """The same, with what became of it on this device."""
+    """A history entry, with the version's outcome on this device."""
 
     state: Literal["", "failed", "rolled-back"] = ""
-    """Empty: it did not fail, or nobody remembers."""
+    """Empty if the version did not fail, or its failure is no longer remembered."""
 
 
 def did_not_know(version: PastVersion, before: PastVersion) -> bool:
-    """Return whether the operator of a manifest certainly did not know the one before, as in a split network.
+    """Return whether `version` was certainly signed without knowledge of `before`, as in a split network.
 
-    Counters may also have a gap because this device was off.
+    A gap between the counters is no proof, because this device may have been off.
     """
     if version.counter == before.counter:
         return True
@@ -128,29 +132,30 @@ class StartedTrial(msgspec.Struct, frozen=True):
 
 class _History(msgspec.Struct):
     keys: Annotated[dict[str, KeySeen], Meta(max_length=OPERATORS_MAX)] = {}
-    """By operator."""
+    """The newest key of each operator."""
     floors: dict[str, dict[str, Floor]] = {}
-    """By model, then by operator."""
+    """The highest counter, by model and then by operator."""
     taken: dict[str, bytes] = {}
     """By model: the last accepted manifest, as published."""
     earlier: dict[str, dict[str, bytes]] = {}
-    """By model, then by operator: the same of those whose manifest another one has replaced, who may be revoked."""
+    """By model, then by operator: that operator's last accepted manifest, if another operator has replaced it. It is
+    needed again if the other operator is revoked."""
     good: dict[str, bytes] = {}
     """By model: the last manifest whose version proved itself, as published."""
     bad: dict[str, Annotated[list[FailedManifest], Meta(max_length=BAD_MAX)]] = {}
-    """By model, newest last."""
+    """By model: the failed manifests, newest last."""
     begun: dict[str, StartedTrial] = {}
-    """By model."""
+    """By model: the trial that was started last."""
     past: dict[str, Annotated[list[PastVersion], Meta(max_length=PAST_MAX)]] = {}
-    """By model, newest last."""
+    """By model: the past versions, newest last."""
 
 
 class ManifestHistory:
     """The manifest history of one device.
 
     Args:
-        path: Its file.
-        is_revoked: Tells whether the certificate with a serial number is revoked.
+        path: The history file.
+        is_revoked: Returns whether the certificate with a serial number is revoked.
     """
 
     def __init__(self, path: Path, is_revoked: Callable[[int], bool]) -> None:
@@ -159,7 +164,8 @@ class ManifestHistory:
         self._history = self._stored = self._read()
         self._lock = threading.Lock()
         self.on_rival: Callable[[str, bytes], None] = lambda _, __: None
-        """Is called in the thread of `store_accepted` with a name, and the manifest that its new one did not know."""
+        """Called when an accepted manifest replaces a concurrent one, with the model's name and the replaced manifest.
+        Runs in the thread that called `store_accepted`."""
 
     @property
     def keys(self) -> Mapping[str, KeySeen]:
@@ -169,11 +175,11 @@ class ManifestHistory:
     def floor(self, model: str) -> Floor | None:
         """Return a model's highest counter, or None. If two manifests share it, return the greater digest."""
         floors = self._history.floors.get(model, {}).values()
-        counting = (floor for floor in floors if not self._is_revoked(floor.serial))
-        return max(counting, key=lambda floor: (floor.counter, floor.sha256), default=None)
+        valid = (floor for floor in floors if not self._is_revoked(floor.serial))
+        return max(valid, key=lambda floor: (floor.counter, floor.sha256), default=None)
 
     def of_revoked(self) -> dict[str, PastVersion]:
-        """Return the last version of each model whose operator is revoked."""
+        """Return, by model, each latest version whose operator is revoked."""
         return {
             model: past[-1]
             for model, past in self._history.past.items()
@@ -194,7 +200,7 @@ class ManifestHistory:
         return self._history.past
 
     def tried(self) -> dict[str, list[TriedVersion]]:
-        """Return the same, with the versions that failed on this device."""
+        """Return the versions of `past`, each with its failure state on this device."""
         found: dict[str, list[TriedVersion]] = {}
         for model, versions in self.past().items():
             for each in versions:
@@ -213,10 +219,11 @@ class ManifestHistory:
         *,
         counts_at_once: bool = False,
     ) -> None:
-        """Store an accepted manifest, and the newest keys of all operators. Older ones are refused from now on.
+        """Store an accepted manifest and the newest keys of all operators. Older ones are refused from now on.
 
         Raises:
-            SecretUnusable: It cannot be stored. With `counts_at_once`, it is remembered until a restart.
+            SecretUnusable: The history cannot be written. With `counts_at_once`, the manifest is still remembered until
+                a restart.
         """
         with self._lock:
             old = self._history
@@ -224,14 +231,22 @@ class ManifestHistory:
             earlier = dict(old.earlier.get(model, {}))
             if before := old.taken.get(model):
                 digest = sha256(manifest_in(read_envelope(before))).hexdigest()
-                earlier |= {who: before for who, each in floors.items() if each.sha256 == digest}
+                earlier |= {
+                    operator_name: before
+                    for operator_name, each in floors.items()
+                    if each.sha256 == digest
+                }
             floors.pop(version.operator, None)
             floors = dict([*floors.items(), (version.operator, floor)][-OPERATORS_MAX:])
             past = known = old.past.get(model, [])
             if all(each.sha256 != version.sha256 for each in known):
                 past = _latest([*known, version], floors)
             others = floors.keys() - {version.operator}
-            earlier = {who: each for who, each in earlier.items() if who in others}
+            earlier = {
+                operator_name: each
+                for operator_name, each in earlier.items()
+                if operator_name in others
+            }
             new = replace(
                 old,
                 keys=dict([*keys.items()][-OPERATORS_MAX:]),
@@ -242,15 +257,15 @@ class ManifestHistory:
             )
             if counts_at_once:
                 self._history = new
-            self._keep(new)
+            self._commit(new)
         if past is not known and known and did_not_know(version, known[-1]):
             self.on_rival(model, old.taken.get(model, b""))
 
     def store_outdone(self, model: str, version: PastVersion) -> bool:
-        """Store a manifest that lost against one of another operator, before that one. Return False if it was known.
+        """Insert a manifest that lost a conflict into the history, before the winner. Return False if known.
 
         Raises:
-            SecretUnusable: It cannot be stored.
+            SecretUnusable: The history cannot be written.
         """
         with self._lock:
             old = self._history
@@ -259,7 +274,7 @@ class ManifestHistory:
                 return False
             earlier = [each for each in known if each.order < version.order]
             past = [*earlier, version, *(each for each in known if each not in earlier)]
-            self._keep(
+            self._commit(
                 replace(old, past={**old.past, model: _latest(past, old.floors.get(model, {}))})
             )
             return True
@@ -272,7 +287,7 @@ class ManifestHistory:
         """Store the manifest of a version that proved itself. Earlier crashes no longer count against it.
 
         Raises:
-            SecretUnusable: It cannot be stored.
+            SecretUnusable: The history cannot be written.
         """
         with self._lock:
             old = self._history
@@ -281,7 +296,7 @@ class ManifestHistory:
                 for name, trial in old.begun.items()
                 if (name, trial.sha256) != (model, sha256)
             }
-            self._keep(replace(old, good={**old.good, model: payload}, begun=begun))
+            self._commit(replace(old, good={**old.good, model: payload}, begun=begun))
 
     def failure(self, model: str, sha256: str) -> FailedManifest | None:
         """Return how a manifest failed, or None if it did not."""
@@ -289,17 +304,17 @@ class ManifestHistory:
         return next((bad for bad in known if bad.sha256 == sha256), None)
 
     def store_failed(self, model: str, bad: FailedManifest) -> None:
-        """Store that a manifest failed, so that it is not tried again.
+        """Record that a manifest failed, so that it is not tried again.
 
         Raises:
-            SecretUnusable: It cannot be stored; it is remembered until a restart.
+            SecretUnusable: The history cannot be written; the failure is remembered until a restart.
         """
         with self._lock:
             old = self._history
             others = [each for each in old.bad.get(model, []) if each.sha256 != bad.sha256]
             changed = replace(old, bad={**old.bad, model: [*others, bad][-BAD_MAX:]})
             try:
-                self._keep(changed)
+                self._commit(changed)
             except SecretUnusable:
                 self._history = changed
                 raise
@@ -308,29 +323,29 @@ class ManifestHistory:
         """Record that this boot tries a manifest's version. Return the number of earlier boots that did.
 
         Raises:
-            SecretUnusable: It cannot be stored.
+            SecretUnusable: The history cannot be written.
         """
         with self._lock:
             old = self._history
             begun = old.begun.get(model)
             boots = begun.boots if begun is not None and begun.sha256 == sha256 else 0
-            self._keep(replace(old, begun={**old.begun, model: StartedTrial(sha256, boots + 1)}))
+            self._commit(replace(old, begun={**old.begun, model: StartedTrial(sha256, boots + 1)}))
             return boots
 
     def cancel_trial(self, model: str, sha256: str) -> None:
-        """Take back `start_trial`: the device stops for another reason, so this boot does not count.
+        """Undo `start_trial`: the device stops for another reason, so this boot does not count as a crash.
 
         Raises:
-            SecretUnusable: It cannot be stored.
+            SecretUnusable: The history cannot be written.
         """
         with self._lock:
             old = self._history
             begun = old.begun.get(model)
             if begun is not None and begun.sha256 == sha256:
                 less = StartedTrial(sha256, begun.boots - 1)
-                self._keep(replace(old, begun={**old.begun, model: less}))
+                self._commit(replace(old, begun={**old.begun, model: less}))
 
-    def _keep(self, remembered: _History) -> None:
+    def _commit(self, remembered: _History) -> None:
         if remembered != self._stored:
             self._file.write(msgspec.json.encode(remembered))
             self._stored = remembered
@@ -347,7 +362,10 @@ class ManifestHistory:
 
 
 def _latest(past: list[PastVersion], floors: Mapping[str, Floor]) -> list[PastVersion]:
-    """Return PAST_MAX versions. Each operator's last one stays longest: the next counter must exceed it."""
+    """Trim the history to PAST_MAX versions.
+
+    Each operator's last version is evicted last, because the next counter must exceed it.
+    """
     last = {floor.sha256 for floor in floors.values()}
-    leaving = sorted(past, key=lambda each: each.sha256 in last)[:-PAST_MAX]
-    return [each for each in past if each not in leaving]
+    evicted = sorted(past, key=lambda each: each.sha256 in last)[:-PAST_MAX]
+    return [each for each in past if each not in evicted]

@@ -1,4 +1,4 @@
-"""The kinds of documents that operators sign, with all that differs between them: places and words."""
+"""The two kinds of signed document, model manifests and settings, with their files, topics and messages."""
 
 from __future__ import annotations
 
@@ -12,27 +12,30 @@ __all__ = ["MODEL", "SETTING", "Kind", "in_words", "key_of", "kind_of"]
 
 
 class Kind(NamedTuple):
-    """One kind. Its texts may have `{about}`, `{version}`, `{counter}`, `{site}` and `{by}` of a document."""
+    """The properties of one kind of signed document.
+
+    The message templates may use the fields `{about}`, `{version}`, `{counter}`, `{site}` and `{by}`.
+    """
 
     name: str
-    """As in its topics and its command."""
+    """The kind's name in topics and in the command line."""
     noun: str
-    """What people call one document."""
+    """The word for one such document in messages."""
     file: str
-    """Where a device remembers them, in its state folder."""
+    """Name of the history file in a device's state folder."""
     report_topic: str
-    """Where a device shows what it remembers."""
+    """The topic on which a device reports its history."""
     error: type[AgentError]
     is_current: str
-    """Tells an operator which one counts now."""
+    """Message template that tells an operator which document is current."""
     has_won: str
-    """Tells an operator that another one was faster."""
+    """Message template that tells an operator that a concurrent document has won."""
     has_lost: str
-    """Tells everybody of one that does not count."""
+    """Event template for a document that lost a conflict."""
     is_revoked: str
-    """Tells everybody what has become of one whose operator is revoked."""
+    """Problem template for a document whose operator is revoked."""
     command: str
-    """Replaces one."""
+    """The command that publishes a replacement."""
 
 
 MODEL: Final = Kind(
@@ -44,7 +47,7 @@ MODEL: Final = Kind(
     "version {version} has {counter} at site {site}",
     "version {version} of {about}, signed by {by}, was published at the same time, and site {site} runs that one; to "
     "replace it, publish yours again",
-    "{by} published version {version} of {about} at the same time as another one, which counts",
+    "{by} published version {version} of {about} at the same time as another version, which wins",
     "version {version} of {about} is from {by}, who is revoked; devices that run it go on",
     "flockmq model publish",
 )
@@ -55,8 +58,8 @@ SETTING: Final = Kind(
     SETTINGS_TOPIC,
     SettingUnusable,
     "it is {version}, with {counter}",
-    "{by} has set {about} to {version} at the same time, which counts; set it again to replace that",
-    "{by} set {about} to {version} at the same time as another value, which counts",
+    "{by} has set {about} to {version} at the same time, which wins; set it again to replace that",
+    "{by} set {about} to {version} at the same time as another value, which wins",
     "{about} is no longer {version}, since {by} is revoked",
     "flockmq setting set",
 )
@@ -68,11 +71,11 @@ def kind_of(topic: str) -> Kind:
 
 
 def key_of(topic: str) -> str:
-    """Return what tells a document from others of its kind and site: `speed`, or `till-1/speed` for one device."""
+    """Return a document's key within its kind and site: `speed`, or `till-1/speed` for a single device."""
     return "/".join(topic.split("/")[4:])
 
 
 def in_words(key: str) -> str:
-    """Return such a key for people: `speed`, or `speed for till-1`."""
+    """Format a document's key for messages: `speed`, or `speed for till-1`."""
     device, _, name = key.rpartition("/")
     return f"{name} for {device}" if device else name

@@ -1,12 +1,12 @@
-"""Restores the winning manifest where another one with the same counter is retained on the topic.
+"""Republishes the winning manifest when a losing one with the same counter is retained on the topic.
 
-The retained map orders manifests by counter and then by time. Devices order them by counter and then by digest
-(`selection.py`). So after two operators used the same counter, the topic may show the manifest that devices do not
-run, and a new device would adopt it. Each device that has the winning manifest therefore publishes it again. The
-greater digest always replaces the lesser one, so this ends.
+The retained map breaks ties between equal counters by time, but devices break them by digest (`selection.py`). So after
+two operators have used the same counter, the topic may retain a manifest that the devices do not run, and a new device
+would adopt it. Each device that has the winning manifest therefore republishes it. This terminates, because the greater
+digest always replaces the lesser.
 
-A random delay comes first; usually another device publishes within it. The manifest is published again every REPEAT_S
-while the losing one is still on the topic.
+A device first waits for a random delay, within which another device usually publishes. It repeats the publish every
+REPEAT_S while the losing manifest is still on the topic.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ if TYPE_CHECKING:
 __all__ = ["ManifestRestorer", "random_pause_s"]
 
 PAUSE_S: Final = 0.05
-"""Maximum delay for each device alive. A publish reaches the others in about this time. Guess."""
+"""Maximum jitter per live device: about the time that a publish needs to reach the other devices. The value is an
+estimate, not measured."""
 REPEAT_S: Final = 60.0
-"""Longer than a busy link delays a message. Guess."""
+"""Interval between repeats: longer than a busy link delays a message. The value is an estimate, not measured."""
 
 
 def random_pause_s(others: int) -> float:
-    """Return how long to wait whether one of so many other devices publishes the same."""
+    """Return a random delay in which one of `others` devices may publish first, suppressing duplicates."""
     return PAUSE_S * (1 + others) * random()  # noqa: S311 - jitter, nothing secret
 
 
@@ -51,21 +52,21 @@ class ManifestRestorer:
         self._retained = retained
         self._timer: asyncio.TimerHandle | None = None
 
-    def restore(self, payload: bytes, lesser: bytes) -> None:
-        """Publish this manifest after a delay, if the lesser one is still on the topic by then."""
-        self._later(random_pause_s(self._others()), payload, lesser)
+    def restore(self, payload: bytes, loser: bytes) -> None:
+        """Publish `payload` after a random delay, if the topic still retains the losing manifest by then."""
+        self._later(random_pause_s(self._others()), payload, loser)
 
     def close(self) -> None:
         """Cancel the next publish."""
         if self._timer is not None:
             self._timer.cancel()
 
-    def _later(self, pause_s: float, payload: bytes, lesser: bytes) -> None:
+    def _later(self, pause_s: float, payload: bytes, loser: bytes) -> None:
         self.close()
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(pause_s, self._publish, payload, lesser)
+        self._timer = loop.call_later(pause_s, self._publish, payload, loser)
 
-    def _publish(self, payload: bytes, lesser: bytes) -> None:
-        if self._retained() == lesser:
+    def _publish(self, payload: bytes, loser: bytes) -> None:
+        if self._retained() == loser:
             self._publish_manifest(payload)
-            self._later(REPEAT_S, payload, lesser)
+            self._later(REPEAT_S, payload, loser)

@@ -24,9 +24,10 @@ if TYPE_CHECKING:
 __all__ = ["FleetSnapshot", "fetch_retained", "publish_retained"]
 
 WAIT_S: Final = 10.0
-"""A device publishes its report every second, and accepts a publish within a round trip, unless it is very busy."""
+"""Timeout for a device's answer. A device publishes its report every second, and accepts a publish within a round trip
+unless it is very busy."""
 CONFLICT_S: Final = 0.5
-"""How long to watch for another value published at the same time. Messages cross a mesh in less."""
+"""How long to watch for a concurrently published value. Messages cross a mesh in less time."""
 
 
 class FleetSnapshot(NamedTuple):
@@ -38,7 +39,7 @@ class FleetSnapshot(NamedTuple):
     retained: dict[str, bytes]
     """Payloads by topic."""
     follows: frozenset[str] = frozenset()
-    """The models that this device follows."""
+    """The models that this device tracks."""
 
 
 class _Report(msgspec.Struct):
@@ -86,7 +87,7 @@ async def publish_retained(
         access: Connects to the fleet.
         topic: The topic.
         payload: The value.
-        what: Names it in the error.
+        what: The word for the value in the error message.
 
     Returns:
         Other values seen on the topic, just before or after.

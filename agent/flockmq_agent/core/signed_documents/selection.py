@@ -1,11 +1,15 @@
-"""Decides which of the documents that operators sign count on a device: versions of models, and settings.
+"""Validation rules for operator-signed documents: model manifests and settings.
 
-The rules are the same for all of them. An operator of the fleet has signed it, and is not revoked. Its counter is not
-below the highest one seen; of two with the same counter, the greater digest wins on every device. And its operator has
-not replaced the key since, whatever was signed with the new one. What a revoked operator has signed sets no limits. So
-another operator can always replace it.
+A device accepts a document of either kind if all of these hold:
 
-Without identities nobody can sign, and everything counts as signed by nobody.
+- An operator of the fleet signed it, and that operator is not revoked.
+- Its counter is not below the highest counter seen. If two documents have the same counter, the greater digest wins on
+  every device.
+- The operator has not replaced the signing key since, whatever kind of document the new key has signed.
+
+Counters and keys of a revoked operator impose no limits, so another operator can always replace their documents.
+
+In a fleet without identities nobody can sign, and all documents are treated as signed by nobody.
 """
 
 from __future__ import annotations
@@ -33,15 +37,15 @@ if TYPE_CHECKING:
 __all__ = ["Document", "DocumentRefused", "Outdone", "SignedDocuments", "read_document"]
 
 VALUE_CHARACTERS: Final = 100
-"""Of a setting's value, in its history."""
+"""Maximum length of a setting's value in its history."""
 
 
 class DocumentRefused(Exception):
-    """A document does not count.
+    """A signed document is not accepted.
 
     Args:
-        reason: One of a few short texts.
-        detail: Explains it to a person.
+        reason: The category, one of a few short texts.
+        detail: A human-readable explanation.
     """
 
     def __init__(self, reason: str, detail: str) -> None:
@@ -51,10 +55,10 @@ class DocumentRefused(Exception):
 
 
 class Outdone(DocumentRefused):
-    """Another document counts, which is newer or has the same counter and a greater digest.
+    """Another document wins: it has a higher counter, or the same counter and a greater digest.
 
     Args:
-        winner: Digest of the other one, if both have the same counter; else empty.
+        winner: Digest of the winning document if both have the same counter; otherwise empty.
     """
 
     def __init__(self, reason: str, detail: str, winner: str = "") -> None:
@@ -66,26 +70,26 @@ class Document(NamedTuple):
     """A document whose signature is valid."""
 
     payload: bytes
-    """As published."""
+    """The payload as published, including the signature envelope."""
     data: bytes
-    """What was signed."""
+    """The signed bytes."""
     version: PastVersion
-    """Its counter, digest and operator, and what it replaces."""
+    """The document's counter, digest and operator, and the digest of the document that it replaces."""
     signature: ManifestSignature | None
-    """None: it was not verified, as there are no identities."""
+    """None if the document was not verified, because there are no identities."""
     device: str
-    """The only device that it is for; empty: all."""
+    """The single device that the document applies to; empty for all devices."""
 
     @property
     def signer(self) -> str:
-        """Who has signed it, in words."""
+        """The signer, worded for messages."""
         if self.signature is not None:
             return f"operator {self.signature.operator}"
         return "an operator (not checked)" if read_envelope(self.payload).signature else "nobody"
 
 
 class _Head(msgspec.Struct):
-    """What all documents have in common."""
+    """The fields that all kinds of document have in common."""
 
     counter: int
     made_ms: int
@@ -102,7 +106,7 @@ def read_document(trust: ModelTrust | None, topic: str, payload: bytes) -> Docum
     """Decode a published document, and verify it unless `trust` is None.
 
     Raises:
-        SignatureInvalid: It cannot be decoded, nobody has signed it for this topic, or its operator is revoked.
+        SignatureInvalid: The document cannot be decoded, is not signed for this topic, or its operator is revoked.
     """
     signature = None if trust is None else trust.verify(topic, payload)
     data = manifest_in(read_envelope(payload))
@@ -121,10 +125,10 @@ def read_document(trust: ModelTrust | None, topic: str, payload: bytes) -> Docum
 
 
 class SignedDocuments:
-    """The rules for the documents of one kind on one device.
+    """Applies the validation rules to one device's documents of one kind.
 
     Args:
-        history: Remembers them.
+        history: The persistent history of these documents.
         trust: Verifies signatures; None if there are no identities.
     """
 
@@ -138,27 +142,28 @@ class SignedDocuments:
     def was_accepted(
         self, name: str, document: Document, gives_way: Callable[[str], bool] = lambda _: False
     ) -> bool:
-        """Return whether exactly this document was accepted before; otherwise it is new.
+        """Validate a document. Return True if this exact document was accepted before, False if it is new.
 
         Args:
-            name: What it is about.
+            name: The key of the model or setting in the history.
             document: The document.
-            gives_way: Tells by its digest whether one that was accepted lets others with its counter win.
+            gives_way: Given the digest of an accepted document, returns whether it yields to others with the same
+                counter.
 
         Raises:
-            Outdone: Another one counts.
-            DocumentRefused: Its key was replaced.
+            SupersededError: Another document wins.
+            DocumentRefusedError: The signing key has been replaced.
         """
         version, floor = document.version, self._history.floor(name)
         if floor is not None and version.counter < floor.counter:
             detail = f"{version.counter} is below {floor.counter}, which was seen before"
             raise Outdone("lower counter", detail)
-        is_rival = floor is not None and version.counter == floor.counter
-        if floor is not None and is_rival and version.sha256 == floor.sha256:
+        is_tie = floor is not None and version.counter == floor.counter
+        if floor is not None and is_tie and version.sha256 == floor.sha256:
             return True
         if (
             floor is not None
-            and is_rival
+            and is_tie
             and version.sha256 < floor.sha256
             and not gives_way(floor.sha256)
         ):
@@ -173,10 +178,11 @@ class SignedDocuments:
         return False
 
     def store(self, name: str, document: Document, *, counts_at_once: bool = False) -> None:
-        """Remember an accepted document: older ones are refused from now on. Blocks while the disk writes.
+        """Record an accepted document, so that older ones are refused from now on. Blocks on the disk write.
 
         Raises:
-            SecretUnusable: It cannot be stored. With `counts_at_once`, it counts until a restart.
+            SecretUnusable: The history cannot be written. With `counts_at_once`, the document still takes effect until
+                a restart.
         """
         version, signature = document.version, document.signature
         floor = Floor(version.counter, version.sha256, 0 if signature is None else signature.serial)

@@ -1,7 +1,7 @@
-"""Signs what operators publish, versions of models and settings alike, and finds its place among those before.
+"""Signs an operator's documents (model manifests and settings), chooses counters and detects conflicts.
 
-A new document gets a counter above all that devices know, and names the one that it replaces. If another operator was
-faster, the one who has lost is told. `selection.py` has the rules by which devices take it.
+A new document gets a counter above all those that devices know, and names the document that it replaces. An operator
+who loses against a concurrent publish gets an error. `selection.py` has the rules by which devices accept documents.
 """
 
 from __future__ import annotations
@@ -43,18 +43,19 @@ SIGNED_TOPICS: Final = (
     "flock/v1/+/device-setting/+/+",
     "flock/v1/+/model/+",
 )
-"""What operators' keys have signed: devices that know a newer key refuse the older one for all of it."""
+"""All topics with documents signed by an operator's key. A device that has seen a newer key on any of them refuses the
+older key on all of them."""
 
 
-class _Known(msgspec.Struct):
+class _SettingReport(msgspec.Struct):
     history: list[PastVersion]
 
 
 def trust_of(identity: Path | None, retained: Mapping[str, bytes]) -> ModelTrust | None:
-    """Return what verifies documents for a member of the fleet, with the revocations among some retained values.
+    """Return a signature verifier for an identity folder, with the revocations found in `retained`.
 
     Raises:
-        IdentityUnusable: It is no identity folder.
+        IdentityUnusable: The path is not an identity folder.
     """
     if identity is None:
         return None
@@ -69,14 +70,15 @@ def trust_of(identity: Path | None, retained: Mapping[str, bytes]) -> ModelTrust
 
 
 class Signer:
-    """An operator who is about to publish.
+    """Signs and checks documents for an operator who is about to publish.
 
     Args:
-        identity: The operator's identity folder; None: nothing is signed or verified.
-        retained: What a device or the broker between sites has on SIGNED_TOPICS, and a device on its `report_topic`.
+        identity: The operator's identity folder; None to neither sign nor verify.
+        retained: The retained values of a device or the backbone on SIGNED_TOPICS, and of a device on
+            `DocumentKind.report_topic`.
 
     Raises:
-        IdentityUnusable: It is no identity folder.
+        IdentityUnusable: The path is not an identity folder.
     """
 
     def __init__(self, identity: Path | None, retained: Mapping[str, bytes]) -> None:
@@ -86,7 +88,7 @@ class Signer:
         self._key: ModelKey | None = None
 
     def read(self, topic: str, payload: bytes) -> Document | None:
-        """Return a document; None if no operator has signed it for this topic, or one who is revoked."""
+        """Verify and decode a document. Return None if it is not signed for this topic, or its signer is revoked."""
         with suppress(SignatureInvalid):
             return read_document(self._trust, topic, payload)
         return None
@@ -96,41 +98,43 @@ class Signer:
         return self.read(topic, self._retained.get(topic, b""))
 
     def replaces(self, topic: str) -> str:
-        """Return the digest of that document; empty without one."""
+        """Return the digest of the current document on a topic; empty if there is none."""
         current = self.current(topic)
         return "" if current is None else current.version.sha256
 
     def counter(self, topic: str, payload: bytes) -> int:
-        """Return the counter of a document; 0 if `read` finds none."""
+        """Return the counter of a document; 0 if `read` rejects the document."""
         document = self.read(topic, payload)
         return 0 if document is None else document.version.counter
 
     def highest_counter(self, topic: str) -> int:
         """Return the counter that the next document must exceed.
 
-        What a revoked operator has signed is on no topic any more, and has replaced what others signed before. So what
-        a device remembers counts, too. Honest counters stay below the microseconds since 1970; a thief's may leave no
-        room above it.
+        A revoked operator's document has been removed from its topic, after replacing the earlier documents of other
+        operators. So the counters in the device's history count too. Legitimate counters stay below the microseconds
+        since 1970. Far higher ones are ignored, because a stolen key may have used a counter that cannot be exceeded.
         """
         report = self._retained.get(kind_of(topic).report_topic, b"{}")
-        known: dict[str, list[PastVersion] | _Known] = {}
+        known: dict[str, list[PastVersion] | _SettingReport] = {}
         with suppress(ValueError, RecursionError):  # msgspec's errors are ValueErrors
-            known = msgspec.json.decode(report, type=dict[str, list[PastVersion] | _Known])
+            known = msgspec.json.decode(report, type=dict[str, list[PastVersion] | _SettingReport])
         past = known.get(key_of(topic), [])
-        history = past.history if isinstance(past, _Known) else past
-        honest = [each.counter for each in history if each.counter < (wall_ms() + DAY_MS) * 1_000]
-        return max([self.counter(topic, self._retained.get(topic, b"")), *honest])
+        history = past.history if isinstance(past, _SettingReport) else past
+        plausible = [
+            each.counter for each in history if each.counter < (wall_ms() + DAY_MS) * 1_000
+        ]
+        return max([self.counter(topic, self._retained.get(topic, b"")), *plausible])
 
     def check_after(self, topic: str, after: int | None, counter_within: int = 0) -> None:
-        """Refuse to publish if somebody else has done so since the operator looked.
+        """Check the precondition of `--after` (compare-and-set): nobody else has published in the meantime.
 
         Args:
-            topic: Where the operator wants to publish.
-            after: The counter that the operator expects; None: any.
-            counter_within: The counter that a site reports, for an operator at the broker where sites meet.
+            topic: The topic to publish on.
+            after: The counter that the operator expects to be current; None accepts any.
+            counter_within: The counter that the site's summary reports, when publishing at the backbone.
 
         Raises:
-            AgentError: It has another counter.
+            AgentError: The current counter differs from `after`.
         """
         kind, current = kind_of(topic), self.current(topic)
         counter = max(0 if current is None else current.version.counter, counter_within)
@@ -138,7 +142,7 @@ class Signer:
             return
         found = "there is none"
         if current is not None and current.version.counter == counter:
-            found = _worded(kind.is_current, topic, current)
+            found = _format_message(kind.is_current, topic, current)
         elif counter:
             found = f"a {kind.noun} published within the site has {counter}"
         raise kind.error(
@@ -147,11 +151,11 @@ class Signer:
         )
 
     def sign(self, topic: str, data: bytes, now_ms: int) -> bytes:
-        """Return the payload to publish. If devices would refuse the operator's key, it gets a new one.
+        """Sign `data` and return the payload to publish. Rotate the operator's key if devices would refuse it.
 
         Raises:
             IdentityUnusable: The identity is not an operator's, or its certificate has expired.
-            SecretUnusable: Other users may read a key, or it cannot be written.
+            SecretUnusable: Other users may read a key, or a key cannot be written.
         """
         if self.identity is None:
             return write_envelope(data)
@@ -163,15 +167,17 @@ class Signer:
         return self._key.sign(data, classify(topic).name)
 
     def check_rivals(self, topic: str, payload: bytes, others: Iterable[bytes]) -> None:
-        """Check that a published document counts, unless it was replaced by somebody who knew it.
+        """Check that a published document has not lost against a concurrent one.
+
+        A document that another operator has replaced knowingly is not a conflict.
 
         Args:
-            topic: Where it was published.
-            payload: What was published.
-            others: What else was seen on the topic.
+            topic: The topic of the document.
+            payload: The published document.
+            others: The other payloads seen on the topic.
 
         Raises:
-            AgentError: Another operator has published at the same time, and devices take that.
+            AgentError: Another operator has published concurrently, and that document wins.
         """
         own = read_document(None, topic, payload).version
         rivals = [each for each in (self.read(topic, other) for other in others) if each]
@@ -179,11 +185,11 @@ class Signer:
         was_known = any(each.version.replaces == own.sha256 for each in rivals)
         if winner is not None and winner.version.order > own.order and not was_known:
             kind = kind_of(topic)
-            raise kind.error(_worded(kind.has_won, topic, winner))
+            raise kind.error(_format_message(kind.has_won, topic, winner))
 
 
-def _worded(text: str, topic: str, document: Document) -> str:
-    """Fill in a text of a `Kind`."""
+def _format_message(text: str, topic: str, document: Document) -> str:
+    """Fill in a message template of a `DocumentKind`."""
     return text.format(
         about=in_words(key_of(topic)),
         version=document.version.version,

@@ -1,1 +1,1 @@
-"""What a device remembers of the fleet: events and latencies in memory, readings and events in a file of its own."""
+"""A device's history of the fleet: events and latencies in memory, readings and events in a separate file."""

@@ -1,8 +1,8 @@
-"""Packs the minimum, mean and maximum of many values into bytes.
+"""Columnar compression of history blocks, which hold the minimum, mean and maximum of many values.
 
-A block has columns: keys of two bytes, then all minima, means and maxima as float64, compressed with zlib. Columns
-compress better than rows, since neighbours are alike. In a minute the keys are values, in an hour of one value they
-are minutes.
+A block has four columns, compressed with zlib: two-byte keys, then all minima, means and maxima as float64. Columns
+compress better than rows, because adjacent numbers are similar. In the block of a minute the keys identify values; in
+the block of one value's hour they are minutes.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ __all__ = ["Summary", "merged", "pack", "unpack"]
 
 _ROW_BYTES: Final = 2 + 3 * 8
 _LEVEL: Final = 6
-"""zlib's usual one: 30 us for an hour of a value."""
+"""zlib's default level, which takes 30 us for an hour of one value."""
 
 
 class Summary(NamedTuple):
-    """A value during some time."""
+    """The minimum, mean and maximum of a value over an interval."""
 
     low: float
     mean: float
@@ -31,7 +31,7 @@ class Summary(NamedTuple):
 
 
 def merged(summaries: Sequence[Summary]) -> Summary:
-    """Return one summary for several, which count equally."""
+    """Merge several summaries into one, with equal weights."""
     if len(summaries) == 1:
         return summaries[0]
     lows, means, highs = zip(*summaries, strict=True)
@@ -39,7 +39,7 @@ def merged(summaries: Sequence[Summary]) -> Summary:
 
 
 def pack(rows: Mapping[int, Summary]) -> bytes:
-    """Return summaries as bytes, by keys below 65,536."""
+    """Encode summaries as a block. Keys must be below 65,536."""
     columns = [
         array("H", rows),
         *(array("d", column) for column in zip(*rows.values(), strict=True)),
@@ -51,10 +51,10 @@ def pack(rows: Mapping[int, Summary]) -> bytes:
 
 
 def unpack(block: bytes, wanted: Container[int] | None = None) -> Iterator[tuple[int, Summary]]:
-    """Yield what `pack` got, or only some of the keys.
+    """Yield the (key, summary) pairs of a block, optionally only those with `wanted` keys.
 
     Raises:
-        ValueError: It is damaged.
+        ValueError: The block is corrupt.
     """
     try:
         content = zlib.decompress(block)

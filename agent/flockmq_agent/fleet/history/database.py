@@ -1,13 +1,13 @@
-"""The file with the history: one SQLite database beside the device's state.
+"""The history file: an SQLite time-series database in the device's state folder.
 
-Theory of operation. Each minute is one row with all values. When an hour is over, its minutes become one block for each
-value, which takes half the room and is quick to read, with the summary of the hour beside it. Hours are numbered in the
-order in which they were recorded, and the oldest ones are deleted when there are too many or the file is too large. So
-a clock that jumps deletes nothing: it only gives some hours a wrong time.
+Theory of operation. Each minute is one row with all values. When an hour ends, its minutes are repacked into one block
+per value, stored with the summary of the hour; blocks take half the space and are quick to read. Hours are numbered in
+the order of recording, and the oldest are deleted when there are too many or the file is too large. A clock jump
+therefore deletes nothing: it only gives some hours a wrong time.
 
-Decides: how much is kept. Assumes: one thread at a time. On failure: `sqlite3.Error` or `OSError`; what was to be
-written may be written again. `open` renames a damaged file. Only the newest one is kept, since it may take as much room
-as the history itself.
+This module decides how much history is kept. Only one thread may use a file at a time. Failures raise `sqlite3.Error`
+or `OSError`, and a failed write may be retried. `open` renames a damaged file. Only the newest damaged file is kept,
+because each may be as large as the history itself.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ COMMIT;
 
 
 class StoredEvent(NamedTuple):
-    """Something that happened."""
+    """An event as it is stored in the history file."""
 
     at_ms: int
     """Milliseconds since 1970."""
@@ -66,26 +66,26 @@ class StoredEvent(NamedTuple):
 
 
 class Minute(NamedTuple):
-    """What is recorded of one minute."""
+    """The values and events recorded in one minute."""
 
     at: int
     """Minutes since 1970."""
     values: Mapping[str, Summary]
-    """By path."""
+    """The summary of each value, by path."""
     events: Sequence[StoredEvent]
 
 
 class HistoryFile:
-    """An open history.
+    """An open history file.
 
     Args:
         path: The file; created if it is missing.
-        hours_max: How many hours are kept.
-        bytes_max: The size of the file.
-        is_read_only: Whether to open it only for reading, since the disk cannot be written.
+        hours_max: Maximum number of hours to keep.
+        bytes_max: Maximum size of the file.
+        is_read_only: Whether to open the file read-only, because the disk cannot be written.
 
     Raises:
-        sqlite3.Error: It is damaged or of another version, or the disk cannot be written.
+        sqlite3.Error: The file is damaged or has another version, or the disk cannot be written.
         OSError: The file cannot be opened.
     """
 
@@ -97,7 +97,7 @@ class HistoryFile:
         self.is_read_only = is_read_only
         target = str(path)
         if is_read_only:
-            target = f"{path.absolute().as_uri()}?{_how_to_read(path)}"
+            target = f"{path.absolute().as_uri()}?{_read_only_option(path)}"
         else:
             os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))  # only this user may read it
         self._connection = sqlite3.connect(
@@ -115,7 +115,7 @@ class HistoryFile:
 
     @classmethod
     def open(cls, path: Path, hours_max: int, bytes_max: int) -> HistoryFile:
-        """Open a history, and begin a new one if it is damaged."""
+        """Open a history file, or start a new one if the file is damaged."""
         try:
             return cls(path, hours_max, bytes_max)
         except (sqlite3.Error, ValueError) as error:
@@ -126,7 +126,7 @@ class HistoryFile:
 
     @staticmethod
     def set_aside(path: Path, reason: str) -> None:
-        """Rename a damaged history that is not open, and delete the one before it."""
+        """Rename a damaged, closed history file, and delete any that was set aside earlier."""
         for earlier in damaged_files(path.parent):
             if earlier.name.startswith(path.name):
                 logger.warning("%s is deleted, since there is a newer one", earlier)
@@ -139,24 +139,24 @@ class HistoryFile:
 
     def _prepare(self) -> None:
         connection = self._connection
-        connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # counts only for a new file
+        connection.execute("PRAGMA auto_vacuum = INCREMENTAL")  # affects only a new file
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute(
             "PRAGMA synchronous = NORMAL"
         )  # a power cut may cost minutes, not the file
         connection.execute(f"PRAGMA wal_autocheckpoint = {LOG_PAGES}")
         connection.execute(f"PRAGMA journal_size_limit = {LOG_PAGES * 4096}")
-        version = self._number("PRAGMA user_version")
+        version = self._query_int("PRAGMA user_version")
         if version not in (0, VERSION):
             raise sqlite3.DatabaseError(f"its version is {version}, not {VERSION}")
         connection.executescript(_SCHEMA)
         self._in_hour: set[int] = set()
-        """Numbers of the values that were written in the latest hour; those before the start may be missing."""
-        self._make_room()
+        """Slots that were written in the latest hour. Writes from before this start may be missing."""
+        self._enforce_limits()
 
     @property
     def paths(self) -> Collection[str]:
-        """The values that have a history."""
+        """The paths of all values that have a history."""
         return self._slots.keys()
 
     def close(self) -> None:
@@ -166,14 +166,14 @@ class HistoryFile:
     # Writing.
 
     def write(self, minute: Minute) -> None:
-        """Add a minute, and delete what no longer fits."""
+        """Append a minute, and delete the oldest data if a limit is exceeded."""
         at = minute.at - minute.at % HOUR
         latest = self._connection.execute(
             "SELECT id, at FROM hour ORDER BY id DESC LIMIT 1"
         ).fetchone()
         if latest is not None and latest[1] != at:
             self._pack_hour(latest[0])
-        self._make_room()
+        self._enforce_limits()
         with self._connection as connection:
             if latest is None or latest[1] != at:
                 hour = connection.execute("INSERT INTO hour (at) VALUES (?)", (at,)).lastrowid or 0
@@ -190,25 +190,25 @@ class HistoryFile:
             )
 
     def _with_slots(self, values: Mapping[str, Summary], hour: int) -> dict[int, Summary]:
-        """Return the values by their numbers. New ones get a number if there is one."""
+        """Return the values keyed by slot. New values get a slot if one is free or can be freed."""
         added = [path for path in values if path not in self._slots]
         taken = set(self._slots.values())
         free = [slot for slot in range(VALUES_MAX) if slot not in taken] if added else []
         if len(added) > len(free):
-            free += self._end_silent(len(added) - len(free), hour)
+            free += self._evict_silent(len(added) - len(free), hour)
         for path, slot in zip(added, free, strict=False):
             self._connection.execute("INSERT INTO value VALUES (?, ?, ?)", (slot, path, hour))
             self._slots[path] = slot
-        found = {self._slots[path]: each for path, each in values.items() if path in self._slots}
+        by_slot = {self._slots[path]: each for path, each in values.items() if path in self._slots}
         self._connection.executemany(
             "UPDATE value SET hour = ? WHERE slot = ?",
-            ((hour, slot) for slot in found.keys() - self._in_hour),
+            ((hour, slot) for slot in by_slot.keys() - self._in_hour),
         )
-        self._in_hour |= found.keys()
-        return found
+        self._in_hour |= by_slot.keys()
+        return by_slot
 
-    def _end_silent(self, number: int, hour: int) -> list[int]:
-        """Delete up to so many values that were silent for a day, and return their numbers."""
+    def _evict_silent(self, number: int, hour: int) -> list[int]:
+        """Evict up to `number` values that have been silent for a day, and return their slots."""
         silent = self._connection.execute(
             "SELECT slot, path FROM value WHERE hour <= ? ORDER BY "
             "EXISTS (SELECT 1 FROM block WHERE id = (value.hour - ?) * ? + slot), hour LIMIT ?",
@@ -223,20 +223,20 @@ class HistoryFile:
         return [slot for slot, _ in silent]
 
     def _pack_hour(self, hour: int) -> None:
-        """Replace the minutes of an hour that is over by one block for each value.
+        """Replace the minute rows of a finished hour with one block per value.
 
-        If that is interrupted, it is repeated as a whole.
+        The operation is idempotent: after an interruption it is repeated as a whole.
         """
-        found: defaultdict[int, defaultdict[int, list[Summary]]]
-        found = defaultdict(lambda: defaultdict(list))
+        summaries: defaultdict[int, defaultdict[int, list[Summary]]]
+        summaries = defaultdict(lambda: defaultdict(list))
         for at, slot, summary in self._minutes():
-            found[slot][at % HOUR].append(summary)
-        slots = sorted(found)
+            summaries[slot][at % HOUR].append(summary)
+        slots = sorted(summaries)
         for start in range(0, len(slots), STEP_VALUES):
-            self._make_room()
+            self._enforce_limits()
             blocks = []
             for slot in slots[start : start + STEP_VALUES]:
-                minutes = {at: merged(all_) for at, all_ in found[slot].items()}
+                minutes = {at: merged(all_) for at, all_ in summaries[slot].items()}
                 summary = merged([*minutes.values()])
                 blocks.append((hour * SLOTS + slot, *summary, pack(minutes)))
             with self._connection as connection:
@@ -247,19 +247,21 @@ class HistoryFile:
             connection.execute("DELETE FROM minute")
         self._in_hour = set()
 
-    def _make_room(self) -> None:
-        """Delete the oldest hours while there are too many or the file is too large, and shorten it."""
-        while self._number("SELECT count(*) FROM hour") > self._hours_max or self._is_full():
+    def _enforce_limits(self) -> None:
+        """Delete the oldest hours while there are too many or the file is too large, then shrink the file."""
+        while self._query_int("SELECT count(*) FROM hour") > self._hours_max or self._is_full():
             if not self._delete_oldest():
                 break
-        while self._number("PRAGMA page_count") * self._page_bytes > self._bytes_max + SPARE_BYTES:
-            before = self._number("PRAGMA page_count")
+        while (
+            self._query_int("PRAGMA page_count") * self._page_bytes > self._bytes_max + SPARE_BYTES
+        ):
+            before = self._query_int("PRAGMA page_count")
             self._connection.execute(f"PRAGMA incremental_vacuum({VACUUM_PAGES})").fetchall()
-            if self._number("PRAGMA page_count") >= before:
+            if self._query_int("PRAGMA page_count") >= before:
                 break
 
     def _delete_oldest(self) -> bool:
-        """Delete the oldest hour, or the oldest minute of the only one. Return False if there is none."""
+        """Delete the oldest hour, or the oldest minute if only one hour is left. Return False if there is none."""
         with self._connection as connection:
             hours = connection.execute("SELECT id FROM hour ORDER BY id LIMIT 2").fetchall()
             if len(hours) < 2:
@@ -274,26 +276,26 @@ class HistoryFile:
         return True
 
     def _is_full(self) -> bool:
-        pages = self._number("PRAGMA page_count") - self._number("PRAGMA freelist_count")
+        pages = self._query_int("PRAGMA page_count") - self._query_int("PRAGMA freelist_count")
         return pages * self._page_bytes > self._bytes_max
 
     @property
     def _page_bytes(self) -> int:
-        return self._number("PRAGMA page_size")
+        return self._query_int("PRAGMA page_size")
 
     # Reading.
 
     def read(
         self, paths: Collection[str], since: int, until: int, *, by_hour: bool = False
     ) -> dict[str, dict[int, Summary]]:
-        """Return the minutes of some values from `since` to `until`, in minutes since 1970.
+        """Return the per-minute summaries of `paths` from `since` to `until`, in minutes since 1970.
 
-        With `by_hour`, those of earlier hours are one summary in the middle of the hour, which takes a fiftieth of the
-        time.
+        With `by_hour`, each finished hour is a single summary at the middle of the hour, which is 50 times faster to
+        read.
         """
         slots = {self._slots[path]: path for path in paths if path in self._slots}
-        found: defaultdict[int, defaultdict[int, list[Summary]]]
-        found = defaultdict(lambda: defaultdict(list))
+        summaries: defaultdict[int, defaultdict[int, list[Summary]]]
+        summaries = defaultdict(lambda: defaultdict(list))
         columns = "low, mean, high" if by_hour else "content"
         block = f"SELECT {columns} FROM block WHERE id = ?"  # noqa: S608 - one of two constants
         hours = "SELECT id, at FROM hour WHERE at > ? AND at <= ?"
@@ -303,36 +305,38 @@ class HistoryFile:
                 if row is None:
                     continue
                 if by_hour:
-                    found[slot][start + HOUR // 2].append(Summary(*row))
+                    summaries[slot][start + HOUR // 2].append(Summary(*row))
                     continue
                 for at, summary in unpack(row[0]):
-                    found[slot][start + at].append(summary)
+                    summaries[slot][start + at].append(summary)
         for at, slot, summary in self._minutes(slots):
-            found[slot][at].append(summary)
+            summaries[slot][at].append(summary)
         return {
             path: {
-                at: merged(found[slot][at]) for at in sorted(found[slot]) if since <= at <= until
+                at: merged(summaries[slot][at])
+                for at in sorted(summaries[slot])
+                if since <= at <= until
             }
             for slot, path in slots.items()
         }
 
     def events(self) -> list[StoredEvent]:
-        """Return the newest events, in the order in which they happened."""
+        """Return the newest events, in chronological order."""
         newest = "SELECT at_ms, kind, level, text FROM event ORDER BY id DESC LIMIT ?"
         return [StoredEvent(*row) for row in self._connection.execute(newest, (EVENTS_MAX,))][::-1]
 
     def _minutes(self, wanted: Container[int] | None = None) -> Iterator[tuple[int, int, Summary]]:
-        """Yield time, number and summary of the values in the minutes of the latest hour."""
+        """Yield (minute, slot, summary) for the minute rows of the latest hour."""
         for at, content in self._connection.execute("SELECT at, content FROM minute ORDER BY id"):
             for slot, summary in unpack(content, wanted):
                 yield at, slot, summary
 
-    def _number(self, query: str) -> int:
+    def _query_int(self, query: str) -> int:
         return int(self._connection.execute(query).fetchone()[0])
 
 
-def _how_to_read(path: Path) -> str:
-    """Return SQLite's option for a file whose disk cannot be written: without changes that wait, it needs no others."""
+def _read_only_option(path: Path) -> str:
+    """Return SQLite's URI option for a read-only disk. With an empty WAL, SQLite needs no auxiliary files."""
     try:
         has_changes = path.with_name(f"{path.name}-wal").stat().st_size > 0
     except FileNotFoundError:

@@ -1,4 +1,4 @@
-"""Latencies and links of the whole fleet, as the live page and `flockmq status --watch` show them."""
+"""Fleet-wide latency percentiles and link states, for the live page and `flockmq status --watch`."""
 
 from __future__ import annotations
 
@@ -14,35 +14,39 @@ Pair: TypeAlias = tuple[str, str]
 
 
 class Second(NamedTuple):
-    """The latencies of one second, in milliseconds; None: nothing was measured."""
+    """The latencies of one second, in milliseconds. A field is None if nothing was measured."""
 
     at_ms: int
     decision_p50: float | None
-    """From a reading to the model's answer, over all devices."""
+    """Median time from a reading to the model's result, over all devices."""
     decision_p99: float | None
     rtt_p50: float | None
-    """Round trip to this device's neighbours."""
+    """Median round-trip time to this device's neighbours."""
     rtt_max: float | None
 
 
 def second_of(at_ms: int, decisions_ms: Iterable[float], rtts_ms: Iterable[float | None]) -> Second:
-    """Return the latencies of a second.
+    """Return the latency percentiles of one second.
 
     Args:
         at_ms: Monotonic time.
         decisions_ms: Latencies of the decisions in this second.
-        rtts_ms: Round trips to the device's neighbours; None: unknown.
+        rtts_ms: Round-trip times to the device's neighbours; None where unknown.
     """
     decisions = sorted(decisions_ms)
     rtts = sorted(rtt_ms for rtt_ms in rtts_ms if rtt_ms is not None)
     return Second(
-        at_ms, _share(decisions, 0.5), _share(decisions, 0.99), _share(rtts, 0.5), _share(rtts, 1.0)
+        at_ms,
+        _quantile(decisions, 0.5),
+        _quantile(decisions, 0.99),
+        _quantile(rtts, 0.5),
+        _quantile(rtts, 1.0),
     )
 
 
-def _share(values: list[float], share: float) -> float | None:
-    """Return the value below which a share of sorted values lies; None without any."""
-    return round(values[int(share * (len(values) - 1) + 0.5)], 2) if values else None
+def _quantile(values: list[float], fraction: float) -> float | None:
+    """Return a quantile of sorted values; None if there are no values."""
+    return round(values[int(fraction * (len(values) - 1) + 0.5)], 2) if values else None
 
 
 def pair_of(device: str, neighbour: str) -> Pair:
@@ -51,13 +55,13 @@ def pair_of(device: str, neighbour: str) -> Pair:
 
 
 def pairs_up(ends: Iterable[tuple[str, str, bool]]) -> dict[Pair, bool]:
-    """Return whether each link is up: both of its ends must say so, if both are known.
+    """Return whether each link is up. If both ends are known, both must report it as up.
 
     Args:
-        ends: Device, neighbour, and whether the device says that the link is up.
+        ends: For each end of a link: the device, its neighbour, and whether the device reports the link as up.
     """
-    found: dict[Pair, bool] = {}
+    pairs: dict[Pair, bool] = {}
     for device, neighbour, is_up in ends:
         pair = pair_of(device, neighbour)
-        found[pair] = is_up and found.get(pair, True)
-    return found
+        pairs[pair] = is_up and pairs.get(pair, True)
+    return pairs

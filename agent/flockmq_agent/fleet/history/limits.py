@@ -3,36 +3,37 @@
 from typing import Final
 
 VALUES_MAX: Final = 1_000
-"""Values in the history: 100 sensors with ten each. At most 50 MB a day."""
+"""Maximum number of values in the history: 100 sensors with ten each. They take at most 50 MB a day."""
 SILENT_HOURS: Final = 24
-"""When all places are taken, values that were silent for so long make room: first those that were there for less."""
+"""Silence after which a value may be evicted when all slots are taken. Values that were recorded for less than this
+time are evicted first."""
 NEWCOMERS_MAX: Final = 16
-"""Values beyond `VALUES_MAX` that are offered to the file each minute. Guess."""
+"""Number of values beyond `VALUES_MAX` that are offered to the file each minute. An estimate, not measured."""
 ITEMS_UNTIL: Final = VALUES_MAX // 2
-"""Numbers in arrays get no new place beyond this, so that they leave room for others."""
+"""Number of used slots from which array items get no new slot, to leave capacity for other values."""
 OWN_TIME: Final = "at_ms"
-"""A field that many readings have. It only rises, so it is neither recorded nor shown."""
+"""The timestamp field of many readings. It only rises, so it is neither recorded nor shown."""
 SLOTS: Final = 1_024
-"""Numbers for values, a power of two above `VALUES_MAX`. An hour of a value is stored under `hour * SLOTS + value`."""
+"""Range of slot numbers, a power of two above `VALUES_MAX`. A block's id is `hour * SLOTS + slot`."""
 WAITING_MAX: Final = 60
-"""Minutes that wait for a disk that cannot be written: 3 MB with 1,000 values."""
+"""Maximum number of minutes buffered while the disk cannot be written: 3 MB with 1,000 values."""
 EVENTS_MAX: Final = 300
-"""Events that the page shows: a busy day of a small fleet, at about 200 bytes each."""
+"""Maximum number of events that the page shows: a busy day of a small fleet, at about 200 bytes each."""
 NAMES_MAX: Final = 4
-"""Devices that one event names; it counts the others."""
+"""Maximum number of devices that one event names; the others are only counted."""
 SECONDS_MAX: Final = 300
 """Seconds of latencies that the page shows."""
 SPARE_BYTES: Final = 256 * 1024
-"""Room that each step of writing leaves below the limit, since it needs up to 150 KB."""
+"""Headroom below the size limit before each write step, which needs up to 150 KB."""
 STEP_VALUES: Final = 64
-"""Values whose hour is packed in one transaction: with 2 KB each, SQLite's log stays below half a megabyte."""
+"""Number of values whose hour is packed in one transaction. At 2 KB each, SQLite's WAL stays below 0.5 MB."""
 LOG_PAGES: Final = 64
-"""Pages in SQLite's log before it is folded into the file: 256 KB."""
+"""Number of pages in SQLite's WAL that triggers a checkpoint: 256 KB."""
 VACUUM_PAGES: Final = 64
-"""Pages by which a file is shortened in one transaction, after `mb` was lowered; for the same reason."""
+"""Pages by which one transaction shrinks the file after `mb` was lowered. The limit keeps the WAL small."""
 PATHS_MAX: Final = 200
-"""Values in one question of the page: the rows that it shows."""
+"""Maximum number of values in one history query: the rows that the page shows."""
 MINUTES_MAX: Final = 3_650 * 24 * 60
-"""As far as `days` allows."""
+"""Longest range of a history query, which is the maximum of `days`."""
 POINTS_MAX: Final = 500
-"""Points of a value in one answer: one for every two or three pixels."""
+"""Maximum number of points per value in one response: one for every two or three pixels."""

@@ -1,4 +1,4 @@
-"""What a device remembers of the fleet: events and latencies for its page, and with `[history]` readings as well."""
+"""The part that keeps a device's history: events and latencies for the live page, and readings with `[history]`."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -27,11 +27,11 @@ __all__ = ["DeviceHistory"]
 logger = get_logger(__name__)
 
 LOAD_S: Final = 5.0
-"""How long a slow disk may delay new events. Guess."""
+"""Timeout for loading stored events, which limits how long a slow disk delays new ones. An estimate, not measured."""
 
 
 class DeviceHistory(Part):
-    """The memory of a device with `[history]` or `[http]`."""
+    """Keeps the history of a device that has `[history]` or `[http]`."""
 
     def __init__(self, home: Home) -> None:
         config = home.config
@@ -48,14 +48,14 @@ class DeviceHistory(Part):
             self.recorder = Recorder(Path(config.state), world, self._wall_ms, days, mb)
 
     def listens(self) -> Listeners:
-        values = {kind: partial(self._take, kind) for kind in ("sensor", "inference")}
-        return {**values, Note: self._on_note, Reported: self._look}
+        values = {kind: partial(self._on_value, kind) for kind in ("sensor", "inference")}
+        return {**values, Note: self._on_note, Reported: self._on_report}
 
     def runs(self) -> Runs:
         return {} if self._is_loaded else {"history": self._load}
 
     async def stop(self) -> None:
-        """Write what is not on the disk yet."""
+        """Flush unwritten history to the disk."""
         if self.recorder is not None:
             await self.recorder.stop()
 
@@ -64,7 +64,7 @@ class DeviceHistory(Part):
             report["history"] = self.recorder.report()
 
     async def _load(self) -> None:
-        """Load the events from before."""
+        """Load the events of earlier runs."""
         assert self.recorder is not None, "only called with one"
         try:
             async with asyncio.timeout(LOAD_S):
@@ -80,14 +80,14 @@ class DeviceHistory(Part):
         self.journal.add("device", "note", f"{self._world.device} was started")
         self._is_loaded = True
 
-    def _take(self, kind: str, message: Delivered, outcome: Outcome) -> None:
-        """Note a reading or a model's result that has just arrived. What is only repeated after a start is old."""
+    def _on_value(self, kind: str, message: Delivered, outcome: Outcome) -> None:
+        """Record a newly arrived reading or model result. Messages replayed after a start are old and are skipped."""
         if self.recorder is not None and outcome is Outcome.APPLIED and not message.rebuild:
             ids = contract.parse(message.topic)
             self.recorder.take(kind, ids["device"], ids["name"], message.payload)
 
-    def _look(self, reported: Reported) -> None:
-        """Note what has changed."""
+    def _on_report(self, reported: Reported) -> None:
+        """Update the journal and the recorder with each report."""
         if not self._is_loaded:
             return
         self.journal.look(self._world.snapshot(), reported.report)

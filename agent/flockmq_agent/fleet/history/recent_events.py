@@ -1,8 +1,8 @@
-"""What happened lately: events and latencies. They are there when somebody opens the page.
+"""In-memory journal of recent events and latencies, ready for when somebody opens the live page.
 
-The device calls `look` once a second with the report that it makes anyway, so nothing runs for a page that nobody has
-open. What changes within a second is one event, however many devices it is about. With `[history]` the events of
-earlier starts are there as well.
+The device calls `update` once a second with the report that it builds anyway, so no extra task runs while no page is
+open. Changes of the same kind within a second become one event, however many devices they concern. With `[history]`,
+the journal also holds the events of earlier runs.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ Level: TypeAlias = Literal["good", "bad", "note"]
 
 
 class Event(NamedTuple):
-    """Something that happened."""
+    """An entry in the journal, such as a lost device or a new alert."""
 
     number: int
-    """Rises by one with each event."""
+    """Sequence number, which rises by one with each event."""
     at_ms: int
-    """Monotonic time of this device, since clocks may be wrong."""
+    """Monotonic time of this device, because wall clocks may be wrong."""
     kind: str
     """device, alert, link, model, act or problem."""
     level: str
@@ -40,8 +40,8 @@ class Event(NamedTuple):
     text: str
 
 
-class _Look(NamedTuple):
-    """What the last look has found."""
+class _Checkpoint(NamedTuple):
+    """The state at one update, which the next update is compared with."""
 
     world: Snapshot
     states: dict[str, str]
@@ -52,7 +52,7 @@ class _Look(NamedTuple):
 
 
 class Journal:
-    """Remembers events and latencies of one device.
+    """Keeps the recent events and latencies that one device has observed.
 
     Args:
         clock: Returns monotonic time in nanoseconds.
@@ -63,14 +63,14 @@ class Journal:
         self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
         self.seconds: deque[Second] = deque(maxlen=SECONDS_MAX)
         self.figures: dict[str, Any] = {}
-        """What the page shows of this device alone."""
+        """This device's own figures for the page: message rate, problems and links."""
         self.on_event: Callable[[Event], None] | None = None
-        """Is called with each event that happens."""
+        """Called with each new event."""
         self._number = 0
-        self._seen: _Look | None = None
+        self._checkpoint: _Checkpoint | None = None
 
     def add(self, kind: str, level: Level, text: str) -> None:
-        """Add an event that happens now."""
+        """Add an event with the current time."""
         self._number += 1
         event = Event(self._number, self._clock() // 1_000_000, kind, level, text)
         self.events.append(event)
@@ -78,22 +78,22 @@ class Journal:
             self.on_event(event)
 
     def restore(self, events: Iterable[tuple[int, str, str, str]]) -> None:
-        """Add events from before the start, each with its age in milliseconds, kind, level and text."""
+        """Add events from earlier runs, each as (age in milliseconds, kind, level, text)."""
         now_ms = self._clock() // 1_000_000
         for age_ms, kind, level, text in events:
             self._number += 1
             self.events.append(Event(self._number, now_ms - age_ms, kind, level, text))
 
     def look(self, world: Snapshot, report: Mapping[str, Any]) -> None:
-        """Note what has changed since the last call.
+        """Record latencies, and add events for everything that has changed since the last call.
 
         Args:
-            world: The world now.
+            world: The current snapshot of the world.
             report: The device's report (`flockmq_agent/core/reports/builder.py`).
         """
-        now_ns, before = self._clock(), self._seen
+        now_ns, before = self._clock(), self._checkpoint
         has_links = before is not None and world.links is before.world.links
-        seen = _Look(
+        current = _Checkpoint(
             world,
             world.states(now_ns),
             before.links if before is not None and has_links else _links(world),
@@ -101,29 +101,31 @@ class Journal:
             report["last_problem"],
             now_ns,
         )
-        self._seen = seen
-        self._measure(seen, before, report)
+        self._checkpoint = current
+        self._measure(current, before, report)
         if before is not None:
-            self._compare_devices(before.states, seen.states)
-            self._compare_links(before.links, seen)
+            self._compare_devices(before.states, current.states)
+            self._compare_links(before.links, current)
             self._compare_models(before.world, world)
             self._compare_sensors(before.world, world)
             self._compare_alerts(before.world, world)
-            if seen.problem and seen.problem != before.problem:
-                self.add("problem", "note", seen.problem)
+            if current.problem and current.problem != before.problem:
+                self.add("problem", "note", current.problem)
 
-    def _measure(self, seen: _Look, before: _Look | None, report: Mapping[str, Any]) -> None:
-        since_ns = before.at_ns if before is not None else seen.at_ns - 1_000_000_000
+    def _measure(
+        self, current: _Checkpoint, before: _Checkpoint | None, report: Mapping[str, Any]
+    ) -> None:
+        since_ns = before.at_ns if before is not None else current.at_ns - 1_000_000_000
         decisions_ms = (
             each.message.latency_ms
-            for each in seen.world.inferences.values()
+            for each in current.world.inferences.values()
             if each.heard_ns > since_ns
         )
         links = [link for link in report["links"] if link["established"]]
         rtts_ms = (link["rtt_ms"] for link in links)
-        self.seconds.append(second_of(seen.at_ns // 1_000_000, decisions_ms, rtts_ms))
-        delivered = seen.delivered - before.delivered if before is not None else 0
-        passed_s = (seen.at_ns - since_ns) / 1e9
+        self.seconds.append(second_of(current.at_ns // 1_000_000, decisions_ms, rtts_ms))
+        delivered = current.delivered - before.delivered if before is not None else 0
+        passed_s = (current.at_ns - since_ns) / 1e9
         self.figures = {
             "rate": round(delivered / passed_s) if passed_s > 0 else 0,
             "problems": report.get("problems", ()),
@@ -143,30 +145,34 @@ class Journal:
         for state, (level, one, several) in _DEVICE_EVENTS.items():
             names = changed.get(state)
             if names:
-                self.add("device", level, f"{_names(names)} {one if len(names) == 1 else several}")
+                self.add(
+                    "device", level, f"{_join_names(names)} {one if len(names) == 1 else several}"
+                )
 
-    def _compare_links(self, before: Mapping[Pair, bool], seen: _Look) -> None:
-        """Note links that came and went, except those of stopped devices. All links of a lost one are one event."""
-        if seen.links is before:
+    def _compare_links(self, before: Mapping[Pair, bool], current: _Checkpoint) -> None:
+        """Add events for links that went up or down, grouped by device. Links of stopped devices are ignored."""
+        if current.links is before:
             return
-        stopped = {name for name, state in seen.states.items() if state == "stopped"}
+        stopped = {name for name, state in current.states.items() if state == "stopped"}
         for is_up in (False, True):
             pairs = {
                 pair
-                for pair, now in seen.links.items()
+                for pair, now in current.links.items()
                 if now is is_up
                 and before.get(pair, False) is not is_up
                 and stopped.isdisjoint(pair)
             }
             while pairs:
                 ends = Counter(sorted(name for pair in pairs for name in pair))
-                most = max(ends, key=lambda name: (ends[name], seen.states.get(name) != "up"))
+                most = max(ends, key=lambda name: (ends[name], current.states.get(name) != "up"))
                 others = sorted(a if b == most else b for a, b in pairs if most in (a, b))
                 pairs = {pair for pair in pairs if most not in pair}
                 what = "link" if len(others) == 1 else "links"
                 verb = "has a" if is_up and len(others) == 1 else "has" if is_up else "lost its"
                 self.add(
-                    "link", "good" if is_up else "bad", f"{most} {verb} {what} to {_names(others)}"
+                    "link",
+                    "good" if is_up else "bad",
+                    f"{most} {verb} {what} to {_join_names(others)}",
                 )
 
     def _compare_sensors(self, before: Snapshot, now: Snapshot) -> None:
@@ -205,13 +211,13 @@ class Journal:
                     self.add("model", "note", f"{name} version {model.version} was published")
         if now.model_status is before.model_status:
             return
-        found: dict[tuple[Level, str], list[str]] = {}
+        devices_by_event: dict[tuple[Level, str], list[str]] = {}
         for (device, name), status in now.model_status.items():
             event = _model_event(before.model_status.get((device, name)), status)
             if event is not None:
-                found.setdefault(event, []).append(device)
-        for (level, what), devices in found.items():
-            self.add("model", level, f"{what} {_names(devices)}")
+                devices_by_event.setdefault(event, []).append(device)
+        for (level, what), devices in devices_by_event.items():
+            self.add("model", level, f"{what} {_join_names(devices)}")
 
 
 _DEVICE_EVENTS: Final[dict[str, tuple[Level, str, str]]] = {
@@ -223,7 +229,7 @@ _DEVICE_EVENTS: Final[dict[str, tuple[Level, str, str]]] = {
 
 
 def _model_event(before: ModelStatus | None, now: ModelStatus) -> tuple[Level, str] | None:
-    """Return what happened to a model, for a sentence that ends with devices; None: nothing of interest."""
+    """Return the level and text of a model event, to be followed by device names; None if there is no event."""
     version = f"{now.name} version {now.version}"
     if now.running == now.version and (before is None or before.running != now.running):
         return "good", f"{version} runs on"
@@ -244,8 +250,8 @@ def _links(world: Snapshot) -> dict[Pair, bool]:
     return pairs_up((*ends, heard.message.state == "up") for ends, heard in world.links.items())
 
 
-def _names(names: Iterable[str]) -> str:
-    """Return names as in a sentence, and a number for those that do not fit."""
+def _join_names(names: Iterable[str]) -> str:
+    """Join names for a sentence, and abbreviate a long list with "and N more"."""
     *others, last = sorted(names)
     if not others:
         return last

@@ -1,13 +1,12 @@
-"""Records readings and events: minimum, mean and maximum of each value, once a minute.
+"""Records readings and events: the minimum, mean and maximum of each value, once a minute.
 
-Every reading counts, so that a short peak is in the maximum. The event loop only sums up; a thread writes and reads the
-file. Recorded are the numbers and truth values in readings of all devices, also as text, the fleet's counts, and hourly
-ones.
+Every reading is included, so a short peak shows in the maximum. The event loop only aggregates; a thread writes and
+reads the file. The recorded values are the numbers and booleans in the readings of all devices (also if sent as
+strings), the fleet's counts, and hourly counts.
 
-Times are those of the device's hybrid clock, which is also right on a board without a battery. After a jump the minute
-gets another time, and nothing else happens. On failure: the last hour waits in memory for a disk that cannot be
-written, what is on it can still be read, a damaged file is replaced by a new one, and `flockmq status` shows the
-problem.
+Times come from the device's hybrid clock, which is right even on a board without a clock battery. A clock jump only
+changes the time of a minute. While the disk cannot be written, the last hour is buffered in memory and the file stays
+readable. A damaged file is replaced by a new one. `flockmq status` shows either problem.
 """
 
 from __future__ import annotations
@@ -50,14 +49,14 @@ logger = get_logger(__name__)
 FILE: Final = "history.sqlite"
 _MINUTE_MS: Final = 60_000
 RETRY_S: Final = 5.0
-"""How often a disk is tried that could not be written. Guess."""
+"""Retry interval for a disk that could not be written. The value is an estimate, not measured."""
 _RECENT: Final = 10
 _LARGEST: Final = 1e300
-"""Beyond it, sums would be infinite."""
+"""Largest recorded magnitude. Sums of larger values could overflow to infinity."""
 
 
-class _Sum:
-    """One value during the present minute."""
+class _Aggregate:
+    """Running minimum, maximum and sum of one value in the current minute."""
 
     __slots__ = ("high", "low", "number", "total")
 
@@ -78,14 +77,14 @@ class _Sum:
 
 
 class Recorder:
-    """The history of one device.
+    """Records the history of one device.
 
     Args:
         folder: The device's state folder.
         world: The device's world.
         wall_ms: Returns milliseconds since 1970.
-        days: For how long readings and events are kept.
-        mb: The size of the file, in megabytes.
+        days: How long readings and events are kept.
+        mb: Maximum size of the file, in megabytes.
     """
 
     def __init__(
@@ -97,55 +96,55 @@ class Recorder:
         self._hours_max, self._bytes_max = days * 24, mb * 1_000_000
         self._thread = ThreadPoolExecutor(1, "history")
         self._file: HistoryFile | None = None
-        """Used by the thread only."""
+        """Used only by the history thread."""
         self._minute = 0
-        self._sums: dict[tuple[str, str, str], dict[str, _Sum]] = {}
-        """By device and reading, then by field."""
+        self._sums: dict[tuple[str, str, str], dict[str, _Aggregate]] = {}
+        """The aggregates of the current minute, by (kind, device, name) and then by field."""
         self._events: deque[StoredEvent] = deque(maxlen=EVENTS_MAX)
-        self._waiting: deque[Minute] = deque(maxlen=WAITING_MAX)
+        self._unwritten: deque[Minute] = deque(maxlen=WAITING_MAX)
         self._paths: set[str] = set()
-        """The values that have a place in the history."""
+        """The paths of the values that have a slot in the history."""
         self._left_out: dict[str, int] = {}
-        """Some of those for which there was no place, and in which minute first."""
+        """A bounded set of paths that got no slot, each with the minute in which that first happened."""
         self._writing: asyncio.Future[None] | None = None
         self._problem = ""
         self._retry_s = 0.0
         """When to try the disk again, on the monotonic clock."""
 
     async def start(self) -> list[StoredEvent]:
-        """Open the file, and return the newest events from before."""
+        """Open the file, and return the newest events of earlier runs."""
         loop = asyncio.get_running_loop()
         events, self._paths = await loop.run_in_executor(self._thread, self._load)
         return events
 
     async def stop(self) -> None:
-        """Write what is known of the present minute, and close the file."""
+        """Write the unfinished current minute, and close the file."""
         self._end_minute()
         await self._write()
         await asyncio.get_running_loop().run_in_executor(self._thread, self._close)
         self._thread.shutdown(wait=False)
 
     def take(self, kind: str, device: str, name: str, payload: bytes) -> None:
-        """Add a reading, or a result of a model if `kind` is `inference`, that the world has just applied."""
+        """Record a reading that the world has just applied, or a model result if `kind` is `inference`."""
         sums = self._sums.setdefault((kind, device, name), {})
-        for field, found in _values(kind, payload):
-            is_written = isinstance(found, str) and not names_an_id(field)
-            value: Any = value_of(found) if is_written else found
+        for field, raw in _values(kind, payload):
+            is_text = isinstance(raw, str) and not names_an_id(field)
+            value: Any = value_of(raw) if is_text else raw
             is_number = isinstance(value, int | float) and -_LARGEST < value < _LARGEST
             if not is_number or field == OWN_TIME:
                 continue
             known = sums.get(field)
             if known is not None:
                 known.add(value)
-            elif self._has_place(f"{kind}/{device}/{name}/{field}", _is_item(field)):
-                sums[field] = _Sum(value)
+            elif self._claim_slot(f"{kind}/{device}/{name}/{field}", _is_item(field)):
+                sums[field] = _Aggregate(value)
 
     def add_event(self, kind: str, level: str, text: str) -> None:
-        """Add something that happens now."""
+        """Record an event with the current time."""
         self._events.append(StoredEvent(self._wall_ms(), kind, level, text))
 
     def tick(self) -> None:
-        """Write the last minute if it is over. Call it about once a second."""
+        """Write the last minute if it has ended. Call about once a second."""
         minute = self._wall_ms() // _MINUTE_MS
         has_ended = self._minute not in {0, minute}
         if has_ended:
@@ -158,26 +157,26 @@ class Recorder:
     async def read(
         self, paths: Collection[str], minutes: int, points: int
     ) -> dict[str, list[tuple[int, float, float, float]]]:
-        """Return some values of the last minutes.
+        """Return downsampled time series of the given values.
 
         Args:
-            paths: Such as `sensor/pump/motor/rms`.
+            paths: The paths of the values, such as `sensor/pump/motor/rms`.
             minutes: How far to look back.
-            points: At most so many are returned of each value; each sums up several minutes.
+            points: Maximum number of points per value. A point may summarise several minutes.
 
         Returns:
-            By path: how many minutes ago, minimum, mean and maximum, the oldest first.
+            By path: (minutes ago, minimum, mean, maximum) for each point, oldest first.
         """
         now = self._wall_ms() // _MINUTE_MS
         loop = asyncio.get_running_loop()
         step = -(-minutes // points)
-        found = await loop.run_in_executor(
+        series = await loop.run_in_executor(
             self._thread, self._read, paths, now - minutes, now, step >= HOUR
         )
-        return {path: _thinned(each, now, step) for path, each in found.items()}
+        return {path: _downsample(each, now, step) for path, each in series.items()}
 
     def paths(self) -> Collection[str]:
-        """Return the values that have a place in the history."""
+        """Return the paths of the values that have a slot in the history."""
         return self._paths
 
     def report(self) -> HistoryStatus:
@@ -191,7 +190,7 @@ class Recorder:
 
     # On the event loop.
 
-    def _has_place(self, path: str, is_item: bool = False) -> bool:  # noqa: FBT001, FBT002 - a private helper
+    def _claim_slot(self, path: str, is_item: bool = False) -> bool:  # noqa: FBT001, FBT002 - a private helper
         if path in self._paths:
             return True
         if len(self._paths) < (ITEMS_UNTIL if is_item else VALUES_MAX):
@@ -202,7 +201,7 @@ class Recorder:
             del self._left_out[next(iter(self._left_out))]
         is_regular = since != self._minute and not is_item
         if is_regular and len(self._paths) < VALUES_MAX + NEWCOMERS_MAX:
-            self._paths.add(path)  # the file takes it if another value has ended
+            self._paths.add(path)  # the file accepts it if a silent value can be evicted
             return True
         return False
 
@@ -213,29 +212,29 @@ class Recorder:
             for field, each in fields.items()
         }
         for name, total in self._world.snapshot().counts.items():
-            if self._has_place(f"count/{name}"):
+            if self._claim_slot(f"count/{name}"):
                 values[f"count/{name}"] = Summary(total, total, total)
         for (device, name), hourly in self._world.snapshot().hourly.items():
-            if self._has_place(path := f"hourly/{device}/{name}/count"):
+            if self._claim_slot(path := f"hourly/{device}/{name}/count"):
                 values[path] = Summary(hourly.count, hourly.count, hourly.count)
         self._sums = {}
         if values or self._events:
-            self._waiting.append(Minute(self._minute, values, tuple(self._events)))
+            self._unwritten.append(Minute(self._minute, values, tuple(self._events)))
             self._events.clear()
 
     async def _write(self) -> None:
         loop = asyncio.get_running_loop()
-        if self._problem and not self._waiting:
+        if self._problem and not self._unwritten:
             await loop.run_in_executor(self._thread, self._reopen)
-        while self._waiting:
-            minute = self._waiting[0]
+        while self._unwritten:
+            minute = self._unwritten[0]
             paths = await loop.run_in_executor(self._thread, self._write_minute, minute)
             if paths is None:
-                return  # with the next minute
-            if self._waiting and self._waiting[0] is minute:
-                self._waiting.popleft()
+                return  # retried later
+            if self._unwritten and self._unwritten[0] is minute:
+                self._unwritten.popleft()
             if len(paths) < len(self._paths):
-                self._paths = paths  # some have expired; those of the present minute come again
+                self._paths = paths  # some have expired; those still active are added again
                 still = self._left_out if len(paths) >= VALUES_MAX else {}
                 self._left_out = {path: since for path, since in still.items() if path not in paths}
 
@@ -250,7 +249,7 @@ class Recorder:
             return [], set()
 
     def _write_minute(self, minute: Minute) -> set[str] | None:
-        """Write a minute, and return the values that have a history; None if that is not possible now."""
+        """Write a minute and return the paths that have a history; None if the write failed."""
         try:
             file = self._opened(to_write=True)
             file.write(minute)
@@ -274,7 +273,7 @@ class Recorder:
             return {}
 
     def _reopen(self) -> None:
-        """Find out whether the disk can be written again."""
+        """Check whether the disk can be written again."""
         try:
             self._opened(to_write=True)
         except (sqlite3.Error, OSError, ValueError) as error:
@@ -283,7 +282,7 @@ class Recorder:
             self._problem = ""
 
     def _opened(self, *, to_write: bool = False) -> HistoryFile:
-        """Return the open file. If the disk cannot be written, it is only for reading."""
+        """Return the open file, which is read-only if the disk cannot be written."""
         if self._file is None or (to_write and self._file.is_read_only):
             self._close()
             size = self._hours_max, self._bytes_max
@@ -297,7 +296,7 @@ class Recorder:
         return self._file
 
     def _fail(self, error: Exception) -> None:
-        """Close the file, and rename it if it is damaged. It is opened again soon."""
+        """Handle an error: close the file, rename it if it is damaged, and schedule a retry."""
         was_read_only = self._file is not None and self._file.is_read_only
         self._close()
         reason = reason_of(error, self._path.parent)
@@ -321,7 +320,7 @@ def _values(kind: str, payload: bytes) -> Iterable[tuple[str, Any]]:
     """Return the fields of a reading or result."""
     try:
         message = decode(kind, payload) if kind == "inference" else read_fields(payload)
-    except PayloadInvalid:  # a junction's reading, with fields of its own that are nested too deep
+    except PayloadInvalid:  # a junction's reading whose extra fields are nested too deeply
         return ()
     return results_of(message) if isinstance(message, Inference) else leaves(message, items=True)
 
@@ -331,10 +330,13 @@ def _is_item(field: str) -> bool:
     return any(level.isdecimal() for level in field.split("."))
 
 
-def _thinned(
+def _downsample(
     minutes: dict[int, Summary], now: int, step: int
 ) -> list[tuple[int, float, float, float]]:
-    """Sum up each `step` minutes. If these are hours, the latest one has more points, or a new chart would be empty."""
+    """Downsample to one point per `step` minutes.
+
+    With steps of an hour or more, the latest hour keeps finer points, or the chart of a new value would be empty.
+    """
     steps: dict[tuple[int, int], list[Summary]] = {}
     for at, summary in minutes.items():
         size = _RECENT if step >= HOUR and at > now - HOUR else step

@@ -1,1 +1,1 @@
-"""Counts for each hour, which are published once and with noise."""
+"""Privacy-preserving hourly counts: each hour's total is published once, with random noise added."""

@@ -1,7 +1,9 @@
-"""Finds in readings how many people, vehicles or events a sensor has counted since the reading before. No I/O.
+"""Derives the number of new sightings (people, vehicles, events) from consecutive sensor readings.
 
-Most sensors give a number that rises: crossings since the start, objects in view, or true while somebody is there. What
-it rises by counts. A number that falls has been reset, or somebody has left, and is the new start.
+Most sensors report a rising number: crossings since the start, objects in view, or true while somebody is present. Each
+increase is counted. A decrease means that the sensor was reset or somebody has left, and sets a new baseline.
+
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,25 +19,26 @@ if TYPE_CHECKING:
 __all__ = ["NotCounted", "numbers_of", "risen"]
 
 NUMBERS_MAX: Final = 64
-"""Numbers in an array. Guess."""
+"""Maximum length of an array of numbers in a reading. The value is an estimate, not measured."""
 AT_ONCE_MAX: Final = 1_000_000
-"""Of one reading, as for the fleet's counters. More is a mistake, and would spoil the hour."""
+"""Maximum increase in one reading, as for the fleet's counters. A larger one is an error, and would corrupt the hour's
+total."""
 
 
 class NotCounted(ValueError):
-    """A value is no count; the message is one line with the reason."""
+    """A value cannot be used as a count. The message is one line with the reason."""
 
 
 def numbers_of(value: object) -> tuple[int, ...]:
-    """Return a value as numbers: one, or those of an array. True counts as 1.
+    """Convert a scalar or an array to a tuple of counts. True counts as 1.
 
     Raises:
-        NotCounted: It is no count.
+        InvalidCountError: The value is not a valid count.
     """
     if not isinstance(value, list | tuple):
         return (_number(value),)
     if len(value) > NUMBERS_MAX:
-        raise NotCounted(f"it has {len(value)} numbers, and {NUMBERS_MAX} are possible")
+        raise NotCounted(f"it has {len(value)} numbers; the limit is {NUMBERS_MAX}")
     return tuple(map(_number, value))
 
 
@@ -43,21 +46,21 @@ def _number(value: object) -> int:
     if isinstance(value, str):
         value = value_of(value)
     if not isinstance(value, int | float) or value != value // 1:
-        raise NotCounted(f"{value!r:.40} is no whole number")
+        raise NotCounted(f"{value!r:.40} is not a whole number")
     if not 0 <= value <= COUNT_MAX:
         raise NotCounted(f"{value} is below 0" if value < 0 else f"{value} is too large")
     return int(value)
 
 
 def risen(before: Sequence[int] | None, now: Sequence[int]) -> int:
-    """Return by how much numbers have risen, all together; falling ones do not count.
+    """Return the sum of the increases between two readings. Decreases are ignored.
 
     Args:
-        before: The same numbers in the reading before; None if there was none. Then nobody knows what is new.
-        now: The numbers.
+        before: The numbers of the previous reading; None if there was none, in which case the result is 0.
+        now: The numbers of the current reading.
 
     Raises:
-        NotCounted: It is so much that it must be a mistake.
+        InvalidCountError: The increase is implausibly large.
     """
     if before is None or len(before) != len(now):
         return 0
@@ -65,11 +68,11 @@ def risen(before: Sequence[int] | None, now: Sequence[int]) -> int:
 
 
 def at_once(number: int) -> int:
-    """Return how many are new in one reading.
+    """Check that the increase in one reading is plausible, and return it.
 
     Raises:
-        NotCounted: There are so many that it must be a mistake.
+        InvalidCountError: The increase exceeds AT_ONCE_MAX.
     """
     if number > AT_ONCE_MAX:
-        raise NotCounted(f"{number} at once is a mistake")
+        raise NotCounted(f"count rose by {number} in one reading; the limit is {AT_ONCE_MAX}")
     return number

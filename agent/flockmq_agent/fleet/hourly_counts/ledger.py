@@ -1,10 +1,12 @@
-"""Remembers which hours are over, and what was published of them, so that no hour ever gets two values.
+"""Persistent ledger of closed hours and their results, so that no hour is published with two values.
 
-An hour is counted while the clock shows it. When the clock has left it, it gets its result: what was counted, with
-noise. The result is on the disk before anybody sees it, and after a crash the same one is published again. An hour that
-has a result is never counted again, wherever the clock goes. So each sighting is in one result at most, or in none.
+An hour is open for counting while the clock is within it. When the clock moves on, the hour is closed with its result:
+the counts plus noise. The result is written to disk before it is published, and the same result is published again
+after a crash. A closed hour is never reopened, however the clock jumps. So each sighting contributes to at most one
+result.
 
-If the file is damaged, nobody knows which hours are over. Then all up to the present one count as such.
+If the file is corrupt, it is unknown which hours are closed. All hours up to and including the current one are then
+treated as closed.
 """
 
 import asyncio
@@ -29,44 +31,45 @@ logger = get_logger(__name__)
 
 FILE: Final = "hourly.json"
 RESULTS_MAX: Final = 168
-"""Results that wait for a disk or for the mesh: a week. The oldest are dropped, and those hours have no value."""
+"""Maximum number of results waiting for the disk or the mesh: a week. The oldest are dropped, and their hours get no
+value."""
 ROWS_MAX: Final = 100
-"""Rows of hours that are over; a device that is off at night begins one a day. If there are more, the hours between the
-two earliest rows count as over, too."""
+"""Maximum number of ranges of closed hours; a device that is off at night starts a new range each day. Beyond this, the
+two earliest ranges are merged, which also closes the hours between them."""
 
 Hour: TypeAlias = Annotated[int, Meta(ge=0)]
 """In hours since 1970, UTC."""
 
 
 class Result(msgspec.Struct, frozen=True):
-    """What is published of an hour."""
+    """The messages to publish for one closed hour."""
 
     hour: Hour
     messages: dict[str, Hourly]
-    """By name."""
+    """The message of each count, by name."""
 
 
 class _State(msgspec.Struct):
     hour: Hour = 0
-    """The one that is counted now; 0: none."""
+    """The open hour; 0 if there is none."""
     counts: dict[str, Annotated[int, Meta(ge=0)]] = {}
-    """What was counted in it so far, without noise."""
+    """The counts of the open hour so far, without noise."""
     blind: list[str] = []
-    """Names whose sensors were silent in all of it so far."""
+    """Names of the counts whose sensors have been silent throughout the open hour."""
     before: dict[str, dict[str, tuple[int, ...]]] = {}
-    """By name, then by reading: the last numbers of the sensor, from which the next ones are counted."""
+    """By name, then by reading: the sensor's last numbers, the baseline for the next increase."""
     over: list[tuple[Hour, Hour]] = []
-    """First and last of each row of hours that are over, in their order."""
+    """Sorted, inclusive ranges of closed hours."""
     results: list[Result] = []
-    """Those that may not have been sent, and the newest one; the latest to end is the last."""
+    """The results that may not have been published yet, and always the newest result, in order of closing."""
 
 
 class Ledger:
-    """The ledger of one device.
+    """The hourly ledger of one device.
 
     Args:
-        path: Its file.
-        with_noise: Returns what is published of an hour and its counts, by name.
+        path: The ledger file.
+        with_noise: Given an hour and its counts, returns the messages to publish, by name.
     """
 
     def __init__(
@@ -77,25 +80,23 @@ class Ledger:
         self._thread = ThreadPoolExecutor(1, "hourly")
         self._state = _State()
         self._damage = ""
-        """What is wrong with the file, until it is set aside."""
+        """Why the file is unusable; cleared once the file has been set aside."""
         try:
             self._state = msgspec.json.decode(path.read_bytes(), type=_State)
         except FileNotFoundError:
             if any(each.name.startswith(path.name) for each in damaged_files(path.parent)):
-                self._damage = (
-                    "it is missing"  # the device was killed after it had set the file aside
-                )
+                self._damage = "it is missing"  # the device was killed after setting the file aside
         except (OSError, ValueError) as error:
             self._damage = str(error)
         self._has_resumed = False
         self.is_counting = False
-        """Whether the present hour is counted: not if it is over already, or if nobody knows the time."""
+        """Whether the current hour is being counted. False if it is already closed, or the clock is not set."""
         self.stored = tuple(self._state.results)
-        """Results that are on the disk, so they may be published; the latest to end is the last."""
+        """The results that are on disk and so may be published, in order of closing."""
         self.has_changed = False
-        """Whether something is not on the disk yet."""
+        """Whether there are unsaved changes."""
         self.problem = ""
-        """Why nothing can be written; empty if it can."""
+        """Why the last save failed; empty if it succeeded."""
 
     @property
     def has_results(self) -> bool:
@@ -103,61 +104,62 @@ class Ledger:
         return bool(self._state.results) and self._state.results[-1] not in self.stored[-1:]
 
     def follow(self, hour: int | None, blind: Collection[str] = ()) -> None:
-        """Count in the hour that the clock shows, unless that is over.
+        """Advance to the current hour, and count in it unless it is already closed.
 
         Args:
-            hour: None: nobody knows the time.
-            blind: Names whose sensors are silent now. One that stays so for the whole hour gets no value.
+            hour: The current hour; None if the clock is not set.
+            blind: Names of the counts whose sensors are silent now. A count that is silent for the whole hour gets no
+                value.
         """
-        self.is_counting = hour is not None and self._begin(hour, blind)
+        self.is_counting = hour is not None and self._open_hour(hour, blind)
         state = self._state
         if self.is_counting and any(name not in blind for name in state.blind):
             state.blind = [name for name in state.blind if name in blind]
             self.has_changed = True
 
-    def _begin(self, hour: int, blind: Collection[str]) -> bool:
-        """Begin or continue an hour. Return False if it is over."""
+    def _open_hour(self, hour: int, blind: Collection[str]) -> bool:
+        """Open or continue an hour. Return False if it is already closed."""
         state = self._state
         if not self._has_resumed:
             self._has_resumed = True
             if self._damage:
                 state.over = [(0, hour)]
             if state.hour != hour:
-                state.before = {}  # what was counted since then may belong to any hour
+                state.before = {}  # increases since the old baseline may belong to any hour
         if hour == state.hour:
             return True
         if hour > state.hour > 0:
-            self._end()
+            self._close_hour()
         if any(first <= hour <= last for first, last in state.over):
             return False
-        # If the clock was ahead, what was counted in an hour that is still to come is forgotten.
+        # If the clock was ahead and has stepped back, the counts of the future hour are discarded.
         state.hour, state.counts, state.blind = hour, {}, list(blind)
         self.has_changed = True
         return True
 
     def add(self, name: str, number: int) -> None:
-        """Count something now."""
+        """Add to a count of the open hour."""
         if number and self.is_counting:
             counts = self._state.counts
             counts[name] = counts.get(name, 0) + number
             self.has_changed = True
 
     def replace(self, name: str, reading: str, numbers: tuple[int, ...]) -> tuple[int, ...] | None:
-        """Keep the newest numbers of a sensor, and return those before; None if there were none."""
+        """Store a sensor's newest numbers as the baseline. Return the previous baseline, or None."""
         known = self._state.before.setdefault(name, {})
         before = known.pop(reading, None)
         if len(known) >= READINGS_PER_DEVICE_MAX:
-            del known[next(iter(known))]  # the one silent for longest
+            del known[next(iter(known))]  # evict the least recently updated reading
         known[reading] = numbers
         return before
 
     def forget(self, hours: Collection[int]) -> None:
-        """Forget the results of hours, but not the newest result."""
+        """Drop the results of these hours, except the newest result."""
         results = self._state.results
         results[:-1] = [each for each in results[:-1] if each.hour not in hours]
 
     async def save(self) -> None:
-        """Write what has changed. If that fails, `problem` says why."""
+        """Write the ledger to disk. On failure, `problem` has the reason."""
         results, content = tuple(self._state.results), msgspec.json.encode(self._state)
         self.has_changed = False
         loop = asyncio.get_running_loop()
@@ -172,11 +174,11 @@ class Ledger:
             self.stored, self.problem = results, ""
 
     def close(self) -> None:
-        """End the thread."""
+        """Shut down the writer thread."""
         self._thread.shutdown(wait=False)
 
-    def _end(self) -> None:
-        """Give the present hour its result."""
+    def _close_hour(self) -> None:
+        """Close the open hour, and record its result."""
         state = self._state
         messages = self._with_noise(state.hour, state.counts)
         seen = {name: each for name, each in messages.items() if name not in state.blind}
@@ -187,17 +189,17 @@ class Ledger:
         self.has_changed = True
 
     def _write(self, content: bytes) -> None:
-        """Write the file, in the thread. Raises SecretUnusable or OSError."""
+        """Write the file; runs in the writer thread. Raises SecretUnusable or OSError."""
         if self._damage and self._path.exists():
             set_aside(self._path, self._damage, "the present hour is not counted")
         self._damage = ""
         write_file(self._path, content, secret=True)
 
 
-def _with_hour(rows: list[tuple[int, int]], hour: int) -> list[tuple[int, int]]:
-    """Return rows of hours with one more hour."""
+def _with_hour(ranges: list[tuple[int, int]], hour: int) -> list[tuple[int, int]]:
+    """Return the ranges of closed hours with one more hour merged in."""
     joined: list[tuple[int, int]] = []
-    for first, last in sorted([*rows, (hour, hour)]):
+    for first, last in sorted([*ranges, (hour, hour)]):
         if joined and first <= joined[-1][1] + 1:
             joined[-1] = (joined[-1][0], max(last, joined[-1][1]))
         else:

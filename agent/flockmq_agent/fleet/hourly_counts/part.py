@@ -1,9 +1,9 @@
-"""Counts people, vehicles or events for each hour of UTC, and publishes the result with noise.
+"""Counts people, vehicles or events for each UTC hour, and publishes the totals with noise.
 
-Every reading on this device's own topics counts, whoever publishes it, and so does what its sensors add to the fleet's
-counters. Results are published for each hour in which the device ran, also for those without any sighting: otherwise a
-missing result would say that nobody was there. But there is none if the sensors that could have counted were silent
-throughout. Their state decides that, never what was counted.
+The inputs are all readings on this device's own topics, whichever program publishes them, and the increments that its
+sensors make to the fleet's counters. A result is published for each hour in which the device ran, even without any
+sighting, because a missing result would reveal that nobody was there. The only exception is an hour throughout which
+all relevant sensors were silent. That decision depends on the sensors' state, never on the count.
 """
 
 # ruff: noqa: D102 - `Part` describes them
@@ -39,36 +39,36 @@ __all__ = ["HourlyCounts"]
 
 HOUR_MS: Final = 3_600_000
 LOOK_S: Final = 1.0
-"""How often the clock is compared with the hour."""
+"""Interval for checking whether the hour has changed."""
 SAVE_S: Final = 60.0
-"""How often the counts of the present hour are written: a killed device loses those of the last minute. Each time costs
-an SD card a few KB."""
+"""Interval for saving the current hour's counts, so a killed device loses at most the last minute. Each save writes a
+few KB to the SD card."""
 RETRY_S: Final = 5.0
-"""Pause after a write that failed. Guess."""
+"""Delay before a failed write is retried. The value is an estimate, not measured."""
 
 CLOCK_UNSET: Final = "the clock is not set, so nothing is counted"
 LEFT_OUT: Final = f"the clock was ahead or {FILE} was damaged, so the present hour is left out"
 
 
 class HourlyCounts(Part):
-    """The hourly counts of a device with `[[hourly]]`."""
+    """The part that produces the hourly counts configured with `[[hourly]]`."""
 
-    def __init__(self, home: Home) -> None:
-        self._here = here = home.here
-        self._world = home.world
-        hourly = home.config.hourly
+    def __init__(self, context: Home) -> None:
+        self._here = here = context.here
+        self._world = context.world
+        hourly = context.config.hourly
         self._hourly = {each.name: each for each in hourly}
         self._paths = {each.name: parse_path(each.count) for each in hourly}
-        self._ledger = Ledger(Path(home.config.state) / FILE, self._with_noise)
-        self._blind: list[str] = []
-        """Names whose sensors are silent."""
+        self._ledger = Ledger(Path(context.config.state) / FILE, self._with_noise)
+        self._silent: list[str] = []
+        """Names of the counts whose sensors are all silent."""
         self._sent: set[int] = set()
-        """Those of the stored results that were published since the start, by their hours."""
+        """Hours of the stored results that have been published since the start."""
         self._problems = {
             name: f"there is no value {path} yet" for name, path in self._paths.items()
         }
         self._readings = topic_names.sensor_topic(site=here.site, device=here.device, name="x")[:-1]
-        """How the topics of this device's readings begin."""
+        """The topic prefix of this device's readings."""
 
     def listens(self) -> Listeners:
         return {"sensor": self._on_reading, Counted: self._add}
@@ -80,7 +80,7 @@ class HourlyCounts(Part):
         return {"hourly": self._hourly}
 
     def _add(self, counted: Counted) -> None:
-        """Take in what sensors add to the fleet's counters. Numbers below 0 count down, and so do not count here."""
+        """Count the sensors' increments to the fleet's counters. Decrements are ignored."""
         self._follow_clock()
         for counter, number in counted.counts:
             for name, path in self._paths.items():
@@ -101,7 +101,7 @@ class HourlyCounts(Part):
             await asyncio.sleep(LOOK_S)
 
     async def stop(self) -> None:
-        """Write what was counted, so that a restart continues."""
+        """Save the counts, so that counting resumes after a restart."""
         await self._ledger.save()
         self._publish()
         self._ledger.close()
@@ -118,15 +118,15 @@ class HourlyCounts(Part):
         )
 
     def _look(self) -> None:
-        """Follow the sensors' states, and the clock."""
+        """Update which sensors are silent, and advance the ledger to the current hour."""
         resources = self._world.snapshot().resources.get(self._here.device)
         states = {} if resources is None else resources.message.sensors
-        self._blind = [name for name, path in self._paths.items() if _is_blind(path, states)]
+        self._silent = [name for name, path in self._paths.items() if _is_silent(path, states)]
         self._follow_clock()
 
     def _follow_clock(self) -> None:
         now_ms = self._here.now_ms()
-        self._ledger.follow(now_ms // HOUR_MS if now_ms >= CLOCK_SET_MS else None, self._blind)
+        self._ledger.follow(now_ms // HOUR_MS if now_ms >= CLOCK_SET_MS else None, self._silent)
 
     def _on_reading(self, message: Delivered, _: object) -> None:
         is_own = message.origin == self._here.device and not message.rebuild
@@ -134,7 +134,7 @@ class HourlyCounts(Part):
             self._read(message.topic[len(self._readings) :], message.payload)
 
     def _read(self, reading: str, payload: bytes) -> None:
-        """Count what is new in a reading."""
+        """Add the new sightings in a reading to the counts that use it."""
         wanted = [
             (name, path)
             for name, path in self._paths.items()
@@ -143,7 +143,7 @@ class HourlyCounts(Part):
         try:
             fields = read_fields(payload) if wanted else None
         except PayloadInvalid:
-            return  # counted by the world
+            return  # the world counts invalid payloads
         if fields is None:
             return
         self._follow_clock()
@@ -159,7 +159,7 @@ class HourlyCounts(Part):
                 self._problems[name] = f"{path.field} of {reading}: {error}"
 
     def _new(self, name: str, reading: str, numbers: tuple[int, ...]) -> int:
-        """Return how many are new. Raises NotCounted."""
+        """Return the number of new sightings in a reading. Raises InvalidCountError."""
         if self._hourly[name].each:
             return at_once(sum(numbers))
         return risen(self._ledger.replace(name, reading, numbers), numbers)
@@ -169,7 +169,7 @@ class HourlyCounts(Part):
         self._ledger.add(name, number)
 
     def _with_noise(self, hour: int, counts: Mapping[str, int]) -> dict[str, Hourly]:
-        """Return the messages about an hour."""
+        """Return the messages to publish for an hour, by name, with noise added to each count."""
         return {
             name: Hourly(
                 from_ms=hour * HOUR_MS,
@@ -188,18 +188,18 @@ class HourlyCounts(Part):
             for name, message in result.messages.items():
                 topic = topic_names.hourly_topic(site=here.site, device=here.device, name=name)
                 if name in self._hourly and not here.publish(topic, message):
-                    return  # the mesh is full; the next round goes on
+                    return  # the mesh is full; the next poll continues
             self._sent.add(result.hour)
         self._sent &= {result.hour for result in self._ledger.stored}
         self._ledger.forget(self._sent)
 
 
-def _is_blind(path: ValuePath, states: Mapping[str, str]) -> bool:
-    """Return whether there are sensors that may give a value, and all of them are silent."""
+def _is_silent(path: ValuePath, states: Mapping[str, str]) -> bool:
+    """Return whether at least one sensor can supply this value, and all such sensors are silent."""
     is_of_any = path.kind == "count" or path.name == "+"
-    giving = {
+    sensor_states = {
         state
         for sensor, state in states.items()
         if is_of_any or sensor == UNNAMED or f"{path.name}-".startswith(f"{sensor}-")
     }
-    return bool(giving) and giving.isdisjoint(WORKING_STATES)
+    return bool(sensor_states) and sensor_states.isdisjoint(WORKING_STATES)

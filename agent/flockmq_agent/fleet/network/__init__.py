@@ -1,1 +1,1 @@
-"""What connects a device to the others: its node, its neighbours and its identity."""
+"""A device's network layer: its node, neighbour discovery and identity."""

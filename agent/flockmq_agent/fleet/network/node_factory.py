@@ -1,4 +1,4 @@
-"""Makes the parts of a device that connect it to others, as device.toml describes them."""
+"""Builds a device's node, identity, users and neighbourhood settings from device.toml."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def identity_from(config: Config) -> TlsAt | None:
     """Load this device's identity, if it has one.
 
     Raises:
-        FlockmqError: Its certificate or its key cannot be used, or belongs to another device.
+        FlockmqError: The certificate or key cannot be used, or belongs to another device.
     """
     tls = config.tls
     if tls is None:
@@ -66,7 +66,7 @@ def identity_from(config: Config) -> TlsAt | None:
 
 
 def users_from(config: Config) -> UsersAt | None:
-    """Return who may log in with a password, if the configuration names a users file.
+    """Load the users who may log in with a password, if the configuration names a users file.
 
     Raises:
         UsersUnusable: The file cannot be used.
@@ -77,7 +77,7 @@ def users_from(config: Config) -> UsersAt | None:
 
 
 def neighbourhood_settings(config: Config) -> NeighbourhoodSettings:
-    """Return how the device finds and chooses its neighbours."""
+    """Return the settings for neighbour discovery and selection."""
     return NeighbourhoodSettings(
         site=config.site,
         kind=config.kind,

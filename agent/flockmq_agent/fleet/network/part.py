@@ -1,4 +1,4 @@
-"""The part that finds a device's neighbours, answers their traces, and applies what the fleet's authority publishes."""
+"""The part that discovers neighbours, answers traces, and applies the fleet authority's credential updates."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -26,30 +26,30 @@ __all__ = ["DeviceNetwork", "remove_revoked"]
 
 
 class DeviceNetwork(Part):
-    """The neighbours and the identity of one device."""
+    """The part that manages a device's neighbours and credentials."""
 
-    def __init__(self, home: Home) -> None:
-        self._home = home
-        config, tls = home.config, home.tls
+    def __init__(self, context: Home) -> None:
+        self._context = context
+        config, tls = context.config, context.tls
         self.trust = tls.trust if tls is not None else None
         self.credentials: Credentials | None = None
         if tls is not None:
             from flockmq_broker.services.credentials import Credentials  # noqa: PLC0415 - only with an identity
 
-            self.credentials = Credentials(home.node, tls.trust, config.site, tls.seals)
+            self.credentials = Credentials(context.node, tls.trust, config.site, tls.seals)
         host = config.broker.host if config.tls is None else config.tls.host
         self.neighbourhood = Neighbourhood(
-            home.node, neighbourhood_settings(config), host, trust=self.trust
+            context.node, neighbourhood_settings(config), host, trust=self.trust
         )
-        home.node.watch_links(lambda peer, up: home.parts.tell(LinkChanged(peer, up)))
-        serve_traces(home.node, home.calls, self._is_read)
+        context.node.watch_links(lambda peer, up: context.parts.tell(LinkChanged(peer, up)))
+        serve_traces(context.node, context.calls, self._is_read)
 
     def listens(self) -> Listeners:
         return {Reported: self._on_reported, "model": self._on_model}
 
     async def start(self) -> None:
-        config = self._home.config
-        self._home.here.publish_local(DEVICE_TOPIC, introduction(config.device, config.site))
+        config = self._context.config
+        self._context.here.publish_local(DEVICE_TOPIC, introduction(config.device, config.site))
         await self.neighbourhood.start()
 
     def runs(self) -> Runs:
@@ -64,27 +64,31 @@ class DeviceNetwork(Part):
             report["identity"] = identity_report(self.trust, self.credentials)
 
     def _is_read(self, topic: str) -> bool:
-        sensors = self._home.parts.get("sensors")
+        sensors = self._context.parts.get("sensors")
         return sensors is not None and sensors.read(topic)
 
     def _on_model(self, message: Delivered, _: object) -> None:
-        """Let any version follow one that the mesh has dropped, as its operator is revoked: nobody else can delete."""
+        """Forget the deletion of a manifest, so that a version with any counter may follow it.
+
+        With identities nobody can delete a manifest, so a deletion means that the mesh has dropped a revoked operator's
+        version.
+        """
         if self.trust is not None and not message.payload:
-            self._home.world.forget_deleted(message.topic)
+            self._context.world.forget_deleted(message.topic)
 
     def _on_reported(self, _: Reported) -> None:
-        tls, world = self._home.tls, self._home.world
+        tls, world = self._context.tls, self._context.world
         if tls is not None and tls.seals is not None:
             remove_revoked(world, tls.seals)
         states = world.snapshot().states(time.monotonic_ns())
-        self._home.node.set_all_there(are_there=set(states.values()) == {"up"})
+        self._context.node.set_all_there(are_there=set(states.values()) == {"up"})
 
 
 def remove_revoked(world: World, seals: BundleAuthenticator) -> None:
-    """Remove what revoked devices have said: their lessons, their reports about models, and more.
+    """Remove the data of revoked devices from the world: their lessons, model reports and other statements.
 
-    They will not return, and in a fleet with identities nobody else may delete their status. It stays until they are
-    reported as lost, for MQTT clients.
+    Revoked devices never return, and in a fleet with identities nobody else may delete their status. The status is kept
+    until the device is reported as lost, for the sake of MQTT clients.
     """
     revoked = seals.revoked_devices()
     if not revoked:

@@ -1,4 +1,4 @@
-"""The part that tells a program's `Observer`, such as that of the demo, what happens."""
+"""The part that forwards a device's events to a program's `Observer`, such as the demo's."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -59,7 +59,7 @@ class Observing(Part):
         try:
             event = decode("obstacle", message.payload)
         except PayloadInvalid:
-            return  # counted by the world
+            return  # the world counts invalid payloads
         assert isinstance(event, Obstacle)
         ids = contract.parse(message.topic)
         key = f"{ids['device']}/{ids['id']}/{event.version}/{event.state}"

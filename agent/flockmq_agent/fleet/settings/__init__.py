@@ -1,1 +1,1 @@
-"""Settings that an operator signs once, and all devices of a site read."""
+"""Fleet settings: JSON values that an operator signs once and all devices of a site read."""

@@ -1,4 +1,4 @@
-"""The settings of a device, which are only loaded once there is one: most fleets have none."""
+"""The part that handles a device's settings. It loads them lazily, because most fleets have none."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -22,15 +22,15 @@ __all__ = ["DeviceSettings"]
 
 
 class DeviceSettings(Part):
-    """What operators have set for all devices."""
+    """The part that receives operators' settings and passes them to `SettingStore`."""
 
-    def __init__(self, home: Home) -> None:
-        self._here = home.here
-        self._world = home.world
-        tls = home.tls
+    def __init__(self, context: Home) -> None:
+        self._here = context.here
+        self._world = context.world
+        tls = context.tls
         self._trust = tls.seals.models if tls is not None and tls.seals is not None else None
-        self._state = Path(home.config.state)
-        self._note = lambda text: home.parts.tell(Note(text))
+        self._state = Path(context.config.state)
+        self._note = lambda text: context.parts.tell(Note(text))
         self._settings: Settings | None = None
 
     def listens(self) -> Listeners:
@@ -38,8 +38,8 @@ class DeviceSettings(Part):
         return {**settings, "outdone": self._on_outdone}
 
     async def start(self) -> None:
-        """Resume the settings from before a restart, and take in those that the mesh has now."""
-        if self._trust is not None:  # a key that was replaced for a model counts for no setting
+        """Restore the stored settings, and apply those that the mesh currently retains."""
+        if self._trust is not None:  # a key replaced for a model is invalid for settings too
             for topic, payload, _ in self._here.node.retained_entries("flock/v1/+/model/+"):
                 self._trust.learn_key(topic, payload)
         if (self._state / SETTING.file).exists():
@@ -50,7 +50,7 @@ class DeviceSettings(Part):
                 self._take(topic, payload)
 
     def current(self, topic_filter: str) -> Current:
-        """Return all settings for a client that asks for them."""
+        """Return the report of all settings to a client that subscribes to SETTINGS_TOPIC."""
         if topic_filter != SETTINGS_TOPIC:
             return []
         report = b"{}" if self._settings is None else self._settings.report()
@@ -71,7 +71,7 @@ class DeviceSettings(Part):
             self._loaded().take(topic, payload)
 
     def _on_outdone(self, message: Delivered, _: object) -> None:
-        """Take in a setting that lost against one of another operator."""
+        """Handle a setting that was superseded by another operator's concurrent change."""
         if self._settings is not None:
             self._settings.take(message.topic, message.payload)
 

@@ -1,4 +1,4 @@
-"""Signs a setting with an operator's key, and publishes it in a site, or at the broker where sites meet."""
+"""Signs a setting with an operator's key, and publishes it within a site or at the backbone."""
 
 from __future__ import annotations
 
@@ -36,26 +36,27 @@ __all__ = ["Change", "SetSetting", "publish_setting", "publish_setting_to_sites"
 
 DEVICES: Final = "flock/v1/+/status/+"
 ANSWER_S: Final = 3.0
-"""A site answers within a second, if it is there."""
+"""Timeout for a site's first answer. A connected site answers within a second."""
 PAUSE_S: Final = 0.5
-"""An answer is complete after such a pause. Guess."""
+"""A site's answer counts as complete after this long without a further message. The value is an estimate, not measured.
+"""
 DEVICES_SHOWN: Final = 10
 
 
 class Change(NamedTuple):
-    """What an operator wants to set."""
+    """An operator's request to change a setting."""
 
     name: str
     value: str
-    """JSON."""
+    """The new value, as JSON text."""
     after: int | None = None
-    """Only if this is the current counter; None: whatever is current."""
+    """Precondition: the counter that must be current; None accepts any."""
     device: str = ""
-    """The only device that reads it; empty: all."""
+    """The single device that the setting applies to; empty for all devices."""
 
 
 class SetSetting(msgspec.Struct, omit_defaults=True):
-    """The result, for programs."""
+    """The machine-readable result of publishing a setting."""
 
     name: str
     site: str
@@ -64,11 +65,12 @@ class SetSetting(msgspec.Struct, omit_defaults=True):
 
 
 async def publish_setting(access: FleetAccess, change: Change) -> SetSetting:
-    """Set something for all devices of a site, through any of them.
+    """Publish a setting in one site, through any of its devices.
 
     Raises:
-        SettingUnusable: Name or value is invalid, somebody else has changed it, or there are too many.
-        NoDevice: No device answers, or it refuses the setting.
+        SettingUnusable: The name or value is invalid, another operator has changed the setting, or the site has too
+            many settings.
+        NoDevice: No device answers, or the device refuses the setting.
         FlockmqError: The identity cannot be used.
     """
     check_name(change.name)
@@ -80,7 +82,7 @@ async def publish_setting(access: FleetAccess, change: Change) -> SetSetting:
         )
     _check_device(change, fleet.site, fleet.retained)
     topic = setting_topic(site=fleet.site, name=change.name, device=change.device)
-    _check_room([topic], fleet.retained)
+    _check_capacity([topic], fleet.retained)
     signer = await asyncio.to_thread(Signer, access.identity, fleet.retained)
     signer.check_after(topic, change.after)
     counter = signer.highest_counter(topic) + 1
@@ -92,36 +94,40 @@ async def publish_setting(access: FleetAccess, change: Change) -> SetSetting:
 async def publish_setting_to_sites(
     access: FleetAccess, change: Change, sites: Sequence[str]
 ) -> list[SetSetting]:
-    """Set something in several sites, at the broker where they meet.
+    """Publish a setting to several sites at the backbone.
 
     Raises:
-        SettingUnusable: Name or value is invalid, somebody else has changed it, or there are too many.
+        SettingUnusable: The name or value is invalid, another operator has changed the setting, or a site has too many
+            settings.
         NoDevice: The broker does not answer, or knows no such site.
         FlockmqError: The identity cannot be used.
     """
     check_name(change.name)
     value = encode_value(change.value)
-    async with meet_sites(access, SETTING, sites) as at:
+    async with meet_sites(access, SETTING, sites) as session:
         topics = [
-            setting_topic(site=site, name=change.name, device=change.device) for site in at.chosen
+            setting_topic(site=site, name=change.name, device=change.device)
+            for site in session.chosen
         ]
-        for site, topic in zip(at.chosen, topics, strict=True):
+        for site, topic in zip(session.chosen, topics, strict=True):
             if change.device:
                 _check_device(change, site, await _ask_for_devices(access, site))
-            at.signer.check_after(topic, change.after)
-        _check_room(topics, at.retained)
-        counter = at.next_counter(topics)
+            session.signer.check_after(topic, change.after)
+        _check_capacity(topics, session.retained)
+        counter = session.next_counter(topics)
         signed = {
-            topic: await asyncio.to_thread(_sign, at.signer, topic, change, value, counter)
+            topic: await asyncio.to_thread(_sign, session.signer, topic, change, value, counter)
             for topic in topics
         }
-        await at.publish(signed)
-        at.check_rivals(signed)
-    return [SetSetting(change.name, site, counter, change.device or None) for site in at.chosen]
+        await session.publish(signed)
+        session.check_rivals(signed)
+    return [
+        SetSetting(change.name, site, counter, change.device or None) for site in session.chosen
+    ]
 
 
-def _check_room(topics: Iterable[str], retained: Mapping[str, bytes]) -> None:
-    """Raise `SettingUnusable` if one of these settings is new, and its site has all that it may."""
+def _check_capacity(topics: Iterable[str], retained: Mapping[str, bytes]) -> None:
+    """Raise `SettingUnusable` if one of these settings is new and its site already has SETTINGS_MAX."""
     known = {each for each in retained if classify(each).name in {"setting", "device-setting"}}
     counts = Counter(parse(each)["site"] for each in known)
     for site in (parse(topic)["site"] for topic in topics if topic not in known):
@@ -130,7 +136,7 @@ def _check_room(topics: Iterable[str], retained: Mapping[str, bytes]) -> None:
 
 
 def _check_device(change: Change, site: str, retained: Mapping[str, bytes]) -> None:
-    """Raise `SettingUnusable` if a site does not know the device that is meant."""
+    """Raise `SettingUnusable` if the change names a device that the site does not have."""
     topics = (parse(topic) for topic in retained if classify(topic).name == "status")
     known = sorted(ids["device"] for ids in topics if ids["site"] == site)
     if change.device and change.device not in known:
@@ -141,29 +147,29 @@ def _check_device(change: Change, site: str, retained: Mapping[str, bytes]) -> N
 
 
 async def _ask_for_devices(access: FleetAccess, site: str) -> dict[str, bytes]:
-    """Let a site tell the statuses of its devices at the broker where sites meet.
+    """Fetch the statuses of a site's devices through the backbone, with a temporary subscription interest.
 
     Raises:
-        NoDevice: It does not answer.
+        NoDevice: The site does not answer.
     """
-    topic_filter, found = f"flock/v1/{site}/status/+", dict[str, bytes]()
-    asker = f"flock/v1/{site}/wanted-by/operator/{os.urandom(8).hex()}"
+    topic_filter, statuses = f"flock/v1/{site}/status/+", dict[str, bytes]()
+    interest_topic = f"flock/v1/{site}/wanted-by/operator/{os.urandom(8).hex()}"
     async with access.connect() as client:
         await client.subscribe(topic_filter)
-        await client.publish(asker, msgspec.json.encode({"filters": [topic_filter]}))
+        await client.publish(interest_topic, msgspec.json.encode({"filters": [topic_filter]}))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(ANSWER_S) as limit:
                 async for message in client.messages:
-                    found[message.topic] = message.payload
+                    statuses[message.topic] = message.payload
                     limit.reschedule(asyncio.get_running_loop().time() + PAUSE_S)
-        await client.publish(asker, b"")
-    if not found:
+        await client.publish(interest_topic, b"")
+    if not statuses:
         raise NoDevice(f"site {site} does not answer, so nobody knows its devices; try again later")
-    return found
+    return statuses
 
 
 def _sign(signer: Signer, topic: str, change: Change, value: bytes, counter: int) -> bytes:
-    """Return a setting as it is published."""
+    """Encode and sign a setting, and return the payload to publish."""
     site, now_ms, replaces = parse(topic)["site"], wall_ms(), signer.replaces(topic)
     setting = Setting(
         site, change.name, counter, now_ms, msgspec.Raw(value), replaces, change.device

@@ -1,7 +1,7 @@
-"""A setting: any JSON under a name. It is signed and ordered like the manifest of a model version.
+"""The setting document: a named JSON value that is signed and ordered like a model manifest.
 
-`null` takes a setting back: programs then get their default. A setting may be for a single device, which then ignores
-the one of this name for all.
+The value `null` unsets a setting, so that programs use their default. A setting may apply to a single device, where it
+overrides the site-wide setting of the same name.
 """
 
 from __future__ import annotations
@@ -31,22 +31,24 @@ __all__ = [
 ]
 
 SETTINGS_MAX: Final = 1_000
-"""Settings of a site: 20 for each of 50 devices. Each change writes the history of all of them to the disk.
-One that was taken back keeps its place, since its counter keeps earlier values out. Guess."""
+"""Maximum number of settings in a site: 20 for each of 50 devices. Each change writes the history of all settings to
+disk. An unset setting keeps its slot, because its counter is needed to reject earlier values. The value is an estimate,
+not measured."""
 WHEN_FULL: Final = (
     "use a name that `flockmq setting show` lists, as one that is null keeps its place; a setting may be a JSON object "
     "with many values"
 )
 VALUE_BYTES_MAX: Final = 16 * 1024
-"""Every device keeps all settings in memory, and each change crosses all links. Guess."""
+"""Maximum size of a value. Every device holds all settings in memory, and each change crosses all links. The value is
+an estimate, not measured."""
 SHOWN_CHARACTERS: Final = 100
-"""Of a value, in lists and in the history."""
+"""Maximum length of a value as shown in lists and in the history."""
 _COMMA: Final = re.compile(r"[+-]?\d+(?:[, '_]\d+)+")
-"""A number as many people write it: 30,5 or 10,000."""
+"""Matches a number with a decimal comma or with digit grouping, such as 30,5 or 10,000."""
 
 
 class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What an operator signs."""
+    """The document that an operator signs to change a setting."""
 
     site: Id
     name: Id
@@ -59,24 +61,24 @@ class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
     replaces: Annotated[str, Meta(max_length=64)] = ""
     """SHA-256 of the setting that its operator replaced, hexadecimal; empty if there was none."""
     device: Id | Literal[""] = ""
-    """The only device that reads it; empty: all."""
+    """The single device that the setting applies to; empty for all devices."""
 
     @property
     def key(self) -> str:
-        """What tells it from other settings of its site: its name, behind that of a single device."""
+        """The setting's unique key within its site: `name`, or `device/name` for a single device."""
         return f"{self.device}/{self.name}" if self.device else self.name
 
     def read(self) -> Any:
-        """Return the value.
+        """Decode and return the value.
 
         Raises:
-            ValueError: It is no JSON, or has a number that is none.
+            ValueError: The value is not JSON, or contains a number that is not finite.
         """
         return _read_strictly(bytes(self.value).decode())
 
     @property
     def shown(self) -> str:
-        """The beginning of the value, for people."""
+        """The value, truncated for display."""
         return _shortened(bytes(self.value).decode())
 
 
@@ -84,16 +86,16 @@ _decode: Final = msgspec.json.Decoder(Setting).decode
 
 
 def read_setting(manifest: bytes) -> Setting:
-    """Decode and check what was signed.
+    """Decode and validate a setting from its signed bytes.
 
     Raises:
-        SettingUnusable: It is no valid setting.
+        SettingUnusable: The bytes are not a valid setting.
     """
     try:
         setting = _decode(manifest)
         setting.read()
     except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
-        raise SettingUnusable(f"this is no valid setting: {error}") from None
+        raise SettingUnusable(f"this is not a valid setting: {error}") from None
     if len(bytes(setting.value)) > VALUE_BYTES_MAX:
         raise SettingUnusable(f"{setting.name} has more than {VALUE_BYTES_MAX} bytes")
     return setting
@@ -112,15 +114,15 @@ def check_name(name: str) -> None:
     )[:32]
     advice = f"; write {usable}" if is_id(usable) else ""
     raise SettingUnusable(
-        f"{name[:40]!r} is no name of a setting: names have 1 to 32 of a-z, 0-9 and -{advice}"
+        f"{name[:40]!r} is not a valid setting name: names have 1 to 32 of a-z, 0-9 and -{advice}"
     )
 
 
 def encode_value(text: str) -> bytes:
-    """Return a value that somebody has typed as JSON without spaces.
+    """Convert a value typed by a user to compact JSON.
 
     Raises:
-        SettingUnusable: It is not JSON, or too large.
+        SettingUnusable: The value is not JSON, or is too large.
     """
     try:
         value = _read_strictly(text.removeprefix("\ufeff"), is_typed=True)
@@ -139,7 +141,7 @@ def encode_value(text: str) -> bytes:
 
 
 def _advice(text: str) -> str:
-    """Return what to type instead of something that is not JSON."""
+    """Return a hint on how to correct a typed value that is not JSON."""
     word = text.strip()
     if word.lower() in {"true", "false", "null"}:
         return f"write {word.lower()}"
@@ -154,11 +156,11 @@ def _advice(text: str) -> str:
 
 
 def _read_strictly(text: str, *, is_typed: bool = False) -> Any:
-    """Decode JSON as the standard has it.
+    """Decode JSON strictly, without Python's extensions.
 
     Raises:
-        ValueError: It is not JSON, or has a number that JSON does not know, such as NaN.
-        SettingUnusable: Somebody has typed an id that JSON takes for a number.
+        ValueError: The text is not JSON, or contains a number that JSON does not allow, such as NaN.
+        SettingUnusable: With `is_typed`, the text contains what may be an id, but JSON reads as a number.
     """
 
     def refuse(word: str) -> NoReturn:

@@ -1,11 +1,11 @@
-"""The settings of one device: takes what operators sign, and passes the values to programs.
+"""A device's setting store: validates signed settings, persists them, and exposes their values to programs.
 
-`flockmq_agent/core/signed_documents/selection.py` has the rules by which settings are accepted, like all that operators
-sign. One that lost against another is remembered as outdone. That of a revoked operator ends at once, and the last one
-of another operator counts again. Without identities a device accepts them from every program.
+`flockmq_agent/core/signed_documents/selection.py` has the validation rules, which all signed documents share. A setting
+that loses a conflict is recorded in the history as superseded. A revoked operator's setting is withdrawn at once, and
+the last value from another operator applies again. Without identities, a device accepts settings from any program.
 
-Values are in `Snapshot.settings`, and retained on `local/flockmq/setting/{name}`. On failure: what is invalid is logged
-and changes nothing. A value that cannot be stored counts, and is stored as soon as the disk takes it.
+Values appear in `Snapshot.settings`, and are retained on `local/flockmq/setting/{name}`. An invalid setting is logged
+and ignored. A value that cannot be stored still takes effect, and the write is retried until it succeeds.
 """
 
 from __future__ import annotations
@@ -55,7 +55,8 @@ __all__ = ["SETTINGS_MAX", "KnownSetting", "Settings"]
 logger = get_logger(__name__)
 
 WAITING_MAX: Final = 256
-"""Messages that wait for the disk. Beyond that the oldest are skipped, and their topics are read again later."""
+"""Maximum number of messages queued behind disk writes. Beyond it the oldest are skipped, and their topics are read
+again later."""
 
 
 class KnownSetting(msgspec.Struct, frozen=True):
@@ -63,13 +64,13 @@ class KnownSetting(msgspec.Struct, frozen=True):
 
     value: msgspec.Raw
     history: list[PastVersion]
-    """Newest last."""
+    """The setting's past versions, newest last."""
     counter: int = 0
-    """That of the value; 0: it has none, or the device runs release 0.3.0."""
+    """The counter of the current value; 0 if there is no value, or the device runs release 0.3.0."""
 
 
-class _Held(NamedTuple):
-    """The setting that counts now."""
+class _CurrentSetting(NamedTuple):
+    """The setting that is currently in effect for a key, with its published payload."""
 
     setting: Setting
     payload: bytes
@@ -80,10 +81,10 @@ class Settings:
 
     Args:
         here: This device.
-        world: Gets the values.
+        world: Receives the values.
         trust: Verifies signatures; None if there are no identities.
         state: The device's state folder.
-        note: Is called with a sentence about each change, for the events of the live page.
+        note: Called with a sentence about each change, for the events of the live page.
     """
 
     def __init__(
@@ -103,81 +104,87 @@ class Settings:
         self._documents.rivals.start()
         self._history = self._documents.history
         self._rules = SignedDocuments(self._history, trust)
-        self._held: dict[str, _Held] = {}
-        """By `Setting.key`, as all others here. Each device keeps the settings of all, for the history."""
+        self._current: dict[str, _CurrentSetting] = {}
+        """The current settings, by `Setting.key` like all keys in this class. Settings for other devices are held too,
+        for the history."""
         self._waiting: deque[tuple[str, bytes]] = deque(maxlen=WAITING_MAX)
         self._skipped: dict[str, None] = {}
-        """Topics of the messages that found no room there; as many as the mesh retains."""
+        """Topics of the messages dropped from the full queue; bounded by the number of topics that the mesh retains."""
         self._task: asyncio.Task[None] | None = None
-        """Stores what waits."""
+        """The task that processes the queue."""
         self._late_writes = LateWrites()
-        self._recall()
+        self._load_stored()
         if trust is not None:
             trust.on_revocation.append(self._on_revocation)
 
     def take(self, topic: str, payload: bytes) -> None:
-        """Take in a message on a topic of class `setting`, `device-setting` or `outdone`."""
+        """Queue a message on a topic of class `setting`, `device-setting` or `outdone`."""
         if len(self._waiting) == WAITING_MAX and self._node.retained_value(self._waiting[0][0]):
             self._skipped[self._waiting[0][0]] = None
         self._waiting.append((topic, payload))
         if self._task is None or self._task.done():
-            self._task = start_task(self._work(), f"{self._node.device} settings")
+            self._task = start_task(self._process_queue(), f"{self._node.device} settings")
 
     def report(self) -> bytes:
         """Return all settings with their history, as JSON."""
         past = self._history.past()
         known = {key: KnownSetting(msgspec.Raw(b"null"), past[key]) for key in past}
-        for key, (setting, _) in self._held.items():
+        for key, (setting, _) in self._current.items():
             known[key] = KnownSetting(setting.value, past.get(key, []), setting.counter)
         return msgspec.json.encode(dict(sorted(known.items())))
 
     def problems(self) -> list[Found]:
-        """Return the settings that have ended, since their operator is revoked, and who has taken all places."""
+        """Return problems for settings withdrawn because their operator is revoked, and for a full table."""
         found = self._documents.problems()
-        if len(self._held) >= SETTINGS_MAX:
+        if len(self._current) >= SETTINGS_MAX:
             what = "all places for settings are taken"
             found.append(
-                Found("table", what, crowd_of(self._held), WHEN_FULL, NOTE, about="settings")
+                Found("table", what, crowd_of(self._current), WHEN_FULL, NOTE, about="settings")
             )
         return found
 
     def close(self) -> None:
-        """Stop."""
+        """Cancel all background tasks."""
         if self._task is not None:
             self._task.cancel()
         self._late_writes.close()
         self._documents.close()
 
-    # Inside.
+    # Internal.
 
-    def _recall(self, ended: Iterable[str] = ()) -> None:
-        """Use the stored settings that count, where there is none. Those that have `ended` may not be stored yet."""
-        for key in sorted({*self._history.past(), *ended} - self._held.keys()):
+    def _load_stored(self, ended: Iterable[str] = ()) -> None:
+        """Load the winning stored setting for each key that has no current one.
+
+        `ended` names further keys whose setting was just withdrawn, and may not be in the history yet.
+        """
+        for key in sorted({*self._history.past(), *ended} - self._current.keys()):
             floor = self._history.floor(key)
             for payload in self._history.taken(key):
-                with suppress(SettingUnusable, SignatureInvalid):  # it may be of another site now
+                with suppress(
+                    SettingUnusable, SignatureInvalid
+                ):  # the device's site may have changed
                     document = read_document(None, self._topic(key), payload)
                     if floor is not None and document.version.sha256 == floor.sha256:
-                        self._held[key] = self._decode(key, payload, document.data)
-            self._show(key)
+                        self._current[key] = self._decode(key, payload, document.data)
+            self._expose(key)
             if self._trust is not None:
                 self._restore(key, b"")
 
     def _on_revocation(self) -> None:
-        """End the settings of revoked operators."""
-        ended = [key for key, each in self._held.items() if self._is_revoked(key, each)]
+        """Withdraw the settings of revoked operators."""
+        ended = [key for key, each in self._current.items() if self._is_revoked(key, each)]
         for key in ended:
-            del self._held[key]
-        self._recall(ended)
+            del self._current[key]
+        self._load_stored(ended)
 
-    def _is_revoked(self, key: str, held: _Held) -> bool:
+    def _is_revoked(self, key: str, current: _CurrentSetting) -> bool:
         try:
-            read_document(self._trust, self._topic(key), held.payload)
+            read_document(self._trust, self._topic(key), current.payload)
         except SignatureInvalid as error:
             return error.reason == "operator revoked"
         return False
 
-    async def _work(self) -> None:
+    async def _process_queue(self) -> None:
         while self._waiting or self._skipped:
             if self._waiting:
                 topic, payload = self._waiting.popleft()
@@ -185,36 +192,36 @@ class Settings:
                 topic, _ = self._skipped.popitem()
                 payload = self._node.retained_value(topic) or b""
             key = key_of(topic)
-            if classify(topic).name == "outdone":  # behind the setting that has won
+            if classify(topic).name == "outdone":  # queued, so that it follows the winning setting
                 self._documents.rivals.take(topic, payload)
             elif payload:
                 try:
-                    await self._compare(key, read_document(self._trust, topic, payload))
+                    await self._apply(key, read_document(self._trust, topic, payload))
                 except (SettingUnusable, SignatureInvalid, DocumentRefused) as error:
                     logger.warning("%s: setting %s: %s", self._node.device, key, error)
-            elif self._trust is not None:  # the mesh has dropped that of a revoked operator
+            elif self._trust is not None:  # the mesh has dropped a revoked operator's setting
                 self._restore(key, b"")
 
-    def _decode(self, name: str, payload: bytes, data: bytes) -> _Held:
-        """Return the setting in what was signed.
+    def _decode(self, name: str, payload: bytes, data: bytes) -> _CurrentSetting:
+        """Decode a setting from its signed bytes, and check that it matches its topic.
 
         Raises:
-            SettingUnusable: It is no valid setting, or another one.
+            SettingUnusable: The setting is invalid, or is for another key or site.
         """
         setting = read_setting(data)
         if (setting.site, setting.key) != (self._here.site, name):
             raise SettingUnusable(f"it is for {setting.key} of site {setting.site}")
-        return _Held(setting, payload)
+        return _CurrentSetting(setting, payload)
 
-    async def _compare(self, key: str, document: Document) -> None:
-        """Use a setting if it is newer than those before.
+    async def _apply(self, key: str, document: Document) -> None:
+        """Apply a setting if it wins against the known ones; otherwise record it as superseded.
 
         Raises:
-            DocumentRefused: Its key was replaced.
-            SettingUnusable: It is invalid, or there are too many.
+            DocumentRefusedError: The signing key has been replaced.
+            SettingUnusable: The setting is invalid, or there are too many settings.
         """
-        new, held = self._decode(key, document.payload, document.data), self._held.get(key)
-        if held is not None and held.payload == new.payload:
+        new, current = self._decode(key, document.payload, document.data), self._current.get(key)
+        if current is not None and current.payload == new.payload:
             return
         try:
             self._rules.was_accepted(key, document)
@@ -222,32 +229,32 @@ class Settings:
             self._restore(key, new.payload)
             await self._documents.rivals.learn(key, new.payload)
             return
-        if held is None and len(self._held) >= SETTINGS_MAX:
+        if current is None and len(self._current) >= SETTINGS_MAX:
             raise SettingUnusable(f"there are {SETTINGS_MAX} others already")
-        self._held[key] = new
-        self._show(key)
+        self._current[key] = new
+        self._expose(key)
         who = document.version.operator or "a program"
         self._note(f"{who} set {in_words(key)} to {new.setting.shown}")
         store = partial(self._rules.store, key, document, counts_at_once=True)
         await self._late_writes.write(key, store, f"setting {key} is lost at a restart")
 
-    def _restore(self, key: str, lesser: bytes) -> None:
-        """Publish the setting that counts again, while its topic has a lesser one."""
-        if key in self._held:
-            self._documents.restore(self._topic(key), self._held[key].payload, lesser)
+    def _restore(self, key: str, loser: bytes) -> None:
+        """Republish the winning setting while its topic retains the losing payload."""
+        if key in self._current:
+            self._documents.restore(self._topic(key), self._current[key].payload, loser)
 
-    def _show(self, key: str) -> None:
-        """Give programs the value of a setting that has changed, for all devices or for one."""
+    def _expose(self, key: str) -> None:
+        """Expose the effective value of a changed setting to programs. A device-specific value takes precedence."""
         name = key.rpartition("/")[2]
-        own, general = (self._held.get(each) for each in (f"{self._node.device}/{name}", name))
-        counting = own if own is not None and own.setting.read() is not None else general
-        value = None if counting is None else counting.setting.read()
+        own, general = (self._current.get(each) for each in (f"{self._node.device}/{name}", name))
+        effective = own if own is not None and own.setting.read() is not None else general
+        value = None if effective is None else effective.setting.read()
         self._world.settings.set(name, value)
-        payload = b"" if value is None or counting is None else bytes(counting.setting.value)
+        payload = b"" if value is None or effective is None else bytes(effective.setting.value)
         try:
             self._node.publish_nowait(f"{SETTING_TOPIC}{name}", payload, qos=1, retained=True)
         except Refused as error:
-            logger.warning("%s: setting %s is not shown: %s", self._node.device, name, error)
+            logger.warning("%s: setting %s was not published: %s", self._node.device, name, error)
 
     def _topic(self, key: str) -> str:
         device, _, name = key.rpartition("/")

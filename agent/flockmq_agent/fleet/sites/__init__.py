@@ -1,5 +1,5 @@
-"""Joins sites over an MQTT broker that they share, the backbone.
+"""Federation of sites over a shared MQTT broker, the backbone.
 
-Each site is a mesh of its own. One of its gateways is active: it tells other sites what they have asked for, and passes
-on what devices of its own site want to know. Nothing of another site enters the mesh's retained values.
+Each site is a separate mesh with one active gateway. The gateway exports the messages that remote sites subscribe to,
+and imports the messages that local devices subscribe to. Imported messages never enter the mesh's retained values.
 """

@@ -1,11 +1,12 @@
-"""Connects a gateway to the backbone, and does what `gateway/protocol.py` decides.
+"""A gateway's MQTT connection to the backbone: the I/O layer that executes the commands of `gateway/protocol.py`.
 
-Uses MQTT 3.1.1, which all brokers support, with a session that ends with the connection. Everything crosses at QoS 0: a
-connection loses nothing while it lasts, and all is told again on the next one. QoS 1 would add nothing, but costs a
-cluster of nats-servers a replicated consumer for each subscription, which it cannot create while it elects a leader.
+The connection uses MQTT 3.1.1, which all brokers support, with a clean session. All messages use QoS 0: nothing is lost
+while a connection lasts, and the full state is resent on the next connection. QoS 1 would add nothing, but costs a
+nats-server cluster a replicated consumer for each subscription, which the cluster cannot create during a leader
+election.
 
-On failure: a broker that cannot be reached or rejects the connection is dialled again with jitter, and `flockmq status`
-shows the reason. The site works on without it.
+If the broker is unreachable or rejects the connection, the gateway reconnects with jittered back-off, and `flockmq
+status` shows the reason. The site keeps working without the backbone.
 """
 
 from __future__ import annotations
@@ -69,29 +70,32 @@ __all__ = ["Backbone"]
 logger = get_logger(__name__)
 
 TICK_S: Final = 0.1
-"""How often the gateway decides what is due; a takeover may wait for it."""
+"""Interval of `Gateway.tick`. A failover between gateways may be delayed by up to this interval."""
 READINGS_MS: Final = 1_000
-"""How long the mesh tries to deliver readings of other sites. Most sensors have a new one by then. Guess."""
-LASTING_S_MIN: Final = 5.0
-"""A connection that ends sooner counts as a failure."""
-DOUBTFUL_S: Final = 10.0
-"""After a connection that ended soon: longer than the pause and the next one together."""
-ROOM_BYTES: Final = 2 * UNSENT_HIGH_BYTES
-"""How much is written at once, so that an urgent message waits for no more than that."""
+"""Deadline for delivering a remote site's readings through the mesh. Most sensors have a newer reading by then. The
+value is an estimate, not measured."""
+STABLE_S_MIN: Final = 5.0
+"""Minimum lifetime of a stable connection. A shorter connection counts as a failure, and does not reset the back-off.
+"""
+SUSPECT_S: Final = 10.0
+"""How long the broker is suspected of refusing this device after a short-lived connection. Longer than the back-off and
+the next connection together."""
+UNSENT_BYTES_MAX: Final = 2 * UNSENT_HIGH_BYTES
+"""Limit of the connection's unsent bytes, which bounds how long an urgent message waits behind others."""
 PACKET_IDS: Final = 65_535
 
 
 class Backbone:
-    """This device's attachment to the backbone.
+    """Connects this device to the backbone as a gateway.
 
     Args:
-        at: Where the broker is.
+        at: The broker's address and options.
         here: This device.
-        world: What it knows of its site.
-        calls: Its calls to other devices.
+        world: The device's state of its own site.
+        calls: Used to deliver imported messages to other devices.
         random: Source of jitter.
-        credentials: Checks what the fleet's authority has signed; None if the fleet has no identities. Then nothing
-            enters from the backbone.
+        credentials: Verifies signed messages; None if the fleet has no identities, in which case no message from the
+            backbone is admitted into the mesh.
     """
 
     def __init__(
@@ -109,9 +113,9 @@ class Backbone:
         self._calls = calls
         self._credentials = credentials
         self._unsigned = 0
-        self._rollout = Rollout(node, self._listen)
+        self._version_importer = Rollout(node, self._listen)
         self._versions: dict[str, tuple[bytes, asyncio.Task[None]]] = {}
-        """By topic: the manifest of the newest version that enters, and what fetches its files."""
+        """By topic: the newest manifest being imported, and the task that fetches its files."""
         self._random = random
         self._address = at.address
         self._lookup = Lookup(at.address.host, at.address.port)
@@ -126,27 +130,27 @@ class Backbone:
         )
         self._client: Client | None = None
         """None while disconnected."""
-        self._pace = Pace()
+        self._ingress = Pace()
         self._packet_ids = count()
-        self._needed_id = 0
-        """The packet that subscribes to what concerns this site."""
-        self._handing: set[asyncio.Task[None]] = set()
+        self._required_packet_id = 0
+        """Packet id of the required subscription to this site's own topics."""
+        self._tasks: set[asyncio.Task[None]] = set()
         self._last_failure = "not tried yet"
-        self._doubtful_until_s = 0.0
-        """Until then the broker seems to refuse what this device publishes."""
+        self._suspect_until_s = 0.0
+        """Until this time, the broker is suspected of refusing this device's publishes."""
         self._sent = self._received = 0
         node.subscribe(self._on_delivered)
 
     async def run(self) -> None:
-        """Stay attached until cancelled."""
+        """Keep the connection and the gateway running until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._tick_forever(), name=f"{self._node.device} gateway")
             await self._connect_forever()
 
     def leave(self) -> None:
         """Let another gateway take over, and disconnect. Call it before the node stops."""
-        self._do(self._gateway.leave())
-        for task in self._handing:
+        self._execute(self._gateway.leave())
+        for task in self._tasks:
             task.cancel()
         if self._client is not None:
             self._client.disconnect()
@@ -177,7 +181,7 @@ class Backbone:
         )
 
     def _failure(self) -> str:
-        """Return why this gateway cannot take part; empty if all is well."""
+        """Return why this gateway cannot exchange messages; empty if there is no problem."""
         if wrong := self._wrong_certificate():
             return wrong
         if namesake := self._gateway.namesake:
@@ -188,14 +192,14 @@ class Backbone:
         return self._last_failure
 
     def _wrong_certificate(self) -> str:
-        """Return why the broker refuses what this device publishes, if it knows sites by their certificates."""
+        """Return why a broker that authorises sites by certificate refuses this device's publishes, or ""."""
         device, site = self._node.device, self._site
         if not self._at.by_certificate or self._credentials is None:
             return ""
         certified = self._credentials.certified_site
         if certified not in {"", site}:
             return f"the certificate of {device} is for site {certified}, but its device.toml says {site}; correct one"
-        if certified or asyncio.get_running_loop().time() >= self._doubtful_until_s:
+        if certified or asyncio.get_running_loop().time() >= self._suspect_until_s:
             return ""
         return (
             f"the certificate of {device} names no site, so the broker refuses what it publishes; run "
@@ -221,18 +225,19 @@ class Backbone:
                 self._address = self._address.after(error)
                 self._log_failure(error_text(error))
                 was_refused = isinstance(error, BrokerRefuses)
-            if loop.time() - started_s >= LASTING_S_MIN:
+            if loop.time() - started_s >= STABLE_S_MIN:
                 backoff.reset()
             elif was_refused:
-                self._doubtful_until_s = loop.time() + DOUBTFUL_S
+                self._suspect_until_s = loop.time() + SUSPECT_S
             await asyncio.sleep(backoff.next_s())
 
     async def _connect(self) -> Client:
         address = self._address
         if self._node.device in self._revoked():
             raise ConnectionRefusedError("this device's certificate is revoked")
-        client_id = f"flockmq-{self._site}_{self._node.device}"  # no id has "_", so it is unique
-        if self._at.by_certificate:  # else even a viewer could take it, and throw this gateway out
+        client_id = f"flockmq-{self._site}_{self._node.device}"  # unique, as ids never contain "_"
+        # Make the client id unguessable, or even a viewer could reuse it and disconnect this gateway.
+        if self._at.by_certificate:
             client_id += f"_{secrets.token_hex(8)}"
         packet = packets.encode_connect(
             client_id,
@@ -248,7 +253,7 @@ class Backbone:
                 self._credentials.see_broker(life_of(fields))
             logger.info("%s: connected to the backbone at %s", self._node.device, self._lookup)
             self._gateway.connected(time.monotonic_ns())
-            self._act()
+            self._run_commands()
         return client
 
     def _log_failure(self, reason: str) -> None:
@@ -259,13 +264,13 @@ class Backbone:
 
     async def _tick_forever(self) -> None:
         while True:
-            self._pace.tick()
+            self._ingress.tick()
             if self._client is not None and self._node.device in self._revoked():
                 self._client.close("this device's certificate is revoked")
             if self._client is not None and not self._is_behind(self._client):
                 self._client.pause(paused=False)
             self._gateway.tick(time.monotonic_ns())
-            self._act()
+            self._run_commands()
             await asyncio.sleep(TICK_S)
 
     # Called by the connection (`Handler`).
@@ -277,20 +282,20 @@ class Backbone:
         if kind == packets.PUBLISH:
             started_ns = time.monotonic_ns()
             self._on_publish(flags, body, started_ns)
-            self._pace.count(len(body), time.monotonic_ns() - started_ns)
-            if self._pace.is_full and self._client is not None:
+            self._ingress.count(len(body), time.monotonic_ns() - started_ns)
+            if self._ingress.is_full and self._client is not None:
                 self._client.pause(paused=True)
         elif kind == packets.SUBACK and any(code >= FAILURE for code in body[2:]):
             reason = "the broker rejects a subscription; see its access rules"
-            if packets.parse_packet_id(body[:2]) != self._needed_id:
-                logger.warning("%s: asking other sites: %s", self._node.device, reason)
+            if packets.parse_packet_id(body[:2]) != self._required_packet_id:
+                logger.warning("%s: subscribing to remote sites: %s", self._node.device, reason)
             elif self._client is not None:
                 self._client.close(reason)
         elif kind not in {packets.SUBACK, packets.UNSUBACK, packets.OVERSIZED}:
             raise MalformedPacket(f"a packet of type {kind}")
 
     def _is_behind(self, client: Client) -> bool:
-        """Close a connection whose messages are old. Return whether it was closed."""
+        """Close the connection if this device has stalled, as its messages are stale. Return True if closed."""
         is_behind = self._gateway.is_behind(time.monotonic_ns())
         if is_behind:
             client.close("this device did not run for some seconds")
@@ -302,23 +307,23 @@ class Backbone:
         except packets.UnfitPublish:
             return
         if topic.startswith(FILES_PREFIX):
-            self._rollout.on_chunk(Message(topic, payload))
+            self._version_importer.on_chunk(Message(topic, payload))
         elif is_publishable(topic):
             self._received += 1
             self._gateway.on_backbone(Message(topic, payload), now_ns)
-            self._act()
+            self._run_commands()
 
     def writable(self) -> None:
-        """Continue to send, since the connection has room again."""
-        self._act()
+        """Resume sending after the connection's write buffer has drained."""
+        self._run_commands()
 
     def lost(self) -> None:
-        """Take note that the connection has closed."""
+        """Handle the loss of the connection."""
         self._client = None
         self._gateway.disconnected(time.monotonic_ns())
-        self._act()
+        self._run_commands()
 
-    # Messages of the mesh.
+    # Messages from the mesh.
 
     def _on_delivered(self, batch: list[Delivered]) -> None:
         now_ns = time.monotonic_ns()
@@ -330,18 +335,18 @@ class Backbone:
                 self._gateway.on_mesh(message.topic, message.payload, now_ns, clock)
             elif message.origin == message.topic.split("/")[4]:
                 self._gateway.on_claim(message.origin, message.payload, now_ns)
-        self._act()
+        self._run_commands()
 
-    # What the gateway wants done.
+    # Executing the gateway's commands.
 
-    def _act(self) -> None:
+    def _run_commands(self) -> None:
         client = self._client
-        room_bytes = 0 if client is None else ROOM_BYTES - client.unsent_bytes
-        self._do(self._gateway.take(time.monotonic_ns(), room_bytes))
+        capacity_bytes = 0 if client is None else UNSENT_BYTES_MAX - client.unsent_bytes
+        self._execute(self._gateway.take(time.monotonic_ns(), capacity_bytes))
         if client is not None:
             client.ping_rarely(rarely=self._gateway.is_idle)
 
-    def _do(self, commands: list[Command]) -> None:
+    def _execute(self, commands: list[Command]) -> None:
         data = []
         for command in commands:
             match command:
@@ -351,13 +356,13 @@ class Backbone:
                 case Subscribe(filters, needed):
                     packet_id = self._packet_id()
                     if needed:
-                        self._needed_id = packet_id
+                        self._required_packet_id = packet_id
                     pairs = [(each, 0) for each in filters]
                     data.append(packets.encode_subscribe(packet_id, pairs))
                 case Unsubscribe(filters):
                     data.append(packets.encode_unsubscribe(self._packet_id(), filters))
                 case Hand(device, messages):
-                    self._start(self._hand(device, messages), f"messages for {device}")
+                    self._start(self._deliver(device, messages), f"messages for {device}")
                 case Claim(payload):
                     self._publish_claim(payload)
                 case Enter(message):
@@ -381,7 +386,7 @@ class Backbone:
             logger.debug("%s: a claim was not published: %s", self._node.device, error)
 
     def _enter(self, message: Message) -> None:
-        """Publish a message of an operator or the authority in the mesh, if they have signed it."""
+        """Admit a message from the backbone into the mesh if an operator or the fleet's authority signed it."""
         topic, payload, _ = message
         if payload == self._node.retained_value(topic):
             return
@@ -392,10 +397,11 @@ class Backbone:
                 self._unsigned += 1
                 return
             known = self._node.retained_value(topic) or b""
-            coming, fetching = self._versions.get(topic, (b"", None))
-            is_newer = _rank(topic, coming) > max(_rank(topic, known), _rank(topic, payload))
-            if is_newer and self._credentials.is_signed(topic, coming):  # or it is revoked now
-                known = coming
+            importing, fetching = self._versions.get(topic, (b"", None))
+            is_newer = _rank(topic, importing) > max(_rank(topic, known), _rank(topic, payload))
+            # The signature is checked again because the operator may have been revoked since.
+            if is_newer and self._credentials.is_signed(topic, importing):
+                known = importing
             if _rank(topic, known) >= _rank(topic, payload):
                 if are_rivals(topic, known, payload):
                     self._publish(outdone_topic_of(topic), payload)
@@ -405,29 +411,29 @@ class Backbone:
                 return
             if fetching is not None:
                 fetching.cancel()
-            fetching = self._start(self._rollout.adopt(message), f"version on {topic}")
+            fetching = self._start(self._version_importer.adopt(message), f"version on {topic}")
             self._versions[topic] = payload, fetching
         else:
             try:
                 self._unsigned += not self._credentials.take_from_backbone(topic, payload)
-            except Refused as error:  # it comes again with the next connection
-                logger.warning("%s: from the backbone: %s", self._node.device, error)
+            except Refused as error:  # the next connection delivers it again
+                logger.warning("%s: backbone message not published: %s", self._node.device, error)
 
     def _publish(self, topic: str, payload: bytes) -> None:
-        """Publish in the mesh what an operator has signed."""
+        """Publish an operator's signed document in the mesh."""
         try:
             self._node.publish_nowait(topic, payload)
-        except Refused as error:  # it comes again with the next connection
-            logger.warning("%s: from the backbone: %s", self._node.device, error)
+        except Refused as error:  # the next connection delivers it again
+            logger.warning("%s: backbone message not published: %s", self._node.device, error)
 
     def _listen(self, topic_filter: str, start: bool) -> None:  # noqa: FBT001 - a callback
         """Subscribe to a filter at the backbone, or unsubscribe."""
-        self._do([Subscribe([topic_filter]) if start else Unsubscribe([topic_filter])])
+        self._execute([Subscribe([topic_filter]) if start else Unsubscribe([topic_filter])])
 
     def _start(self, coroutine: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
         task = start_task(coroutine, f"{self._node.device} {name}")
-        self._handing.add(task)
-        task.add_done_callback(self._handing.discard)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
         return task
 
     async def _synchronise(self, client: Client) -> None:
@@ -437,12 +443,12 @@ class Backbone:
             return
         if client is self._client:
             self._gateway.synchronised(time.monotonic_ns())
-            self._act()
+            self._run_commands()
 
-    async def _hand(self, device: str, messages: list[Message]) -> None:
-        """Pass messages to a device that wants them.
+    async def _deliver(self, device: str, messages: list[Message]) -> None:
+        """Deliver imported messages to a local device.
 
-        It does not confirm readings: if some are lost, the next ones replace them.
+        A batch of only readings is not confirmed, because the next readings replace lost ones.
         """
         arrived = True
         try:
@@ -455,9 +461,9 @@ class Backbone:
             logger.debug("%s: %s", self._node.device, error)
             arrived = False
         self._gateway.asking.handed(device, time.monotonic_ns(), arrived=arrived)
-        self._act()
+        self._run_commands()
 
 
 def _rank(topic: str, payload: bytes) -> int:
-    """Return the counter of what an operator has signed."""
+    """Return the counter of a signed document."""
     return place(topic, payload, 1, True).rank  # noqa: FBT003 - as `place` is called everywhere

@@ -1,7 +1,7 @@
-"""Subscriptions that match no topic twice; no I/O.
+"""Merges overlapping MQTT topic filters, so that no topic matches two subscriptions.
 
-Many brokers send a message once for each subscription that matches it. Readings have nothing that tells a copy from the
-next one.
+Many brokers send a message once for each matching subscription, and a duplicate reading cannot be distinguished from
+the next reading. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ __all__ = ["without_overlaps"]
 
 
 def without_overlaps(filters: Iterable[str]) -> set[str]:
-    """Return filters that match all topics that these match, perhaps more, and none of them twice."""
-    found: set[tuple[str, ...]] = set()
+    """Return non-overlapping filters that match at least all the topics that `filters` match."""
+    merged: set[tuple[str, ...]] = set()
     for each in filters:
         joined = tuple(each.split("/"))
-        while other := next((known for known in found if _overlap(known, joined)), None):
-            found.remove(other)
-            joined = _join(other, joined)
-        found.add(joined)
-    return {"/".join(levels) for levels in found}
+        while other := next((known for known in merged if _overlap(known, joined)), None):
+            merged.remove(other)
+            joined = _merge(other, joined)
+        merged.add(joined)
+    return {"/".join(levels) for levels in merged}
 
 
 def _overlap(first: tuple[str, ...], second: tuple[str, ...]) -> bool:
@@ -38,8 +38,8 @@ def _overlap(first: tuple[str, ...], second: tuple[str, ...]) -> bool:
     return rest in {(), ("#",)}  # `a/#` matches `a`, too
 
 
-def _join(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the levels of a filter that matches what either of two overlapping filters matches."""
+def _merge(first: tuple[str, ...], second: tuple[str, ...]) -> tuple[str, ...]:
+    """Merge two overlapping filters into one that matches the topics of both. Filters are given as levels."""
     levels: list[str] = []
     for a, b in zip(first, second, strict=False):
         if "#" in {a, b}:

@@ -1,18 +1,18 @@
-"""What sites tell each other at the backbone, and which topics they use there.
+"""The topics and payloads that sites exchange at the backbone.
 
-Below `flock/v1/`:
+Topics below `flock/v1/`:
 
-    {site}/summary              what a site looks like, retained
-    {site}/part                 the same of the other part of a split site, for the gateway that writes the summary
+    {site}/summary              the site's `SiteSummary`, retained
+    {site}/part                 the summary of one partition of a split site, for the gateway that publishes `summary`
     {site}/wanted-by/{asker}/{gateway}
-                                what another site wants to know of it, retained; while that site is split, each part has
-                                a gateway that asks for the devices there
-    {site}/...                  messages of the site, as long as somebody wants them
+                                the `SubscriptionInterest` of the remote site `asker` in `site`, retained; while
+                                `asker` is split, the gateway of each partition publishes its own interest
+    {site}/...                  the site's messages, exported while a remote site subscribes to them
 
-Retained values carry the clock that orders them in their mesh, as the first field of their JSON: `{"clock_": 123, ...`.
-While a site is split, each part tells what it knows, and others keep the newest value.
+Retained values carry the clock that orders them in their mesh as the first field of their JSON: `{"clock_": 123, ...`.
+While a site is split, each partition exports the values that it has, and importers keep the newest.
 
-In its own mesh, each device has the retained topic `{site}/wanted/{device}`: what its clients want of other sites.
+Inside its own mesh, each device retains the subscription interest of its clients on `{site}/wanted/{device}`.
 """
 
 from __future__ import annotations
@@ -45,24 +45,26 @@ __all__ = [
 
 PREFIX: Final = "flock/v1/"
 ALL_SUMMARIES: Final = f"{PREFIX}+/summary"
-"""The only filter with a wildcard for the site that asks other sites."""
+"""The only filter with a wildcard at the site level that subscribes to remote sites."""
 FILTERS_MAX: Final = 64
-"""Filters that a device may want of other sites, and one site of another. A page needs one, a forecaster four."""
+"""Maximum number of filters in one subscription interest, of a device or of a site. A page needs one, a forecaster
+four."""
 FILTER_CHARACTERS_MAX: Final = 512
-"""Twice the longest topic of a site."""
+"""Maximum length of a filter: twice that of a site's longest topic."""
 NAMES_MAX: Final = 32
-"""Devices, models, counts and problems that a summary names. All of them have 4 KB at most."""
+"""Maximum number of devices, models, counts and problems, each, that a summary lists. Together they take at most 4 KB.
+"""
 AWAY_MS: Final = 150_000
-"""A site whose summary was not repeated for so long is away: two may be lost."""
+"""A site counts as away if its summary is older than this, which allows for two missed summaries."""
 
 Number = Annotated[int, Meta(ge=0, le=1_000_000)]
 Text = Annotated[str, Meta(max_length=200)]
 Total = Annotated[int, Meta(ge=-COUNTER_MAX, le=COUNTER_MAX)]
-"""A longer number would be none for Prometheus, and the page could not show it."""
+"""A total in a summary. Prometheus and the page cannot represent larger numbers."""
 
 
 class Wanted(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a device or a site wants to know."""
+    """The topics of remote sites that a device or a site subscribes to."""
 
     filters: Annotated[
         tuple[Annotated[str, Meta(max_length=FILTER_CHARACTERS_MAX)], ...],
@@ -70,22 +72,23 @@ class Wanted(msgspec.Struct, frozen=True, omit_defaults=True):
     ]
     """Topic filters."""
     since: Annotated[str, Meta(max_length=64)] = ""
-    """Changes when the asker may have missed something, and needs the current state again."""
+    """An opaque token. It changes when the subscriber may have missed messages and needs the full state again."""
     joins: bool = False
-    """Of a device: whether it is a gateway. Then topics of other sites come from there only."""
+    """Whether the device is a gateway; unused between sites. In a mesh with a gateway, only gateways may deliver
+    messages on the topics of remote sites."""
 
 
 class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a site looks like from outside."""
+    """The status of a site, as published to other sites and operators."""
 
     by: Id
-    """The gateway that wrote it."""
+    """The gateway that published the summary."""
     at_ms: Annotated[int, Meta(ge=0, lt=2**53)]
     """Wall time of the writer, milliseconds since 1970."""
     devices: Annotated[dict[Annotated[str, Meta(max_length=16)], Number], Meta(max_length=8)] = {}
     """How many devices are `up`, `lost`, `stopped` or `unheard`."""
     missing: Annotated[tuple[Id, ...], Meta(max_length=NAMES_MAX)] = ()
-    """Devices that are lost; the first ones if there are many."""
+    """The lost devices; at most the first NAMES_MAX."""
     models: Annotated[
         dict[Id, dict[Annotated[str, Meta(max_length=32)], Number]], Meta(max_length=NAMES_MAX)
     ] = {}
@@ -98,10 +101,10 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
     counts: Annotated[dict[Id, Total], Meta(max_length=NAMES_MAX)] = {}
     """The site's totals, by name."""
     problems: Annotated[tuple[Text, ...], Meta(max_length=NAMES_MAX)] = ()
-    """What needs a person, in words."""
+    """Descriptions of the problems that need an operator's attention."""
 
     def with_part(self, other: Summary) -> Summary:
-        """Return the summary of a split site, by what its other part knows."""
+        """Return this summary merged with the summary of the other partition of a split site."""
         found = len(set(self.missing) - set(other.missing))
         devices = {**self.devices, "up": self.devices.get("up", 0) + found}
         devices["lost"] = devices.get("lost", 0) - found
@@ -126,7 +129,7 @@ class Summary(msgspec.Struct, frozen=True, omit_defaults=True):
         )
 
     def is_away(self, now_ms: int) -> bool:
-        """Return whether the site has not been heard of lately."""
+        """Return whether the summary is so old that the site counts as away."""
         return now_ms - self.at_ms > AWAY_MS
 
 
@@ -135,7 +138,7 @@ _summary: Final = msgspec.json.Decoder(Summary).decode
 
 
 def decode_wanted(payload: bytes) -> Wanted | None:
-    """Return what is wanted; None if the payload is invalid."""
+    """Decode a subscription interest; return None if the payload is invalid."""
     try:
         wanted = _wanted(payload)
         for topic_filter in wanted.filters:
@@ -146,7 +149,7 @@ def decode_wanted(payload: bytes) -> Wanted | None:
 
 
 def decode_summary(payload: bytes) -> Summary | None:
-    """Return a summary; None if the payload is invalid."""
+    """Decode a site summary; return None if the payload is invalid."""
     try:
         return _summary(payload)
     except (ValueError, RecursionError):
@@ -157,14 +160,14 @@ _CLOCK: Final = re.compile(rb'{"clock_":(\d{1,19})(?:}|,(?="))')
 
 
 def mark_clock(payload: bytes, clock: int) -> bytes:
-    """Return a retained value with its clock, as it crosses the backbone. What is no JSON object has none."""
+    """Embed a retained value's clock in its JSON for the backbone. Other payloads are returned unchanged."""
     if payload and not payload.startswith(b'{"'):
         return payload
     return b'{"clock_":%d' % clock + (b"," + payload[1:] if payload else b"}")
 
 
 def read_clock(payload: bytes) -> tuple[bytes, int]:
-    """Return a value as its site has it, and its clock; 0: it has none."""
+    """Undo `mark_clock`: return the original payload and its clock, which is 0 if there is none."""
     found = _CLOCK.match(payload)
     if found is None:
         return payload, 0
@@ -178,14 +181,14 @@ def summary_topic(site: str) -> str:
 
 
 def wanted_by_topic(site: str, asker: str, gateway: str) -> str:
-    """Return the topic on which a gateway of `asker` tells what it wants of `site`."""
+    """Return the topic on which a gateway of the site `asker` publishes its interest in `site`."""
     return _below(site, "wanted-by", asker, gateway)
 
 
 def asked_site(topic_filter: str, own: str) -> str | None:
-    """Return the site that a filter asks, or `+` for the summaries of all; None if it asks none.
+    """Return the remote site that a filter names, `+` for ALL_SUMMARIES, or None if it names none.
 
-    A filter with a wildcard in place of the site means the own site only, as it always did.
+    Any other filter with a wildcard at the site level refers to the local site only.
     """
     if topic_filter == ALL_SUMMARIES:
         return "+"

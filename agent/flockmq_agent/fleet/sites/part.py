@@ -1,8 +1,7 @@
-"""What a device has to do with other sites: its clients may subscribe there, and it may be its site's gateway.
+"""The part that connects a device to remote sites: remote subscriptions for its clients, and the gateway role.
 
-Only the gateways speak for other sites (`flockmq_broker/node/site_filter.py`).
-
-The other modules are only loaded when one of these is the case.
+Only gateways may deliver messages of remote sites (`flockmq_broker/node/site_filter.py`). The other modules of this
+package are imported only when the device has a remote subscription or is a gateway.
 """
 
 # ruff: noqa: D102 - `Part` describes them
@@ -32,22 +31,23 @@ __all__ = ["DeviceSites"]
 
 
 class DeviceSites(Part):
-    """Other sites, for one device."""
+    """The part that gives a device access to remote sites, and runs its gateway if one is configured."""
 
-    def __init__(self, home: Home) -> None:
-        self._here = here = home.here
-        self._world = world = home.world
-        network: DeviceNetwork = home.parts.get("network")
-        inference = home.parts.get("inference")
+    def __init__(self, context: Home) -> None:
+        self._here = here = context.here
+        self._world = world = context.world
+        network: DeviceNetwork = context.parts.get("network")
+        inference = context.parts.get("inference")
         self._used: Sequence[str] = inference.elsewhere if inference is not None else ()
-        """Topics of readings at other sites that the device's model uses."""
-        self._elsewhere: Elsewhere | None = None
+        """Topics of the remote readings that the device's model takes as input."""
+        self._remote: Elsewhere | None = None
         """None until a client subscribes to another site."""
         here.node.border.site = here.site
         self._backbone: Backbone | None = None
-        self._calls = home.calls
+        self._calls = context.calls
         at = next(
-            (bridge.backbone(network.trust) for bridge in home.config.bridge if bridge.sites), None
+            (bridge.backbone(network.trust) for bridge in context.config.bridge if bridge.sites),
+            None,
         )
         if at is not None:
             from flockmq_agent.fleet.sites.backbone import Backbone  # noqa: PLC0415 - most devices are no gateways
@@ -60,59 +60,59 @@ class DeviceSites(Part):
         return {"wanted": lambda *_: self._here.node.border.look()}
 
     async def start(self) -> None:
-        """Resume what clients with a session want."""
+        """Restore the remote subscriptions of persistent sessions."""
         node, site = self._here.node, self._here.site
         for topic_filter in node.clients.filters_below("flock", "v1"):
             self._on_subscribed(topic_filter)
         wanted = wanted_topic(site=site, device=node.device)
         if self._used or self._backbone is not None or node.retained_value(wanted):
-            self._other_sites().look()  # also to take back what it wanted before it was stopped
+            self._remote_sites().refresh()  # also withdraws interests from before the restart
 
     def runs(self) -> Runs:
         return {} if self._backbone is None else {"gateway": self._backbone.run}
 
     async def stop(self) -> None:
-        """Let another gateway take over."""
+        """Hand the gateway role over to another gateway, and stop tracking remote subscriptions."""
         if self._backbone is not None:
             self._backbone.leave()
-        if self._elsewhere is not None:
-            self._elsewhere.close()
+        if self._remote is not None:
+            self._remote.close()
 
     def current(self, topic_filter: str) -> Current:
-        """Return topic, payload and QoS of what is known of other sites for a client that subscribes."""
-        return () if self._elsewhere is None else self._elsewhere.current(topic_filter)
+        """Return topic, payload and QoS of the cached remote values that match a new subscription."""
+        return () if self._remote is None else self._remote.current(topic_filter)
 
     def watch(self, site: str, receive: Callable[[list[Message]], None]) -> None:
-        """Pass on everything of another site until `unwatch`, beginning with what is known already."""
-        self._other_sites().watch(site, receive)
+        """Pass all messages of a remote site to `receive` until `unwatch`, starting with the cached values."""
+        self._remote_sites().watch(site, receive)
 
     def unwatch(self, site: str) -> None:
-        """Ask for nothing more on behalf of the watcher of a site."""
-        self._other_sites().unwatch(site)
+        """Cancel the subscription that `watch` made."""
+        self._remote_sites().unwatch(site)
 
     async def summaries(self) -> dict[str, Summary]:
         """Return the newest summary of each site."""
-        return await self._other_sites().summaries()
+        return await self._remote_sites().summaries()
 
     def report(self, report: dict[str, Any]) -> None:
         if self._backbone is not None:
             report["bridges"].append(BridgeStatus(**self._backbone.statistics()._asdict()))
 
     def _on_subscribed(self, topic_filter: str) -> None:
-        """Look at what clients want if a filter names another site, or the summaries of all."""
+        """Refresh the subscription interests if a filter names a remote site, or the summaries of all sites."""
         if topic_filter == "flock/v1/+/summary" or is_of_other_site(topic_filter, self._here.site):
             loop = asyncio.get_running_loop()
-            loop.call_soon(self._other_sites().look)
+            loop.call_soon(self._remote_sites().refresh)
 
-    def _other_sites(self) -> Elsewhere:
-        if self._elsewhere is None:
+    def _remote_sites(self) -> Elsewhere:
+        if self._remote is None:
             from flockmq_agent.fleet.sites.remote_subscriptions import Elsewhere  # noqa: PLC0415 - most devices need no other site
 
-            self._elsewhere = Elsewhere(
+            self._remote = Elsewhere(
                 self._here,
                 self._calls,
                 self._world,
                 self._used,
-                joins=self._backbone is not None,
+                is_gateway=self._backbone is not None,
             )
-        return self._elsewhere
+        return self._remote

@@ -1,7 +1,8 @@
-"""What this device is told of another site while somebody looks at it: a second world, and its topics.
+"""A read-only view of a remote site for the live page: a second `World`, fed with that site's messages.
 
-Heartbeats show whether the site is heard. While none arrive, time stands still in this world: its devices stay as they
-were last heard, and do not all seem to be lost. A site that is looked at again is shown as it was, until it is heard.
+Heartbeats show whether the site is reachable. While none arrive, the view's clock is frozen, so the site's devices keep
+their last state instead of all appearing lost. When a site is opened again, its previous state is shown until the next
+heartbeat arrives.
 """
 
 from __future__ import annotations
@@ -24,20 +25,20 @@ if TYPE_CHECKING:
 __all__ = ["OtherSite"]
 
 PAUSE_NS: Final = 3_000 * MS
-"""Time stands still after this silence. Heartbeats of each device come every three seconds or more often, and a device
-counts as lost after four."""
+"""The view's clock freezes after this long without a heartbeat. Each device sends a heartbeat at least every three
+seconds, and counts as lost after four."""
 COMPLETE_NS: Final = 3_000 * MS
-"""Each device has been heard within this time after the first one."""
+"""Time after the first heartbeat by which a heartbeat of every device has arrived."""
 SILENT_NS: Final = 10_000 * MS
-"""A site that was not heard for so long is reported as silent: a new gateway takes over within five seconds."""
+"""A site without a heartbeat for this long is reported as silent. A new gateway takes over within five seconds."""
 
 
 class OtherSite:
-    """Another site. It has what a page needs of a world and of a node.
+    """The view of one remote site. It implements the parts of `World` and `Node` that a page uses.
 
     Args:
-        name: The site.
-        current: Returns topic, payload and QoS of what is known of other sites now.
+        name: The site's name.
+        current: Returns topic, payload and QoS of the cached remote values that match a filter.
         now_ns: Returns monotonic time.
         clock: Returns the hybrid clock.
     """
@@ -55,33 +56,34 @@ class OtherSite:
         self._clock = clock
         self._world = World(name, "")
         self._next: World | None = None
-        """What has arrived since somebody looks again; None once the site was heard."""
+        """The world being rebuilt since `begin`. It replaces the shown world at the first heartbeat, and is None
+        afterwards."""
         self.received = 0
         """How many messages have arrived."""
         self._began_ns = 0
         self._returned_ns = 0
-        """When it was heard again after a silence."""
+        """When heartbeats resumed after a silence."""
         self._heard_ns = 0
         """When the newest heartbeat arrived; 0: none yet."""
         self._written_ms = 0
         """When the site's summary was written, by the fleet's time; 0: there is none."""
         self._deliver: list[Callable[[list[Delivered]], None]] = []
 
-    # What a page needs of a world.
+    # The `World` interface of a page.
 
     def snapshot(self) -> Snapshot:
-        """Return what is known of the site."""
+        """Return a snapshot of the remote site's world."""
         return self._world.snapshot()
 
     def shown_ns(self, now_ns: int) -> int:
-        """Return the monotonic time of which the snapshot is."""
+        """Return the monotonic time that the snapshot represents. It stays frozen while the site is silent."""
         is_silent = self._heard_ns and now_ns - self._heard_ns > PAUSE_NS
         return self._heard_ns if is_silent else now_ns
 
     def silent_since_ms(self, now_ns: int) -> int | None:
-        """Return since when the site is silent, in monotonic milliseconds; None: it is not.
+        """Return when the site was last heard, in monotonic milliseconds; None if it is not silent.
 
-        0 means that it was never heard. A site's summary remains at the broker, and says when it was written.
+        0 means never. The time of the site's summary, which the broker retains, counts as well as the last heartbeat.
         """
         if now_ns - max(self._heard_ns, self._began_ns) <= SILENT_NS:
             return None
@@ -91,14 +93,14 @@ class OtherSite:
         return max(self._heard_ns // MS, written_ms)
 
     def is_complete(self, now_ns: int) -> bool:
-        """Return whether the site is heard, and for long enough to know all its devices."""
+        """Return whether heartbeats have been arriving for long enough to know all of the site's devices."""
         is_heard = self._next is None and now_ns - self._heard_ns <= PAUSE_NS
         return is_heard and now_ns - self._returned_ns >= COMPLETE_NS
 
-    # What a page needs of a node.
+    # The `Node` interface of a page.
 
     def subscribe(self, deliver: Callable[[list[Delivered]], None]) -> None:
-        """Pass on all messages that arrive."""
+        """Register a callback for all incoming messages."""
         self._deliver.append(deliver)
 
     def retained_matching(self, topic_filter: str) -> Iterator[tuple[str, bytes, int]]:
@@ -111,14 +113,14 @@ class OtherSite:
     # Messages.
 
     def begin(self) -> None:
-        """Expect the whole state again: somebody looks from now on."""
+        """Start rebuilding the world, because a page has opened the site and the full state will be resent."""
         self._began_ns = self._now_ns()
         self._next = World(self.name, "")
         if not self._heard_ns:
             self._world = self._next
 
     def receive(self, messages: list[Message]) -> None:
-        """Take in messages of the site."""
+        """Apply messages from the remote site, and pass them on to subscribers."""
         now_ns, batch = self._now_ns(), []
         is_heard = False
         for topic, payload, _ in messages:
@@ -128,7 +130,8 @@ class OtherSite:
                 continue
             kind = classify(topic).name
             if kind == "model":
-                continue  # the backbone has those for the site, which may be older than what its devices say
+                # These manifests are addressed to the site, and may be older than what its devices report.
+                continue
             is_heard = is_heard or kind == "heartbeat"
             self.received += 1
             origin = parse(topic).get("device", "")
@@ -150,7 +153,7 @@ class OtherSite:
         self._heard_ns = now_ns
 
     def expire(self, now_ns: int) -> None:
-        """Remove what has expired."""
+        """Remove expired entries from the world."""
         self._world.expire_until(self.shown_ns(now_ns))
 
 

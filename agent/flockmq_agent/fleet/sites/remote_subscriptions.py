@@ -1,11 +1,11 @@
-"""Gives this device's clients what they subscribe to at other sites.
+"""Remote subscriptions: delivers messages of remote sites to this device's clients.
 
-A filter such as `flock/v1/north/obstacle/#` names another site. This device then tells its mesh what it wants, on a
-retained topic, and a gateway gets it. Only this device receives the answers. They go to those of its MQTT clients that
-have named the site, to open pages, and never into the mesh. The newest state of each topic is kept for clients that
-subscribe later.
+A filter such as `flock/v1/north/obstacle/#` names a remote site. The device publishes such filters as its subscription
+interest on a retained topic of its mesh, where the gateway reads them. The gateway sends the matching messages to this
+device only. They are delivered to open pages and to the MQTT clients whose filter names the site, and never enter the
+mesh. The last value of each topic is cached for clients that subscribe later.
 
-Only gateways may pass on messages of other sites.
+Messages of remote sites are accepted only from gateways.
 """
 
 from __future__ import annotations
@@ -47,28 +47,29 @@ __all__ = ["READINGS_SERVICE", "SERVICE", "Elsewhere"]
 logger = get_logger(__name__)
 
 SERVICE: Final = "elsewhere"
-"""The binary service by which a gateway passes on messages of other sites."""
+"""The binary service through which a gateway delivers messages of remote sites."""
 READINGS_SERVICE: Final = "elsewhere-readings"
-"""The same for messages that may get lost. It does not answer."""
+"""The one-way variant of SERVICE for best-effort messages. It sends no reply."""
 SUMMARIES_S: Final = 120.0
-"""How long the summaries of sites are kept up to date after somebody asked: Prometheus asks at least once a minute."""
-FIRST_S: Final = 1.0
-"""How long the first one who asks waits. Gateways answer sooner."""
-LOOK_S: Final = 1.0
-"""How often the device looks whether clients still want something."""
+"""How long site summaries stay subscribed after a request. Prometheus scrapes at least once a minute."""
+FIRST_WAIT_S: Final = 1.0
+"""How long the first request for summaries waits for them to arrive. Gateways answer sooner."""
+POLL_S: Final = 1.0
+"""Interval for polling the clients' subscriptions, to notice those that have ended."""
 UNREADABLE_MAX: Final = 100
-"""Sites whose invalid summaries are logged once. Guess."""
+"""Number of sites remembered so that their invalid summaries are logged only once. The value is an estimate, not
+measured."""
 
 
 class Elsewhere:
-    """What one device gets of other sites.
+    """One device's subscriptions to remote sites, with a cache of the received values.
 
     Args:
         here: This device.
-        calls: Its calls, where the gateway's messages arrive.
-        world: Gets the readings that this device itself uses.
-        used: The topics of these readings.
-        joins: Whether this device is a gateway.
+        calls: The device's call service, where the gateway's deliveries arrive.
+        world: Receives the remote readings that this device itself uses.
+        used: The topics of those readings.
+        is_gateway: Whether this device is a gateway.
     """
 
     def __init__(
@@ -78,87 +79,88 @@ class Elsewhere:
         world: World,
         used: Sequence[str] = (),
         *,
-        joins: bool = False,
+        is_gateway: bool = False,
     ) -> None:
         self._world = world
-        self._joins = joins
+        self._is_gateway = is_gateway
         self._used = frozenset(used)
         self._summaries_until_s = 0.0
-        """Until then this device itself wants the summaries of all sites."""
+        """Until this time, the device itself subscribes to the summaries of all sites."""
         self._node = here.node
         self._site = here.site
         self._topic = wanted_topic(site=here.site, device=here.device)
-        self._latest = Latest()
+        self._cache = Latest()
         self._watchers: dict[str, Callable[[list[Message]], None]] = {}
-        """By site: gets all its messages."""
+        """By site: the callback that receives all messages of that site."""
         self._filters: tuple[str, ...] | None = None
-        """What was published last; None: nothing in this boot."""
-        self._forgotten = 0
-        """How often this device has forgotten what it knew, since nobody wanted it."""
+        """The filters last published as this device's interest; None if none were published in this boot."""
+        self._generation = 0
+        """Incremented whenever a filter is removed and its cached values are dropped. It is part of
+        `SubscriptionInterest.since`."""
         self._unreadable: set[str] = set()
         """Topics with an invalid summary."""
-        self._looking: asyncio.Task[None] | None = None
-        """Runs while clients want something."""
+        self._polling: asyncio.Task[None] | None = None
+        """The polling task, which runs while there are remote subscriptions or this device is a gateway."""
         self._has_changed = asyncio.Event()
         calls.serve(SERVICE, self._receive, binary=True)
         calls.serve(READINGS_SERVICE, self._receive, binary=True, answers=False)
 
-    def look(self) -> None:
-        """Find out what clients want now, and keep looking as long as it is anything."""
+    def refresh(self) -> None:
+        """Update the published interest from the current subscriptions, and poll as long as there are any."""
         self._has_changed.set()
-        if self._looking is None or self._looking.done():
-            self._looking = start_task(self._look_until_idle(), f"{self._node.device} other sites")
+        if self._polling is None or self._polling.done():
+            self._polling = start_task(self._poll_until_idle(), f"{self._node.device} other sites")
 
     async def summaries(self) -> dict[str, Summary]:
-        """Return the newest summary of each site. The first call waits for them; later ones keep them up to date."""
+        """Return the newest summary of each site. The first call subscribes and waits; later calls renew that."""
         loop = asyncio.get_running_loop()
         is_new = self._summaries_until_s <= loop.time()
         self._summaries_until_s = loop.time() + SUMMARIES_S
         if is_new:
-            self.look()
-            await asyncio.sleep(FIRST_S)
-        found = {}
-        for message in self._latest.matching(ALL_SUMMARIES, time.monotonic_ns()):
+            self.refresh()
+            await asyncio.sleep(FIRST_WAIT_S)
+        summaries = {}
+        for message in self._cache.matching(ALL_SUMMARIES, time.monotonic_ns()):
             summary = decode_summary(message.payload)
             if summary is not None:
-                found[message.topic.split("/")[2]] = summary
-        return found
+                summaries[message.topic.split("/")[2]] = summary
+        return summaries
 
     def watch(self, site: str, receive: Callable[[list[Message]], None]) -> None:
-        """Pass on everything of a site until `unwatch`, beginning with what is known already."""
+        """Pass all messages of a remote site to `receive` until `unwatch`, starting with the cached values."""
         self._watchers[site] = receive
-        receive(list(self._latest.matching(f"{PREFIX}{site}/#", time.monotonic_ns())))
-        self.look()
+        receive(list(self._cache.matching(f"{PREFIX}{site}/#", time.monotonic_ns())))
+        self.refresh()
 
     def unwatch(self, site: str) -> None:
-        """Ask for nothing more on behalf of the watcher of a site."""
+        """Cancel the subscription that `watch` made."""
         if self._watchers.pop(site, None) is not None:
-            self.look()
+            self.refresh()
 
     def close(self) -> None:
-        """Stop looking. What this device wants stays published, as its clients may have sessions."""
-        if self._looking is not None:
-            self._looking.cancel()
+        """Stop polling. The interest stays published, because clients may have persistent sessions."""
+        if self._polling is not None:
+            self._polling.cancel()
 
     def current(self, topic_filter: str) -> Iterator[tuple[str, bytes, int]]:
-        """Yield topic, payload and QoS of what is known for a client that subscribes."""
+        """Yield topic, payload and QoS of the cached values that match a new subscription."""
         if asked_site(topic_filter, self._site) is None:
             return
-        for message in self._latest.current(topic_filter, time.monotonic_ns()):
+        for message in self._cache.current(topic_filter, time.monotonic_ns()):
             yield message.topic, message.payload, message.qos
 
-    async def _look_until_idle(self) -> None:
+    async def _poll_until_idle(self) -> None:
         while True:
             self._has_changed.clear()
             self._update()
-            if self._filters == () and not self._joins:
+            if self._filters == () and not self._is_gateway:
                 return
             with suppress(TimeoutError):
-                async with asyncio.timeout(LOOK_S):
+                async with asyncio.timeout(POLL_S):
                     await self._has_changed.wait()
 
     def _update(self) -> None:
-        """Publish what clients want, if it has changed."""
+        """Publish this device's subscription interest if it has changed, or if a gateway must repeat it."""
         own = [*self._used, *(f"{PREFIX}{site}/#" for site in self._watchers)]
         if self._summaries_until_s > asyncio.get_running_loop().time():
             own.append(ALL_SUMMARIES)
@@ -169,8 +171,8 @@ class Elsewhere:
             if len(each) <= FILTER_CHARACTERS_MAX and asked_site(each, self._site) is not None
         ]
         filters = tuple(wanted[:FILTERS_MAX])
-        said = self._node.retained_clock(self._topic)
-        repeats = self._joins and must_repeat(said, self._node.clock())
+        published_clock = self._node.retained_clock(self._topic)
+        repeats = self._is_gateway and must_repeat(published_clock, self._node.clock())
         if filters == self._filters and not repeats:
             return
         if len(wanted) > FILTERS_MAX:
@@ -181,23 +183,23 @@ class Elsewhere:
                 FILTERS_MAX,
             )
         payload = b""
-        forgotten = self._forgotten + bool(set(self._filters or ()) - set(filters))
-        if filters or self._joins:
-            since = f"{self._node.incarnation:x}-{forgotten}" if filters else ""
-            payload = msgspec.json.encode(Wanted(filters, since, self._joins))
+        generation = self._generation + bool(set(self._filters or ()) - set(filters))
+        if filters or self._is_gateway:
+            since = f"{self._node.incarnation:x}-{generation}" if filters else ""
+            payload = msgspec.json.encode(Wanted(filters, since, self._is_gateway))
         try:
             if repeats or payload != (self._node.retained_value(self._topic) or b""):
                 self._node.publish_nowait(self._topic, payload, qos=1, retained=True)
         except Refused:
-            return  # the next look tries again
-        self._filters, self._forgotten = filters, forgotten
-        # Summaries stay, to show what was known last while the backbone is away.
-        self._latest.keep_only([*filters, ALL_SUMMARIES])
+            return  # the next poll retries
+        self._filters, self._generation = filters, generation
+        # Summaries stay cached, to show the last known state while the backbone is unreachable.
+        self._cache.keep_only([*filters, ALL_SUMMARIES])
 
     def _receive(self, request: Request) -> bytes:
-        """Deliver messages that a gateway passes on."""
+        """Handle a gateway's delivery: cache the messages and route them to subscribers."""
         if request.sender not in self._node.border.gateways:
-            raise NotBelieved(f"{request.sender} is no gateway of this site")
+            raise NotBelieved(f"{request.sender} is not a gateway of this site")
         now_ns = time.monotonic_ns()
         watched: dict[str, list[Message]] = {}
         for message in msgspec.msgpack.decode(request.payload, type=list[Message]):
@@ -208,7 +210,7 @@ class Elsewhere:
             if is_summary and payload and decode_summary(payload) is None:
                 self._note_unreadable(topic)
                 continue
-            if not self._latest.put(message, now_ns):
+            if not self._cache.put(message, now_ns):
                 continue
             if topic in self._used:
                 self._world.hear_elsewhere(topic, payload, now_ns)
@@ -222,13 +224,15 @@ class Elsewhere:
         return b""
 
     def _note_unreadable(self, topic: str) -> None:
-        """Log once that a site's summary is invalid. The last valid one shows since when the site is away."""
+        """Log an invalid summary once. The last valid summary stays cached, and shows when the site was last seen."""
         if topic not in self._unreadable:
             self._unreadable = {*list(self._unreadable)[-UNREADABLE_MAX:], topic}
-            logger.warning("%s: %s is no valid summary, and is ignored", self._node.device, topic)
+            logger.warning(
+                "%s: %s is not a valid summary, and is ignored", self._node.device, topic
+            )
 
 
 def _is_summary(topic: str) -> bool:
-    """Return whether a topic has a site's summary, which may be the own one."""
+    """Return whether a topic is the summary topic of any site, including this one."""
     before, after = ALL_SUMMARIES.split("+")
     return topic.startswith(before) and topic.endswith(after) and topic.count("/") == 3

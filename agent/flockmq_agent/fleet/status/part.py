@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 __all__ = ["DeviceReports"]
 
 STATUS_S: Final = 1.0
-"""How often the report is published."""
+"""Interval between two reports."""
 
 
 class DeviceReports(Part):
-    """The report of one device."""
+    """Collects and publishes the report of one device."""
 
     def __init__(self, home: Home) -> None:
         self._home = home

@@ -1,1 +1,1 @@
-"""What a device publishes about itself and its surroundings."""
+"""Publishes a device's own state: presence, resources, links, counters and Home Assistant discovery."""

@@ -1,8 +1,8 @@
-"""Adds to the fleet's counters: obstacles, and who crossed the lines of cameras.
+"""Publishes this device's share of the fleet-wide counters of obstacles and of line crossings seen by cameras.
 
-`count/{device}/{name}` has this device's share, and the total is that of all devices. Miscounted people add up, so a
-person may correct a total: whoever publishes it on `local/flockmq/count/{name}/set` makes this device count the
-difference. The total itself is retained on `local/flockmq/count/{name}`.
+`count/{device}/{name}` holds this device's share, and the total is the sum over all devices. Counting errors
+accumulate, so a user may correct a total by publishing the right number on `local/flockmq/count/{name}/set`; this
+device then adds the difference. The total is retained on `local/flockmq/count/{name}`.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ __all__ = ["OBSTACLES_COUNT", "Counts"]
 logger = get_logger(__name__)
 
 OBSTACLES_COUNT: Final = "obstacles"
-"""The counter of the obstacles that devices have reported."""
+"""Name of the counter of obstacles that devices have reported."""
 COUNTERS_MAX: Final = 512
-"""Counters that wait to be published: 32 lines of 16 cameras."""
+"""Maximum number of counters with unpublished changes: 32 lines for each of 16 cameras."""
 SET: Final = "/set"
 
 
 @dataclass(slots=True)
-class _Waiting:
-    """What is not published yet."""
+class _PendingCount:
+    """The unpublished changes of one counter."""
 
     ups: int = 0
     downs: int = 0
     total: int | None = None
-    """What a person has said that the total was, before the above."""
+    """A corrected total from a user, which is applied before `ups` and `downs`."""
 
 
 class Counts:
-    """The counters that one device adds to.
+    """The fleet-wide counters that one device contributes to.
 
     Args:
         here: This device.
@@ -55,29 +55,29 @@ class Counts:
     def __init__(self, here: LocalDevice, world: World) -> None:
         self._here = here
         self._world = world
-        self._waiting: dict[str, _Waiting] = {}
+        self._pending: dict[str, _PendingCount] = {}
         self._totals: dict[str, int] = {}
-        """The published totals."""
+        """The totals that were last published locally."""
 
     def add(self, counts: Iterable[tuple[str, int]]) -> None:
-        """Add to counters. Numbers below 0 count down."""
+        """Add (name, amount) pairs to the counters. Negative amounts count down."""
         for name, number in counts:
-            waiting = self._wait(name)
-            if waiting is not None and number > 0:
-                waiting.ups += number
-            elif waiting is not None:
-                waiting.downs -= number
+            pending = self._pending_for(name)
+            if pending is not None and number > 0:
+                pending.ups += number
+            elif pending is not None:
+                pending.downs -= number
 
     def correct(self, topic: str, payload: bytes) -> None:
-        """Set a total, from a message below `COUNT_TOPIC`."""
+        """Apply a user's correction of a total, from a message below `COUNT_TOPIC`."""
         name = topic.removeprefix(COUNT_TOPIC).removesuffix(SET)
         if not topic.endswith(SET):
-            return  # a total of this device
+            return  # a total that this device published itself
         from flockmq_agent.contract.text.written_values import TableNotation  # noqa: PLC0415 - few devices need it
 
-        meant = TableNotation(is_local=True).number(payload.decode(errors="replace"))
-        total = int(meant) if meant is not None and meant == meant // 1 else -1
-        known = self._world.snapshot().counts.keys() | self._waiting.keys()
+        parsed = TableNotation(is_local=True).number(payload.decode(errors="replace"))
+        total = int(parsed) if parsed is not None and parsed == parsed // 1 else -1
+        known = self._world.snapshot().counts.keys() | self._pending.keys()
         if not 0 <= total <= COUNT_MAX:
             logger.warning("%s: %r is no total; publish a number such as 12", topic, payload[:80])
         elif name not in known:
@@ -85,23 +85,23 @@ class Counts:
                 "%s: nothing is counted as %r; known are: %s", topic, name, ", ".join(sorted(known))
             )
         else:
-            self._waiting[name] = _Waiting(total=total)
+            self._pending[name] = _PendingCount(total=total)
 
     def publish(self) -> None:
-        """Publish this device's counters that have changed. Two calls must be in different turns of the event loop."""
+        """Publish this device's changed counters. Call at most once per turn of the event loop."""
         here = self._here
         replica = replica_name(here.device, here.node.incarnation)
-        for name, waiting in list(self._waiting.items()):
+        for name, pending in list(self._pending.items()):
             counter = self._world.counter(name)
-            if waiting.total is not None:
-                counter = counter.add(replica, waiting.total - counter.value)
-            counter = counter.add(replica, waiting.ups).add(replica, -waiting.downs)
+            if pending.total is not None:
+                counter = counter.add(replica, pending.total - counter.value)
+            counter = counter.add(replica, pending.ups).add(replica, -pending.downs)
             topic = topic_names.count_topic(site=here.site, device=here.device, name=name)
             if here.publish(topic, to_count(here.device, counter)):
-                del self._waiting[name]
+                del self._pending[name]
 
     def publish_totals(self) -> None:
-        """Publish the fleet's totals that have changed to the clients of this device."""
+        """Publish changed fleet totals to the clients of this device."""
         for name, total in self._world.snapshot().counts.items():
             if name == OBSTACLES_COUNT or self._totals.get(name) == total:
                 continue
@@ -111,8 +111,8 @@ class Counts:
                 logger.warning("the total of %s was not published: %s", name, error)
             self._totals[name] = total
 
-    def _wait(self, name: str) -> _Waiting | None:
-        """Return what waits for a counter; None if too many wait."""
-        if name not in self._waiting and len(self._waiting) >= COUNTERS_MAX:
+    def _pending_for(self, name: str) -> _PendingCount | None:
+        """Return the pending changes of a counter, creating the entry; None if COUNTERS_MAX is reached."""
+        if name not in self._pending and len(self._pending) >= COUNTERS_MAX:
             return None
-        return self._waiting.setdefault(name, _Waiting())
+        return self._pending.setdefault(name, _PendingCount())

@@ -1,4 +1,4 @@
-"""Publishes the state of this device's links, and deletes outdated ones. `link_updates.py` decides what and when."""
+"""Publishes the state of this device's links and deletes stale link topics, as `link_updates.py` decides."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class LinkTopics:
         self._updates = LinkUpdates(here.device)
 
     def publish_changes(self) -> None:
-        """Publish links that have changed and delete outdated ones; called every few seconds."""
+        """Publish changed links and delete stale ones. Called every few seconds."""
         world = self._world.snapshot()
         peers = self._here.node.statistics().mesh.peers
         for link in self._updates.changes(peers, world, time.monotonic()):

@@ -1,11 +1,11 @@
-"""Decides which states of links to publish, and which link topics to delete.
+"""Decides which link states to publish, and which stale link topics to delete.
 
 A link's state is published when the link goes up or down, when its round-trip time has changed by half or more, and
-every REFRESH_S. Topics of a device that has been silent for FORGET_S are deleted by the first of the other devices in
-the order of names, or a little later by the next. A device also deletes its own topics about neighbours that it lost
-so long ago. A device that returns publishes its links again.
+every REFRESH_S. The link topics of a device that has been silent for FORGET_S are deleted by the live device with the
+lowest name or, failing that, a little later by the next. A device also deletes its own topics for links that have been
+down for FORGET_S. A device that returns publishes its links again.
 
-Pure: the time is an argument. The world provides the published states.
+This module does no I/O: the time is an argument, and the world provides the published states.
 """
 
 from __future__ import annotations
@@ -21,16 +21,17 @@ if TYPE_CHECKING:
 __all__ = ["FORGET_S", "LinkState", "LinkUpdates"]
 
 REFRESH_S: Final = 60.0
-"""Link states have QoS 0. A lost one is corrected after this time at the latest."""
+"""Interval at which link states are republished. They have QoS 0, so this bounds the effect of a lost one."""
 FORGET_S: Final = 3_600.0
-"""A device that is switched off for lunch is still shown as missing. Guess."""
+"""Age at which link topics are deleted; a device that is switched off for lunch still shows as missing. An estimate."""
 NEXT_S: Final = 30.0
-"""Delay between the devices that may delete outdated topics. Guess."""
+"""Stagger between the devices that may delete stale topics. An estimate."""
 LOST_S: Final = 30.0
-"""A link that was up before this device restarted, and is not up again by then, counts as down."""
+"""A link that was up before this device restarted counts as down if it has not come up again within this time."""
 RTT_FACTOR: Final = 1.5
 RTT_MS_MIN: Final = 5.0
-"""A round-trip time has changed if it did by this factor and by this much; a busy computer varies by milliseconds."""
+"""A round-trip time counts as changed only if it differs both by `RTT_FACTOR` and by `RTT_MS_MIN`, because it varies by
+milliseconds on a busy computer."""
 
 Key = tuple[str, str]
 """(device, neighbour)."""
@@ -56,26 +57,27 @@ class LinkUpdates:
         self, peers: Iterable[PeerStatistics], world: Snapshot, now_s: float
     ) -> list[LinkState]:
         """Return the link states to publish now."""
-        found = [
+        links = [
             LinkState(peer.name, "up" if peer.established else "down", peer.rtt_ms)
             for peer in peers
         ]
-        linked = {link.peer for link in found}
-        found += [
+        linked = {link.peer for link in links}
+        links += [
             LinkState(peer, "down", None)
             for (device, peer), heard in world.links.items()
             if device == self._device and peer not in linked and heard.message.state == "up"
             if now_s - heard.heard_ns / 1e9 >= LOST_S
         ]
-        news = [link for link in found if self._has_changed(link, world, now_s)]
+        changed = [link for link in links if self._has_changed(link, world, now_s)]
         self._published = {
             peer: published for peer, published in self._published.items() if peer in linked
         }
-        self._published |= {link.peer: (link, now_s) for link in news}
-        return news
+        self._published |= {link.peer: (link, now_s) for link in changed}
+        return changed
 
     def _has_changed(self, link: LinkState, world: Snapshot, now_s: float) -> bool:
-        known = world.links.get((self._device, link.peer))  # it may be down since `_published`
+        # The world's state may have become `down` since the entry in `_published`.
+        known = world.links.get((self._device, link.peer))
         if link.peer not in self._published or known is None or known.message.state != link.state:
             return True
         published, at_s = self._published[link.peer]
@@ -89,18 +91,18 @@ class LinkUpdates:
     def stale(self, world: Snapshot, now_ns: int) -> list[Key]:
         """Return the link topics to delete now, as (device, neighbour)."""
         alive = {*world.alive(now_ns), self._device}
-        patience_s = FORGET_S + NEXT_S * sorted(alive).index(self._device)
-        found = []
+        delay_s = FORGET_S + NEXT_S * sorted(alive).index(self._device)
+        links = []
         for (device, peer), heard in world.links.items():
             if device == self._device:
                 old = heard.message.state == "down" and _age_s(heard.heard_ns, now_ns) >= FORGET_S
             else:
                 known = world.peers.get(device)
                 last_ns = max(heard.heard_ns, known.heard_ns if known is not None else 0)
-                old = device not in alive and _age_s(last_ns, now_ns) >= patience_s
+                old = device not in alive and _age_s(last_ns, now_ns) >= delay_s
             if old:
-                found.append((device, peer))
-        return found
+                links.append((device, peer))
+        return links
 
 
 def _age_s(then_ns: int, now_ns: int) -> float:

@@ -1,4 +1,4 @@
-"""The part that publishes what a device tells others regularly: heartbeat, presence, counts, links and resources."""
+"""The part that publishes a device's periodic messages: heartbeat, presence, counts, links and resources."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -35,23 +35,24 @@ __all__ = ["PeriodicPublisher"]
 HEARTBEAT_S: Final = 1.0
 """The interval of heartbeats in a small fleet (flockmq_agent/world/liveness.py)."""
 SLOW_S: Final = 5.0
-"""Interval of resources, half their lifetime on the mesh, and of the check for changed links."""
+"""Interval of resources messages (half their lifetime on the mesh) and of the check for changed links."""
 FORMER_NEIGHBOURS_MAX: Final = 256
-"""Devices without a link that this one may have to declare lost: four times the links of a hub. Guess."""
+"""Maximum number of former neighbours that this device watches in order to declare them lost. The estimate is four
+times the links of a hub."""
 FORMER_RULES_S: Final = 60.0
-"""From then on a device deletes alerts of removed rules; another one with the rule may have been restarted with it."""
+"""Uptime after which alerts of removed rules are deleted. Until then, another device that still has the rule may be
+restarting too."""
 LOST_FROM_S: Final = 7.0
-"""No device is declared lost earlier after the start: two of its heartbeats need time to arrive."""
+"""Uptime before which no device is declared lost, so that two of its heartbeats have time to arrive."""
 COUNT_FROM_S: Final = 5.0
-"""No counts are published earlier after the start, or while the mesh is joining. A device that lost its disk must first
-receive its old counts, since its next publish replaces them.
-"""
+"""Uptime before which no counts are published. They also wait while the node is joining the mesh: a device that lost
+its disk must first receive its old counts, because its next publish replaces them."""
 COUNT_ALONE_FROM_S: Final = 15.0
-"""The same for a device that finds no other. Guess."""
+"""Uptime after which counts are published even if no other device was found. An estimate, not measured."""
 
 
 class PeriodicPublisher(Part):
-    """Publishes one device's regular messages, from its status `up` to its status `down`."""
+    """Publishes one device's periodic messages, from its status `up` to its status `down`."""
 
     def __init__(self, home: Home) -> None:
         self._here = here = home.here
@@ -67,15 +68,15 @@ class PeriodicPublisher(Part):
         self._links_lost: dict[str, None] = dict.fromkeys(
             each.name for each in home.config.neighbour
         )
-        """Those that this device declares lost if they are silent."""
+        """Neighbours without a link, which this device declares lost if they are silent."""
         self._counts = Counts(here, world)
         self._sequence = 0
         self._seconds_silent = 0
-        """Since the last heartbeat."""
+        """Seconds since this device's last heartbeat."""
         self._loop_lag_ms = 0.0
         self._cpu = CpuMeter()
-        self._tells_rules = False
-        """Whether a new neighbour may not know them."""
+        self._must_announce_rules = False
+        """Whether to publish resources early, because a new neighbour may not know this device's rules."""
         self._release = version()[:RELEASE_CHARACTERS_MAX]
         self._started_ns = time.monotonic_ns()
 
@@ -119,7 +120,7 @@ class PeriodicPublisher(Part):
         peer = link.peer
         if link.up:
             self._links_up.add(peer)
-            self._tells_rules = self._has_rules
+            self._must_announce_rules = self._has_rules
             self._links_lost.pop(peer, None)
         else:
             self._links_up.discard(peer)
@@ -155,13 +156,14 @@ class PeriodicPublisher(Part):
         self._publish_presence(now_ms)
         self._publish_count()
         self._counts.publish_totals()
-        if self._tells_rules:
+        if self._must_announce_rules:
             self._publish_resources()
 
     def _heartbeat_seconds(self) -> int:
-        """Return the interval of this device's heartbeats.
+        """Return the interval of this device's heartbeats, in seconds.
 
-        Release 0.1.0, whose resources do not name the release, would declare devices lost that send fewer.
+        Release 0.1.0 would declare a device lost that sends fewer than one per second. It is recognised by resources
+        messages without a release.
         """
         world = self._world.snapshot()
         heard = map(world.resources.get, world.alive(time.monotonic_ns()))
@@ -183,7 +185,7 @@ class PeriodicPublisher(Part):
         )
 
     def _publish_presence(self, now_ms: int) -> None:
-        """Publish this device's status if the fleet has it wrong, and declare silent neighbours lost."""
+        """Refute a wrong status of this device, and declare silent neighbours lost."""
         snapshot = self._world.snapshot()
         answer = self._presence.refute(snapshot.status.get(self._device), now_ms)
         if answer is not None:
@@ -197,7 +199,7 @@ class PeriodicPublisher(Part):
             self._here.publish(topic_names.status_topic(site=self._site, device=name), status)
 
     def _publish_count(self) -> None:
-        """Publish what was counted since the last time."""
+        """Publish the counts added since the last call, unless it is too early after the start."""
         if self._may_count():
             self._counts.publish()
 
@@ -218,7 +220,7 @@ class PeriodicPublisher(Part):
                 delete_former_alerts(self._here, world, in_use["alert"])
 
     def _publish_resources(self) -> None:
-        self._tells_rules = False
+        self._must_announce_rules = False
         resources = Resources(
             cpu_percent=self._cpu.percent(),
             rss_mb=rss_mb(),

@@ -1,9 +1,9 @@
-"""Decides when to publish that this device is up or down, and that a neighbour is lost.
+"""Presence: decides when to publish that this device is up or down, and that a neighbour is lost.
 
-A last-will message on a device's own broker would die with the device, so its neighbours publish `lost` in its place.
-They do so when the device is silent for too long, and again if that was not published. If its neighbours have
-failed with it, as in a power cut, the living devices take turns by name a minute later. A device that finds itself
-declared lost refutes it with a higher refutation.
+A last-will message on a device's own broker would die with the device, so its neighbours publish `lost` on its behalf.
+They do so when the device has been silent for too long, and retry if the status does not change. If its neighbours
+failed too, as in a power cut, the live devices step in a minute later, staggered by name. A device that finds itself
+declared lost refutes this by publishing `up` with a higher refutation number.
 """
 
 from __future__ import annotations
@@ -23,11 +23,14 @@ __all__ = ["Presence"]
 
 REFUTATION_MAX: Final = 2**REFUTATION_BITS - 1
 LOST_AGAIN_NS: Final = 10_000_000_000
-"""When to declare a device lost again that still counts as up. The mesh may have been full. Guess."""
+"""Retry interval for declaring a device lost that is still listed as up; the mesh may have been full. The value is an
+estimate, not measured."""
 UNDECLARED_NS: Final = 60_000_000_000
-"""For how long a silent device may count as up without a neighbour to declare it lost. Others boot meanwhile. Guess."""
+"""How long a silent device may stay listed as up if no neighbour declares it lost. This gives other devices time to
+boot. The value is an estimate, not measured."""
 TURN_NS: Final = 10_000_000_000
-"""How much longer a device waits for each one before it, which may run an earlier release and do nothing. Guess."""
+"""Additional wait for each live device with a lower name, which may run an earlier release and do nothing. The value is
+an estimate, not measured."""
 
 
 class Presence:
@@ -47,9 +50,9 @@ class Presence:
         self._rise_above = rise_above
         self._refutation = 0
         self._declared_lost: dict[str, tuple[tuple[int, int], int]] = {}
-        """By device: its incarnation and refutation then, and when."""
+        """By device: the (incarnation, refutation) with which it was declared lost, and when."""
         self._silent: dict[tuple[str, int], tuple[int, int]] = {}
-        """By device and incarnation: its refutation when its heartbeats were first missed, and when that was."""
+        """By (device, incarnation): the refutation number and the time when its heartbeats were first missed."""
 
     def own_status(self, state: Literal["up", "down"], at_ms: int) -> Status:
         """Return this device's own status."""
@@ -62,13 +65,13 @@ class Presence:
         )
 
     def refute(self, known: Status | None, at_ms: int) -> Status | None:
-        """Return the status to publish if the one that the fleet knows is wrong; None if it is right.
+        """Return the status to publish if the fleet's status of this device is wrong; None if it is right.
 
-        If that one is of a later incarnation, or its refutation is at the limit, the device continues with a higher
-        incarnation.
+        If the known status has a later incarnation, or its refutation number is at the limit, the device continues with
+        a higher incarnation.
 
         Args:
-            known: This device's status as the fleet knows it; None if it knows none.
+            known: This device's status as the fleet knows it; None if there is none.
             at_ms: Wall time for the new status.
         """
         mine = self._incarnation()
@@ -89,19 +92,19 @@ class Presence:
     ) -> list[tuple[str, Status]]:
         """Return the devices to declare lost now, with their status."""
         alive = set(world.alive(now_ns))
-        found: list[tuple[str, Status]] = []
+        declarations: list[tuple[str, Status]] = []
         for name in sorted({*former_neighbours, *self._undeclared(world, alive, now_ns)}):
             status = world.status.get(name)
             if name in alive or status is None or status.state != "up":
                 continue
             if status.incarnation > INCARNATION_KNOWN_MAX:
-                continue  # no device would accept it, since it could not be refuted
+                continue  # no device would accept a status that cannot be refuted
             known = (status.incarnation, status.refutation)
             before, at_ns = self._declared_lost.get(name, ((-1, -1), 0))
             if before >= known and now_ns - at_ns < LOST_AGAIN_NS:
                 continue
             self._declared_lost[name] = known, now_ns
-            found.append(
+            declarations.append(
                 (
                     name,
                     Status(
@@ -113,12 +116,13 @@ class Presence:
                     ),
                 )
             )
-        return found
+        return declarations
 
     def _undeclared(self, world: Snapshot, alive: set[str], now_ns: int) -> list[str]:
-        """Return the devices that have been silent until this one's turn.
+        """Return the devices that have been silent for so long that it is up to this device to declare them lost.
 
-        One that has refuted meanwhile lives behind a link that drops its heartbeats, and is left to its neighbours.
+        A device that has refuted meanwhile is alive behind a link that drops its heartbeats, and is left to its
+        neighbours.
         """
         before, self._silent = self._silent, {}
         for name, status in world.status.items():

@@ -1,6 +1,7 @@
-"""Deletes retained topics that nobody writes any more: those of a device that is gone, and those of former names.
+"""Deletes orphaned retained topics: those of removed devices, and those under names that are no longer configured.
 
-`flockmq fleet remove` asks for the former through REMOVE_TOPIC, which any program that may write there can use.
+`flockmq fleet remove` requests the removal of a device through REMOVE_TOPIC. Any program with write access to that
+topic can do the same.
 """
 
 from __future__ import annotations
@@ -24,15 +25,17 @@ __all__ = ["delete_former_alerts", "delete_former_names", "remove_device"]
 def remove_device(
     here: LocalDevice, world: Snapshot, name: bytes, *, secured: bool
 ) -> dict[str, Any]:
-    """Delete the retained topics about a device that is gone, and return the result.
+    """Delete the retained topics about a removed device, and return a summary.
 
-    Of a device that still runs only the links are deleted: it publishes them again, but not the others.
+    If the device is still alive, only its link topics are deleted, because these are the only ones that it would
+    republish.
 
     Args:
         here: This device.
-        world: What it knows.
-        name: The device's id, from REMOVE_TOPIC.
-        secured: Whether the fleet has identities. Then its status and model status cannot be deleted in its name.
+        world: This device's snapshot of the world.
+        name: The id of the device to remove, from REMOVE_TOPIC.
+        secured: Whether the fleet has identities. If so, the device's status and model status cannot be deleted on its
+            behalf.
     """
     device, site = name.decode(errors="replace"), here.site
     alive = device in {*world.alive(time.monotonic_ns()), here.device}
@@ -51,7 +54,7 @@ def remove_device(
     if not alive and not secured:
         if device in world.status:
             topics.append(topic_names.status_topic(site=site, device=device))
-        if topic_names.is_id(device):  # it may have been the site's gateway
+        if topic_names.is_id(device):  # the device may have been the site's gateway
             wanted = topic_names.wanted_topic(site=site, device=device)
             if here.node.retained_value(wanted):
                 topics.append(wanted)
@@ -68,7 +71,7 @@ def delete_former_names(here: LocalDevice, world: Snapshot, in_use: Mapping[str,
 
 
 def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]) -> None:
-    """Delete this device's alerts of rules that neither it nor any living device has."""
+    """Delete this device's alerts for rules that no live device has any more."""
     own = [key for key, heard in world.alerts.items() if heard.message.by == here.device]
     if not own:
         return
@@ -82,7 +85,7 @@ def delete_former_alerts(here: LocalDevice, world: Snapshot, own_rules: set[str]
 
 
 def _named(world: Snapshot, site: str, device: str) -> Iterator[tuple[str, str, str]]:
-    """Yield class, name and topic of what a device has published under names of its own."""
+    """Yield (topic class, name, topic) for everything that a device has published under names it chose."""
     for topic_class in OF_A_DEVICE:
         for of, name in getattr(world, CLASSES[topic_class].field):
             if of == device:

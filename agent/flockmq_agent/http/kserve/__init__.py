@@ -1,1 +1,1 @@
-"""The Open Inference Protocol v2, so that programs for Triton, KServe or OpenVINO Model Server use the fleet."""
+"""Open Inference Protocol v2 server, so that Triton, KServe or OpenVINO Model Server clients can use the fleet."""

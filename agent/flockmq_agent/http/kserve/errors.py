@@ -1,4 +1,4 @@
-"""Why a request has no answer, for both HTTP and gRPC."""
+"""Errors of the Open Inference Protocol, shared by HTTP and gRPC."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ __all__ = ["InferenceRefused", "Reason"]
 
 
 class Reason(Enum):
-    """Each has the status of HTTP, and the name of gRPC's status code."""
+    """Why a request was refused. Each value is the HTTP status and the name of the gRPC status code."""
 
     UNKNOWN = (404, "NOT_FOUND")
     INVALID = (400, "INVALID_ARGUMENT")
@@ -23,7 +23,7 @@ class Reason(Enum):
 
 
 class InferenceRefused(Exception):
-    """A request has no answer. The text is for people."""
+    """A request was refused or has failed. The text is human-readable and is sent to the client."""
 
     def __init__(self, reason: Reason, text: str) -> None:
         super().__init__(text[:TEXT_MAX])

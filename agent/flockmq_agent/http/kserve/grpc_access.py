@@ -1,4 +1,4 @@
-"""Decides who may call a device's gRPC server: users of its HTTP server, and other devices of the fleet."""
+"""Access control for the gRPC server: local programs with the HTTP server's users, or fleet members over TLS."""
 
 from __future__ import annotations
 
@@ -29,23 +29,23 @@ __all__ = ["Access", "MemberAccess", "ProgramAccess"]
 
 
 class Access(Protocol):
-    """Decides who may call."""
+    """An authentication and authorisation policy for gRPC calls."""
 
     def credentials(self) -> Any:
-        """Return the server's side of TLS; None to use none."""
+        """Return the server's TLS credentials; None for plain text."""
 
     async def check(self, context: Any, *, infers: bool) -> None:
-        """Check the sender of a call, which needs a right of its own if it `infers`.
+        """Authenticate the caller. If `infers` is true, the caller also needs the right to run inferences.
 
         Raises:
-            InferenceRefused: It may not call.
+            InferenceRefusedError: The caller is not authenticated or not authorised.
         """
 
 
 class ProgramAccess(Access):
-    """Lets programs of this machine call by the rules of the device's plain MQTT port.
+    """Admits programs on this machine under the rules of the device's plain MQTT port.
 
-    Where that port wants a user's name and password, they come as in HTTP: `authorization: Basic ...`.
+    If that port requires a user name and password, they are sent as in HTTP: `authorization: Basic ...`.
 
     Args:
         node: The device's node.
@@ -55,11 +55,11 @@ class ProgramAccess(Access):
         self._node = node
 
     def credentials(self) -> Any:
-        """See `Access.credentials`."""
+        """See `GrpcAccess.credentials`."""
         return None
 
     async def check(self, context: Any, *, infers: bool) -> None:
-        """See `Access.check`."""
+        """See `GrpcAccess.check`."""
         metadata = dict(context.invocation_metadata() or ())
         admission = self._node.admission
         name, password = name_and_password(metadata.get("authorization"), admission.users)
@@ -75,11 +75,11 @@ class ProgramAccess(Access):
 
 
 class MemberAccess(Access):
-    """Lets members of the fleet call over TLS, with certificates that are valid at each call.
+    """Admits fleet members over mutual TLS. Their certificates are validated on every call.
 
     Args:
         folder: The device's identity folder.
-        trust: Knows revocations and the time.
+        trust: Provides revocations and the trusted time.
     """
 
     def __init__(self, folder: Path, trust: Trust) -> None:
@@ -89,13 +89,13 @@ class MemberAccess(Access):
         self._changed_ns = 0
 
     def credentials(self) -> Any:
-        """See `Access.credentials`. They follow renewals of the device's certificate."""
+        """See `GrpcAccess.credentials`. The credentials are reloaded when the device's certificate is renewed."""
         return grpc.dynamic_ssl_server_credentials(
             self._configuration(), self._renewed, require_client_authentication=True
         )
 
     async def check(self, context: Any, *, infers: bool) -> None:
-        """See `Access.check`."""
+        """See `GrpcAccess.check`."""
         (pem,) = context.auth_context()["x509_pem_cert"]
         try:
             certificate, _ = verify_member(ssl.PEM_cert_to_DER_cert(pem.decode()), self._authority)
@@ -106,7 +106,7 @@ class MemberAccess(Access):
             raise InferenceRefused(Reason.FORBIDDEN, f"{who.name} may only read")
 
     def _renewed(self) -> Any:
-        """Return the device's certificate if it has changed; called before each handshake, in a thread of gRPC."""
+        """Return the new TLS configuration if the certificate has changed. A gRPC thread calls this per handshake."""
         if (self._folder / CERTIFICATE_FILE).stat().st_mtime_ns == self._changed_ns:
             return None
         return self._configuration()

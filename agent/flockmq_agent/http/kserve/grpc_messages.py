@@ -1,4 +1,4 @@
-"""The protocol's messages for gRPC, described as data instead of generated code.
+"""Protobuf messages of the Open Inference Protocol, built from a table instead of generated code.
 
 Source: the Open Inference Protocol's `GRPCInferenceService`, with the two kinds of parameters that Triton adds.
 """
@@ -20,7 +20,7 @@ SERVICE: Final = f"{PACKAGE}.GRPCInferenceService"
 
 _Field = descriptor_pb2.FieldDescriptorProto
 _RAW_INPUTS: Final = 7
-"""The number of `raw_input_contents` in ModelInferRequest."""
+"""The field number of `raw_input_contents` in ModelInferRequest."""
 _TYPES: Final = {
     "bool": _Field.TYPE_BOOL,
     "int32": _Field.TYPE_INT32,
@@ -90,11 +90,11 @@ _MESSAGES: Final[dict[str, tuple[str, ...]]] = {
         "*bytes raw_output_contents",
     ),
 }
-"""Name to fields, which are numbered in this order. `*` is repeated, `?` one of several, `map` from a string."""
+"""The fields of each message, numbered in this order. `*` means repeated, `?` oneof, and `map` has string keys."""
 
 
 def _describe(name: str, fields: tuple[str, ...]) -> descriptor_pb2.DescriptorProto:
-    """Return the description of a message."""
+    """Return the protobuf descriptor of a message."""
     described = descriptor_pb2.DescriptorProto(name=name)
     for number, text in enumerate(fields, 1):
         kind, *named = text.split()
@@ -121,7 +121,9 @@ def _classes() -> dict[str, Any]:
         name="flockmq/open_inference.proto", package=PACKAGE, syntax="proto3"
     )
     file.message_type.extend(_describe(name, fields) for name, fields in _MESSAGES.items())
-    pool = descriptor_pool.DescriptorPool()  # of its own: a program may have loaded Triton's
+    pool = (
+        descriptor_pool.DescriptorPool()
+    )  # a private pool: the process may have loaded Triton's messages
     pool.Add(file)
     return {
         name: message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{PACKAGE}.{name}"))
@@ -138,10 +140,10 @@ def message(name: str) -> Any:
 
 
 def read_message(name: str, data: bytes) -> Any:
-    """Return a message that a client has sent.
+    """Parse a message from a client.
 
     Raises:
-        InferenceRefused: It cannot be read, or would take much memory.
+        InferenceRefusedError: The message is malformed, or would need too much memory.
     """
     try:
         if name == "ModelInferRequest":
@@ -152,17 +154,17 @@ def read_message(name: str, data: bytes) -> Any:
 
 
 def _check_size(data: bytes) -> None:
-    """Check the size of a request without its raw tensors: parsed, small fields take many times their size.
+    """Limit the size of a request without its raw tensors, since small fields grow many times when parsed.
 
     Raises:
-        InferenceRefused: It is too large.
-        IndexError: It ends within a number.
-        ValueError: It has a field of another kind than all of the protocol's.
+        InferenceRefusedError: The request is too large.
+        IndexError: The request ends inside a varint.
+        ValueError: A field is not length-delimited, unlike all of the request's fields in the protocol.
     """
     at = plain_bytes = fields = 0
     while at < len(data):
         tag, begin = _read_varint(data, at)
-        if tag & 7 != 2:  # strings, bytes and messages begin with their length
+        if tag & 7 != 2:  # wire type 2 is length-delimited: strings, bytes and messages
             raise ValueError(tag)
         length, begin = _read_varint(data, begin)
         if tag >> 3 != _RAW_INPUTS:
@@ -175,7 +177,7 @@ def _check_size(data: bytes) -> None:
 
 
 def _read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """Return a number of protobuf, which has at most ten bytes, and where it ends."""
+    """Decode a varint of at most ten bytes. Return its value and the offset after it."""
     value = 0
     for index in range(10):
         byte = data[at + index]

@@ -1,6 +1,6 @@
-"""The protocol over gRPC. Needs grpcio, from `flockmq[grpc]`.
+"""gRPC server for the Open Inference Protocol. Needs grpcio, from `flockmq[grpc]`.
 
-Who may call is checked each time (`grpc_access.py`). Calls of Triton that the standard lacks end with UNIMPLEMENTED.
+Access is checked on every call (`grpc_access.py`). Triton's non-standard calls end with UNIMPLEMENTED.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ CONTENTS: Final = {
     "FP64": "fp64_contents",
     "BYTES": "bytes_contents",
 }
-"""Where the values of a tensor are that has no raw bytes."""
+"""Maps each datatype to the field that holds a tensor's values if they are not sent as raw bytes."""
 
 
 class GrpcServer:
@@ -65,9 +65,9 @@ class GrpcServer:
         self._port = port
         self._server: Any = None
         self._task: asyncio.Task[None] | None = None
-        """Listens as soon as the port is free."""
+        """Task that retries listening until the port is free."""
         self.port = 0
-        """The port that it listens on; 0 if it does not."""
+        """The listening port; 0 if the server is not listening."""
         device = service.server()["name"]
         self._port_opener = PortOpener(
             device, "gRPC server", Address(host, port), "grpc_port", self._listen
@@ -75,11 +75,11 @@ class GrpcServer:
 
     @property
     def problem(self) -> str:
-        """Why it does not listen; empty if it does."""
+        """Why the server is not listening; empty if it is."""
         return self._port_opener.problem
 
     async def start(self) -> None:
-        """Listen, or go on trying if the port is taken."""
+        """Start listening. If the port is in use, keep retrying in the background."""
         self._server = grpc.aio.server(
             options=[
                 ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
@@ -108,23 +108,23 @@ class GrpcServer:
         Raises:
             OSError: The address cannot be used.
         """
-        # This raises the reason, which gRPC only writes to stderr.
+        # Bind the port once to get a precise exception; gRPC only writes the reason to stderr.
         listen_on(self._host, self._port).close()
-        at = f"{Address(self._host)}:{self._port}"  # gRPC takes 443 if there is no port
+        at = f"{Address(self._host)}:{self._port}"  # gRPC defaults to 443 if the port is omitted
         credentials = self._access.credentials()
         try:
             if credentials is None:
                 port = self._server.add_insecure_port(at)
             else:
                 port = self._server.add_secure_port(at, credentials)
-        except RuntimeError as error:  # another program was quicker
+        except RuntimeError as error:  # another program has bound the port in the meantime
             raise OSError(errno.EADDRINUSE, str(error)) from None
         await self._server.start()
         self.port = int(port)
         logger.info("gRPC server on %s", Address(self._host, self.port))
 
     async def stop(self) -> None:
-        """Stop listening. Calls have a second to end."""
+        """Stop listening. Calls in progress get STOP_S to finish."""
         if self._task is not None:
             self._task.cancel()
         if self._server is not None:
@@ -197,10 +197,10 @@ class GrpcServer:
 
 
 class _Unsupported(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has no types
-    """Answers all other calls."""
+    """Handler for all methods that the server does not implement."""
 
     def service(self, handler_call_details: Any) -> Any:
-        """Return a handler that says what is missing."""
+        """Return a handler that aborts with UNIMPLEMENTED and names the method."""
         method = handler_call_details.method
 
         async def refuse(_: Any, context: Any) -> None:
@@ -211,10 +211,10 @@ class _Unsupported(grpc.GenericRpcHandler):  # type: ignore[misc]  # grpcio has 
 
 
 def _inputs(request: Any) -> list[GivenTensor]:
-    """Return the inputs, whose data is either raw or in the tensors.
+    """Return a request's inputs, whose data is in `raw_input_contents` or in each tensor's `contents`.
 
     Raises:
-        InferenceRefused: They cannot be read.
+        InferenceRefusedError: The number of raw contents differs from the number of inputs.
     """
     raw = request.raw_input_contents
     if raw and len(raw) != len(request.inputs):
@@ -232,7 +232,7 @@ def _inputs(request: Any) -> list[GivenTensor]:
 
 
 def _field(datatype: str) -> str:
-    """Return where a tensor's numbers are; for an unknown type anywhere, since it is refused later."""
+    """Return the contents field of a datatype. Any field will do for an unknown type, which is refused later."""
     return CONTENTS.get(datatype, "fp32_contents")
 
 

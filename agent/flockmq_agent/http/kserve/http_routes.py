@@ -1,7 +1,7 @@
-"""The protocol over HTTP, with tensors as numbers in JSON or as bytes behind it, or as bytes alone.
+"""HTTP routes of the Open Inference Protocol.
 
-Optional fields may be null, as many clients write them. Calls of Triton that the standard lacks are answered with 501
-and a text that says so.
+Tensors are sent as JSON numbers, as binary data after the JSON, or as binary data alone. Optional fields may be null,
+since many clients send them that way. Triton's non-standard calls get status 501 and an explanation.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 __all__ = ["InferenceRoutes"]
 
 _GZIP: Final = b"\x1f\x8b"
-"""How compressed data begins."""
+"""The magic number of gzip."""
 HEAD_LENGTH: Final = "Inference-Header-Content-Length"
 
 _COMPRESS: Final[dict[str, Callable[[bytes, int], bytes]]] = {
@@ -75,7 +75,7 @@ class _Request(msgspec.Struct):
 
 
 class InferenceRoutes:
-    """Adds the protocol to a device's HTTP server."""
+    """Adds the Open Inference Protocol to a device's HTTP server."""
 
     def __init__(self, service: OpenInference) -> None:
         self._service = service
@@ -84,17 +84,19 @@ class InferenceRoutes:
         """Add the routes."""
         routes.app.middlewares.insert(0, _convert_errors)
         model = "/v2/models/{name}"
-        # First, since aiohttp tries them in this order.
+        # Register these routes first, since aiohttp tries routes in order.
         for path in (f"{model}/infer", f"{model}/versions/{{version}}/infer"):
             routes.add(
                 "POST",
                 path,
-                self._answering(self._infer),
+                self._handler(self._infer),
                 access=RouteAccess.INFER,
                 body_bytes_max=BODY_BYTES_MAX,
             )
             routes.add("GET", path, _refuse_get)
-        routes.add("GET", "/v2/models/stats", self._answering(self._unsupported))  # of all models
+        routes.add(
+            "GET", "/v2/models/stats", self._handler(self._unsupported)
+        )  # Triton's statistics
         for path, answer in (
             ("/v2", self._server),
             ("/v2/health/live", self._live),
@@ -104,12 +106,12 @@ class InferenceRoutes:
             (f"{model}/ready", self._ready),
             (f"{model}/versions/{{version}}/ready", self._ready),
         ):
-            routes.add("GET", path, self._answering(answer))
+            routes.add("GET", path, self._handler(answer))
             routes.add("POST", path, _refuse_post)
         for method in ("GET", "POST"):
-            routes.add(method, "/v2/{other:.*}", self._answering(self._unsupported))
+            routes.add(method, "/v2/{other:.*}", self._handler(self._unsupported))
 
-    def _answering(
+    def _handler(
         self, answer: Callable[[web.Request], Awaitable[web.Response]]
     ) -> Callable[[web.Request], Awaitable[web.Response]]:
         """Return the handler of a route, which turns refusals into the protocol's errors."""
@@ -149,45 +151,52 @@ class InferenceRoutes:
 
     async def _infer(self, request: web.Request) -> web.Response:
         name, version = _model_of(request)
-        head, data = _divided(request, body_of(request))
+        head, data = _split_body(request, body_of(request))
         is_tensor = data and not head
-        asked = self._request_of_bytes(name, version, data) if is_tensor else _read_request(head)
-        outputs = asked.outputs or ()
+        parsed = self._request_of_bytes(name, version, data) if is_tensor else _read_request(head)
+        outputs = parsed.outputs or ()
         if any((output.parameters or {}).get("classification") for output in outputs):
             raise InferenceRefused(Reason.UNSUPPORTED, "classification is not supported")
-        if not _wants_bytes(asked, outputs[0].name if outputs else ""):
+        if not _wants_bytes(parsed, outputs[0].name if outputs else ""):
             self._check_output_size(name, version)
         inferred = await self._service.infer(
             name,
             version,
-            _inputs(asked, data),
+            _inputs(parsed, data),
             [output.name for output in outputs],
-            (asked.parameters or {}).get("timeout"),
+            (parsed.parameters or {}).get("timeout"),
         )
-        body, headers = _answer(asked, inferred)
+        body, headers = _answer(parsed, inferred)
         encoding = request.headers.get(hdrs.ACCEPT_ENCODING, "")
-        if encoding in _COMPRESS:  # what tritonclient sends if it is asked to compress answers
+        if (
+            encoding in _COMPRESS
+        ):  # tritonclient sends exactly one of these values to request compression
             headers[hdrs.CONTENT_ENCODING] = encoding
-            # In a thread, since the largest tensor takes 0.8 s.
+            # Use a thread, since compressing the largest tensor takes 0.8 s.
             body = await asyncio.to_thread(_COMPRESS[encoding], body, 1)
         content_type = "application/octet-stream" if HEAD_LENGTH in headers else "application/json"
         return web.Response(body=body, headers=headers, content_type=content_type)
 
     def _request_of_bytes(self, name: str, version: str, data: bytes) -> _Request:
-        """Return the request that a tensor without JSON stands for. The answer has its tensor as bytes, too."""
-        taken, *others = self._service.describe(name, version)["inputs"]
-        if others or -1 in taken["shape"]:
+        """Build the request for a body that is only binary tensor data. The response is binary too."""
+        model_input, *others = self._service.describe(name, version)["inputs"]
+        if others or -1 in model_input["shape"]:
             text = f"{name} needs a request with JSON, which names its inputs and their shapes"
             raise InferenceRefused(Reason.INVALID, text)
         whole: Parameters = {"binary_data_size": len(data)}
-        tensor = _Input(taken["name"], tuple(taken["shape"]), taken["datatype"], parameters=whole)
+        tensor = _Input(
+            model_input["name"],
+            tuple(model_input["shape"]),
+            model_input["datatype"],
+            parameters=whole,
+        )
         return _Request((tensor,), parameters={"binary_data_output": True})
 
     def _check_output_size(self, name: str, version: str) -> None:
-        """Check that a model's output is small enough to be written as numbers.
+        """Check that a model's output is small enough to be written as JSON numbers.
 
         Raises:
-            InferenceRefused: It is not, or there is no such model.
+            InferenceRefusedError: The output is too large, or there is no such model.
         """
         outputs = self._service.describe(name, version)["outputs"]
         _check_size(name, sum(abs(math.prod(output["shape"])) for output in outputs))
@@ -211,7 +220,7 @@ async def _refuse_post(request: web.Request) -> web.Response:
 async def _convert_errors(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Give the errors of the HTTP server the protocol's form, since its clients read no other."""
+    """Convert the HTTP server's errors to the protocol's JSON format, the only one that its clients parse."""
     try:
         return await handler(request)
     except web.HTTPException as error:
@@ -228,11 +237,11 @@ def _model_of(request: web.Request) -> tuple[str, str]:
     return request.match_info["name"], request.match_info.get("version", "")
 
 
-def _divided(request: web.Request, body: bytes) -> tuple[bytes, bytes]:
-    """Divide a body into its JSON and the bytes of its tensors.
+def _split_body(request: web.Request, body: bytes) -> tuple[bytes, bytes]:
+    """Split a body into its JSON and its binary tensor data.
 
     Raises:
-        InferenceRefused: The header with the length of the JSON is wrong.
+        InferenceRefusedError: The header with the length of the JSON is invalid.
     """
     length = request.headers.get(HEAD_LENGTH)
     if length is None:
@@ -247,7 +256,7 @@ def _read_request(head: bytes) -> _Request:
     """Decode the JSON of a request.
 
     Raises:
-        InferenceRefused: It is malformed, or too long.
+        InferenceRefusedError: The JSON is malformed or too long.
     """
     if len(head) > JSON_BYTES_MAX:
         text = f"the request has {len(head)} bytes of JSON, and at most {JSON_BYTES_MAX} are read; {AS_BYTES}"
@@ -264,47 +273,47 @@ def _read_request(head: bytes) -> _Request:
         raise InferenceRefused(Reason.INVALID, f"the request cannot be read: {error}") from None
 
 
-def _inputs(asked: _Request, data: bytes) -> list[GivenTensor]:
-    """Return the inputs, whose bytes follow each other in `data`.
+def _inputs(parsed: _Request, data: bytes) -> list[GivenTensor]:
+    """Return a request's inputs. The binary inputs are concatenated in `data`.
 
     Raises:
-        InferenceRefused: They cannot be read.
+        InferenceRefusedError: The declared sizes do not match `data`.
     """
-    found, begin = [], 0
-    for tensor in asked.inputs:
+    tensors, begin = [], 0
+    for tensor in parsed.inputs:
         size = (tensor.parameters or {}).get("binary_data_size")
         if size is None:
-            found.append(GivenTensor(tensor.name, tensor.datatype, tensor.shape, tensor.data))
+            tensors.append(GivenTensor(tensor.name, tensor.datatype, tensor.shape, tensor.data))
             continue
         if not isinstance(size, int) or not 0 <= size <= len(data) - begin:
             text = f"input {tensor.name} has {size!r:.40} bytes, and {len(data) - begin} are left"
             raise InferenceRefused(Reason.INVALID, text)
         part = data[begin : begin + size]
         begin += size
-        found.append(GivenTensor(tensor.name, tensor.datatype, tensor.shape, part))
+        tensors.append(GivenTensor(tensor.name, tensor.datatype, tensor.shape, part))
     if begin != len(data):
         text = f"{len(data) - begin} bytes belong to no input; each needs binary_data_size"
         raise InferenceRefused(Reason.INVALID, text)
-    return found
+    return tensors
 
 
 def _check_size(name: str, size: int) -> None:
-    """Check that outputs are small enough to be written as numbers. Raises InferenceRefused."""
+    """Check that outputs are small enough to be written as JSON numbers. Raises InferenceRefusedError."""
     if size > NUMBERS_MAX:
         text = f"{name} returns {size} values, and at most {NUMBERS_MAX} are written as numbers; {AS_BYTES}"
         raise InferenceRefused(Reason.INVALID, text)
 
 
-def _wants_bytes(asked: _Request, name: str) -> bool:
-    """Return whether the client wants an output as bytes."""
-    usual = (asked.parameters or {}).get("binary_data_output")
-    wanted = [each.parameters or {} for each in asked.outputs or () if each.name == name]
+def _wants_bytes(parsed: _Request, name: str) -> bool:
+    """Return whether the client wants an output as binary data."""
+    usual = (parsed.parameters or {}).get("binary_data_output")
+    wanted = [each.parameters or {} for each in parsed.outputs or () if each.name == name]
     return bool(wanted[0].get("binary_data", usual) if wanted else usual)
 
 
-def _answer(asked: _Request, inferred: Inferred) -> tuple[bytes, dict[str, str]]:
-    """Return the body of an answer, and its headers. Raises InferenceRefused."""
-    binary = {name: _wants_bytes(asked, name) for name in inferred.outputs}
+def _answer(parsed: _Request, inferred: Inferred) -> tuple[bytes, dict[str, str]]:
+    """Return the body and the headers of a response. Raises InferenceRefusedError."""
+    binary = {name: _wants_bytes(parsed, name) for name in inferred.outputs}
     numbers = [values.size for name, values in inferred.outputs.items() if not binary[name]]
     _check_size(inferred.model, sum(numbers))
     outputs: list[dict[str, Any]] = []
@@ -325,7 +334,7 @@ def _answer(asked: _Request, inferred: Inferred) -> tuple[bytes, dict[str, str]]
         "parameters": inferred.parameters,
         "outputs": outputs,
     }
-    if asked.id:
-        answer["id"] = asked.id
+    if parsed.id:
+        answer["id"] = parsed.id
     head = msgspec.json.encode(answer)
     return head + data, {HEAD_LENGTH: str(len(head))} if any(binary.values()) else {}

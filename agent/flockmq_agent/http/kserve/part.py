@@ -1,4 +1,4 @@
-"""The part that lets other programs run a device's models: over HTTP, and over gRPC if there is a `grpc_port`."""
+"""The part that serves the Open Inference Protocol: over HTTP, and over gRPC if `grpc_port` is set."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -26,10 +26,10 @@ __all__ = ["DeviceOpenInference"]
 
 
 class DeviceOpenInference(Part):
-    """The Open Inference Protocol of a device with `[http]` that shares inference.
+    """The Open Inference Protocol endpoints of a device that has `[http]` and takes part in offloading.
 
     Raises:
-        ConfigError: gRPC is wanted, but not installed.
+        ConfigError: gRPC is configured, but not installed.
     """
 
     def __init__(self, home: Home) -> None:
@@ -63,7 +63,7 @@ class DeviceOpenInference(Part):
 
 
 def _grpc_server(home: Home, service: OpenInference) -> GrpcServer | None:
-    """Return the gRPC server, if one is wanted.
+    """Return the gRPC server; None if it is not configured.
 
     Raises:
         ConfigError: grpcio is not installed.
@@ -71,7 +71,7 @@ def _grpc_server(home: Home, service: OpenInference) -> GrpcServer | None:
     config, http = home.config, home.config.http
     if http is None or http.grpc_port is None:
         return None
-    # Or gRPC logs each process that the device starts.
+    # Without this setting, gRPC logs a line for each process that the device starts.
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "False")
     try:
         from flockmq_agent.http.kserve.grpc_access import MemberAccess, ProgramAccess  # noqa: PLC0415 - takes 24 MB

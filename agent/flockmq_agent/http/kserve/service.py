@@ -1,7 +1,8 @@
-"""Answers requests of programs with the models of the fleet: on this device, or wherever the answer comes soonest.
+"""The transport-independent Open Inference service: runs the fleet's models for external programs.
 
-A program sees all models that this device or another one shares, in their current versions. Input and output are
-float32, whatever the model's file has. Models with several inputs or outputs, or others, only run on this device.
+A program sees the current version of every model that any device shares. A plain model runs on the device with the
+lowest expected latency, and its input and output are float32, whatever types the file has. Other models, such as those
+with several inputs or outputs, run only on this device.
 """
 
 from __future__ import annotations
@@ -46,26 +47,26 @@ _REASONS: Final[dict[Failure, Reason]] = {
 }
 
 PROGRAMS: Final = "/programs"
-"""Stands for all programs that ask over HTTP or gRPC; no device has such a name."""
+"""The caller id of all HTTP and gRPC clients. No device can have this name."""
 
 
 class Inferred(NamedTuple):
-    """An answer."""
+    """The response to an inference request."""
 
     model: str
     version: str
     outputs: Mapping[str, Array]
-    """By name."""
+    """The output arrays, by name."""
     parameters: dict[str, str | float]
-    """Who answered, and how long each part took."""
+    """Response parameters: the device and runtime that answered, and the queueing and run times."""
 
 
 class OpenInference:
-    """The models that programs can use through this device.
+    """The Open Inference Protocol's operations on the models that are available through this device.
 
     Args:
         here: This device.
-        runner: Runs requests.
+        runner: Runs the inference jobs.
     """
 
     def __init__(self, here: LocalDevice, runner: Runner) -> None:
@@ -74,10 +75,10 @@ class OpenInference:
         self._published = PublishedModels(here)
         self._release = version()
         self.refused: Counter[Reason] = Counter()
-        """Requests without an answer, over HTTP and gRPC."""
+        """Number of refused requests by reason, over HTTP and gRPC."""
 
     def server(self) -> dict[str, Any]:
-        """Return the description of this server."""
+        """Return the server metadata."""
         return {
             "name": self._node.device,
             "version": self._release,
@@ -85,7 +86,7 @@ class OpenInference:
         }
 
     def is_server_ready(self) -> bool:
-        """Return whether the models of this device can be used now; if it shares none, whether any other can."""
+        """Return whether all models that this device shares are ready; if it shares none, whether any model is."""
         own = [served.model for served in self._runner.shared if not served.stage]
         return all(map(self.is_ready, own)) if own else any(map(self.is_ready, self._published))
 
@@ -96,15 +97,15 @@ class OpenInference:
         except InferenceRefused:
             return False
         if not self._manifest(name, version).plain:
-            return self._here(name) is not None
+            return self._local_model(name) is not None
         served = self._runner.served(name, own=False)
         return served is not None or bool(self._runner.ranked(name, 0))
 
     def describe(self, name: str, version: str = "") -> dict[str, Any]:
-        """Return the description of a model.
+        """Return a model's metadata.
 
         Raises:
-            InferenceRefused: The fleet has no such model, or another version.
+            InferenceRefusedError: The fleet has no such model, or has a different version.
         """
         manifest = self._manifest(name, version)
         inputs = [_described(tensor, "input") for tensor in manifest.inputs]
@@ -134,17 +135,17 @@ class OpenInference:
 
         Args:
             name: The model's name.
-            version: Its version; empty for the current one.
-            inputs: The inputs.
-            outputs: The names of the wanted outputs; empty for all.
-            timeout_us: How long the answer may take, as the client sent it.
+            version: The model's version; empty for the current version.
+            inputs: The input tensors.
+            outputs: The names of the requested outputs; empty for all.
+            timeout_us: The client's time-out parameter, not yet validated.
 
         Raises:
-            InferenceRefused: There is no answer.
+            InferenceRefusedError: The request is invalid, or no device answered.
         """
         manifest = self._manifest(name, version)
         if manifest.tensors is not None:
-            return await self._infer_named(manifest, inputs, outputs, _within_s(timeout_us))
+            return await self._infer_named(manifest, inputs, outputs, _timeout_s(timeout_us))
         given = _only_input(manifest, inputs)
         names = _tensor_names(manifest)
         unknown = next((wanted for wanted in outputs if wanted not in names.values()), None)
@@ -156,9 +157,9 @@ class OpenInference:
         packed = Packed(form, values=given.values())
         now_s = time.monotonic()
         job = Job(
-            packed, now_s + _within_s(timeout_us), now_s, model=name, own=False, caller=PROGRAMS
+            packed, now_s + _timeout_s(timeout_us), now_s, model=name, own=False, caller=PROGRAMS
         )
-        if version:  # otherwise any version answers, as devices change theirs one after the other
+        if version:  # otherwise any version may answer, since devices update one after another
             job = job._replace(stages=(manifest.variants[0].content.sha256,))
         try:
             result = await self._runner.run(job)
@@ -173,16 +174,16 @@ class OpenInference:
         manifest: Manifest,
         inputs: Sequence[GivenTensor],
         outputs: Sequence[str],
-        within_s: float,
+        timeout_s: float,
     ) -> Inferred:
-        """Run a model that is not plain on this device. Raises InferenceRefused."""
+        """Run a model that is not plain, which is only possible locally. Raises InferenceRefusedError."""
         assert manifest.tensors is not None
         name, known = manifest.name, [each.name for each in manifest.tensors.outputs]
         unknown = next((wanted for wanted in outputs if wanted not in known), None)
         if unknown is not None:
             text = f"{name} has no output {unknown!r:.60}; its outputs are {', '.join(known)}"
             raise InferenceRefused(Reason.INVALID, text)
-        served = self._here(name)
+        served = self._local_model(name)
         if served is None:
             text = (
                 f"{name} runs only where [share] names it, and not on this device now; {NOT_SHARED}"
@@ -190,14 +191,14 @@ class OpenInference:
             raise InferenceRefused(Reason.BUSY, text)
         given = {each.name: each.array() for each in inputs}
         try:
-            result, step = await served.run_named(given, time.monotonic() + within_s)
+            result, step = await served.run_named(given, time.monotonic() + timeout_s)
         except Refusal as refusal:
             raise InferenceRefused(_REASONS[refusal.failure], refusal.reason) from None
         wanted = {each: result.outputs[each] for each in outputs or known}
         return Inferred(name, step.version, wanted, _parameters((step,), "full"))
 
-    def _here(self, name: str) -> ServedModel | None:
-        """Return a model that this device runs and shares, also if other devices cannot use it; None if it does not."""
+    def _local_model(self, name: str) -> ServedModel | None:
+        """Return a model that this device runs and shares, even if it cannot be offloaded to it; otherwise None."""
         served = self._runner.served(name)
         return served if served is not None and served.shared and not served.stage else None
 
@@ -205,7 +206,7 @@ class OpenInference:
         """Return the manifest of a model's current version.
 
         Raises:
-            InferenceRefused: There is none, or it is of another version.
+            InferenceRefusedError: There is no such model, or its current version is not `version`.
         """
         served = self._runner.served(name, own=False)
         manifest = served.manifest if served is not None and not served.stage else None
@@ -219,10 +220,10 @@ class OpenInference:
 
 
 def _only_input(manifest: Manifest, inputs: Sequence[GivenTensor]) -> GivenTensor:
-    """Return the input, checked against the model's.
+    """Validate and return the single input of a plain model.
 
     Raises:
-        InferenceRefused: There is another number of them, or it has another name or shape.
+        InferenceRefusedError: There is not exactly one input, or its name or shape is wrong.
     """
     wanted, names = manifest.inputs[0], _tensor_names(manifest)
     name = _either(names)
@@ -240,7 +241,7 @@ def _only_input(manifest: Manifest, inputs: Sequence[GivenTensor]) -> GivenTenso
 
 
 def _tensor_names(manifest: Manifest) -> dict[str, str]:
-    """Return the names under which programs may send the input, and how each calls the output."""
+    """Return the accepted input names, each mapped to the corresponding output name."""
     usual = {_name(manifest.inputs[0], "input"): _name(manifest.outputs[0], "output")}
     return usual | {taken: given for taken, given in manifest.tensor_names if taken not in usual}
 
@@ -249,8 +250,8 @@ def _either(names: Iterable[str]) -> str:
     return " or ".join(dict.fromkeys(names))
 
 
-def _within_s(timeout_us: object) -> float:
-    """Return how long an answer may take: what the client wants, or the usual time if that is no positive number."""
+def _timeout_s(timeout_us: object) -> float:
+    """Return the client's time-out in seconds, capped; the default if it is not a positive number."""
     if not isinstance(timeout_us, int | float) or not timeout_us > 0:
         return DEADLINE_S
     return min(timeout_us, DEADLINE_S_MAX * 1e6) / 1e6
@@ -261,18 +262,18 @@ def _described(tensor: Tensor, kind: str) -> dict[str, Any]:
 
 
 def _described_form(tensor: TensorForm) -> dict[str, Any]:
-    """Describe an input or output that has a name. Open dimensions are -1."""
+    """Return the metadata of a named input or output. Dynamic dimensions are -1."""
     shape = [-1 if at in tensor.open else length for at, length in enumerate(tensor.shape)]
     return {"name": tensor.name, "datatype": datatype_of(tensor.dtype), "shape": shape}
 
 
 def _name(tensor: Tensor, kind: str) -> str:
-    """Return a tensor's name; some files have none."""
+    """Return a tensor's name, or `kind` if the file does not name it."""
     return tensor.name or kind
 
 
 def _parameters(steps: Sequence[Step], kind: str) -> dict[str, str | float]:
-    """Return who answered."""
+    """Return the response parameters: the answering device and runtime, and the total timings."""
     return {
         "kind": kind,
         "device": steps[-1].device,

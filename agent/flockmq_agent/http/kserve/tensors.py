@@ -1,8 +1,8 @@
-"""Tensors of the protocol: their types, and their data as bytes or as numbers in JSON.
+"""Tensors of the Open Inference Protocol: datatypes, and data as bytes or as JSON numbers.
 
-Most models take and return one float32 tensor. Other numbers are converted if float32 holds them exactly enough, so a
-client may send what it has: pixels as UINT8, or FP64. Large tensors must come as bytes (`NUMBERS_MAX`). Text is called
-`BYTES`, and must be UTF-8; as bytes, each text has its length before it.
+Most models have one float32 input and one float32 output. Other numeric types are converted if float32 represents them
+well enough, so a client may send what it has, such as UINT8 pixels or FP64. Large tensors must be sent as bytes
+(`NUMBERS_MAX`). Strings have the datatype `BYTES` and must be UTF-8; in binary data, each string has a length prefix.
 
 Source: the Open Inference Protocol's tensor data types, and Triton's binary tensor data extension.
 """
@@ -32,7 +32,7 @@ __all__ = ["AS_BYTES", "DATATYPES", "FLOAT", "TEXT", "GivenTensor", "as_bytes", 
 FLOAT: Final = "FP32"
 TEXT: Final = "BYTES"
 LENGTH_BYTES: Final = 4
-"""Before each text."""
+"""Size of the length prefix of each string."""
 DATATYPES: Final[dict[str, np.dtype[Any]]] = {
     "BOOL": np.dtype("|u1"),
     "UINT8": np.dtype("|u1"),
@@ -47,13 +47,13 @@ DATATYPES: Final[dict[str, np.dtype[Any]]] = {
     "FP32": np.dtype("<f4"),
     "FP64": np.dtype("<f8"),
 }
-"""Name to numpy's type, little-endian."""
+"""Maps the protocol's datatypes to little-endian numpy types."""
 
 AS_BYTES: Final = (
     "send and ask for large tensors as bytes: binary_data_size and binary_data_output over HTTP, "
     "raw_input_contents over gRPC"
 )
-"""What to do about a tensor that is too large as numbers."""
+"""Advice in the error for a tensor that is too large to be sent as numbers."""
 
 
 def datatype_of(dtype: npt.DTypeLike) -> str:
@@ -67,7 +67,7 @@ def datatype_of(dtype: npt.DTypeLike) -> str:
 
 
 def as_bytes(values: npt.NDArray[Any]) -> bytes:
-    """Return the data of an output."""
+    """Encode an output as binary tensor data."""
     if values.dtype.kind == "U":
         texts = [text.encode() for text in values.ravel().tolist()]
         return b"".join(len(text).to_bytes(LENGTH_BYTES, "little") + text for text in texts)
@@ -75,19 +75,19 @@ def as_bytes(values: npt.NDArray[Any]) -> bytes:
 
 
 class GivenTensor(NamedTuple):
-    """An input, as a client sends it. Compare its name and shape with the model's before its values are read."""
+    """An input tensor as a client sent it. Check its name and shape against the model before decoding its values."""
 
     name: str
     datatype: str
     shape: tuple[int, ...]
     data: bytes | msgspec.Raw | Sequence[float] | Sequence[bytes]
-    """Bytes, or values: in JSON, flat or nested, or as a flat sequence."""
+    """Binary data, undecoded JSON (flat or nested), or a flat sequence of values."""
 
     def values(self) -> FloatArray:
         """Return the values as float32.
 
         Raises:
-            InferenceRefused: The data does not fit type and shape, is text, or there is NaN or infinity in it.
+            InferenceRefusedError: The data does not match the datatype and shape, is text, or contains NaN or infinity.
         """
         if self.datatype == TEXT:
             text = f"input {self.name} is {TEXT}, and the model takes numbers; send {FLOAT}"
@@ -101,10 +101,10 @@ class GivenTensor(NamedTuple):
         return floats
 
     def array(self) -> npt.NDArray[Any]:
-        """Return the values as they were sent.
+        """Return the values as an array, without converting them to float32.
 
         Raises:
-            InferenceRefused: The data does not fit type and shape.
+            InferenceRefusedError: The data does not match the datatype and shape.
         """
         if min(self.shape, default=0) < 0:
             text = f"input {self.name} has the shape {list(self.shape)}; send lengths from 0 on"
@@ -122,7 +122,7 @@ class GivenTensor(NamedTuple):
         return values.reshape(self.shape)
 
     def _texts(self) -> list[str]:
-        """Return texts as they were sent. Raises InferenceRefused."""
+        """Decode the strings of a `BYTES` tensor. Raises InferenceRefusedError."""
         size = math.prod(self.shape)
         if size > NUMBERS_MAX:
             text = f"input {self.name} has {size} texts, and at most {NUMBERS_MAX} are read; send several requests"
@@ -132,9 +132,9 @@ class GivenTensor(NamedTuple):
                 texts = _texts_of_json(self.data, len(self.shape))
             else:
                 given: Any = self.data
-                parts = _divided(given) if isinstance(given, bytes) else given
+                parts = _split_strings(given) if isinstance(given, bytes) else given
                 texts = [bytes(part).decode() for part in parts]
-        except ValueError as error:  # those of msgspec and of UTF-8, too
+        except ValueError as error:  # includes msgspec's errors and UnicodeDecodeError
             text = f"input {self.name} is not an array of texts in UTF-8: {error}"
             raise InferenceRefused(Reason.INVALID, text) from None
         if len(texts) != size:
@@ -179,8 +179,8 @@ class GivenTensor(NamedTuple):
         return values
 
 
-def _divided(data: bytes) -> Iterator[bytes]:
-    """Yield texts, each of which follows its length. Raises ValueError."""
+def _split_strings(data: bytes) -> Iterator[bytes]:
+    """Yield the length-prefixed strings in binary data. Raises ValueError."""
     at = 0
     while at < len(data):
         begin = at + LENGTH_BYTES
@@ -191,7 +191,7 @@ def _divided(data: bytes) -> Iterator[bytes]:
 
 
 def _texts_of_json(data: msgspec.Raw, dimensions: int) -> list[str]:
-    """Return the texts in a list, or in lists as deep as the shape. Raises ValueError."""
+    """Return the strings in a JSON list, which is flat or nested `dimensions` deep. Raises ValueError."""
     nested: Any = list[str]
     try:
         return msgspec.json.decode(data, type=list[str])
@@ -207,15 +207,15 @@ def _texts_of_json(data: msgspec.Raw, dimensions: int) -> list[str]:
 
 
 def _lengths(shape: tuple[int, ...]) -> list[int]:
-    """Return a shape without the dimensions of length 1, which change no order."""
+    """Return a shape without its dimensions of length 1, which do not affect the order of the values."""
     return [length for length in shape if length != 1]
 
 
 def _check_numbers(values: npt.NDArray[Any], kind: np.dtype[Any]) -> None:
-    """Check that values are numbers of a type.
+    """Check that all values are numbers that the type can hold.
 
     Raises:
-        ValueError: They are not.
+        ValueError: A value is missing, is not a number, or does not fit an integer type.
     """
     if values.ndim == 0 and values.item() is None:
         raise ValueError("it has no data")

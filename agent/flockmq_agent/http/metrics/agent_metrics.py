@@ -1,4 +1,4 @@
-"""The metrics of a device's agent: the fleet as it knows it, its sensor, model and HTTP server."""
+"""Prometheus metrics of a device's agent: its view of the fleet, its sensors, its model and its HTTP server."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 __all__ = ["report_metrics", "world_metrics"]
 
 _SKIPPED: Final = ("superseded", "late", "stale", "failed")
-"""Why readings led to no decision, as `agent.infer.loop` counts them."""
+"""Reasons why a reading led to no result, as `agent.infer.loop` counts them."""
 
 
 def world_metrics(world: World) -> Families:
-    """Return what a device knows of the fleet, and of itself."""
+    """Return the metrics that come from the world: the fleet and this device's resources."""
     snapshot, counted = world.snapshot(), world.statistics()
     alive = len(snapshot.alive(time.monotonic_ns()))
     devices = {"alive": alive, "silent": len(snapshot.peers) - alive}
@@ -46,7 +46,7 @@ def world_metrics(world: World) -> Families:
 
 
 def report_metrics(report: Mapping[str, Any]) -> Families:
-    """Return what stands in the device's report, and nowhere else."""
+    """Return the metrics whose only source is the device's report."""
     yield gauges(
         "device_info",
         "Always 1; the labels describe the device",
@@ -100,7 +100,7 @@ def report_metrics(report: Mapping[str, Any]) -> Families:
 
 
 def _sensor_metrics(report: Mapping[str, Any]) -> Families:
-    """Return the metrics of the sensors. Those with a name have it as a label."""
+    """Return the metrics of the sensors. Named sensors have their name as a label."""
     delivers = ("sensor_delivering", "1 if the sensor delivers")
     counted = ("sensor_events", "What it has counted, by kind")
     sensors = report.get("sensors")
@@ -120,7 +120,7 @@ def _sensor_metrics(report: Mapping[str, Any]) -> Families:
 
 
 def _versions(name: str, model: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
-    """Yield name, version and state of the version that runs, and of the one that the last report is about."""
+    """Yield (name, version, state) for the running version, and for the version in the model's last status."""
     running, about = model["version"], model["about"]
     if running is not None and running != about:
         yield name, running, "active"

@@ -1,6 +1,6 @@
 """`GET /metrics`: the device's statistics in the formats of Prometheus and OpenMetrics.
 
-Everything but the histograms is taken from statistics that exist anyway, when somebody asks.
+Everything except the histograms is computed at scrape time, from statistics that exist anyway.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ __all__ = ["Metrics"]
 
 
 class Metrics(Collector):
-    """The metrics of one device.
+    """Collects and serves the metrics of one device.
 
     Args:
         node: The device's node.
         world: The device's world.
         report: Returns the device's report.
-        more: Return the metrics of other parts of the device.
+        more: Functions that return the metrics of other parts of the device.
     """
 
     def __init__(
@@ -61,7 +61,7 @@ class Metrics(Collector):
         routes.add("GET", "/metrics", self._answer)
 
     def collect(self) -> Families:
-        """Return all metrics but those of the process."""
+        """Return all metrics except the standard process metrics."""
         yield from node_metrics(self._node.statistics())
         yield from identity_metrics(self._node.admission.trust)
         yield from world_metrics(self._world)

@@ -1,7 +1,7 @@
-"""Makes metrics of the prefix `flockmq_` from plain numbers.
+"""Builds Prometheus metric families with the prefix `flockmq_` from plain numbers.
 
-Every device exports every metric, some of them without a value, so that one page describes all devices. Metrics with
-several labels have tuples as keys.
+Every device exports every metric, some without a value, so that one page describes all devices. Metrics with several
+labels have tuples as keys.
 """
 
 from __future__ import annotations
@@ -30,31 +30,31 @@ _PREFIX: Final = "flockmq_"
 
 
 def gauge(name: str, about: str, value: float | None) -> Metric:
-    """Return a number that rises and falls; None: there is none now."""
+    """Return a gauge, which has no sample if `value` is None."""
     return GaugeMetricFamily(_PREFIX + name, about, value=value)
 
 
 def count(name: str, about: str, value: float | None) -> Metric:
-    """Return a number that only rises; its name ends with `_total` when it is written. None: there is none."""
+    """Return a counter, which has no sample if `value` is None. Its exported name ends with `_total`."""
     return CounterMetricFamily(_PREFIX + name, about, value=value)
 
 
 def gauges(name: str, about: str, labels: str, values: Mapping[Key, float]) -> Metric:
-    """Return numbers that rise and fall, by labels; these are separated by spaces."""
+    """Return a gauge with labels. `labels` holds the label names, separated by spaces."""
     family = GaugeMetricFamily(_PREFIX + name, about, labels=labels.split())
     _fill(family, values)
     return family
 
 
 def counts(name: str, about: str, labels: str, values: Mapping[Key, float]) -> Metric:
-    """Return numbers that only rise, by labels."""
+    """Return a counter with labels. `labels` holds the label names, separated by spaces."""
     family = CounterMetricFamily(_PREFIX + name, about, labels=labels.split())
     _fill(family, values)
     return family
 
 
 def histograms(name: str, about: str, label: str, values: Mapping[str, Histogram]) -> Metric:
-    """Return histograms, by one label; with an empty label there is one, under any key."""
+    """Return a histogram with one label. If `label` is empty, `values` must have one entry, with any key."""
     family = HistogramMetricFamily(_PREFIX + name, about, labels=label.split())
     for key, value in values.items():
         family.add_metric([key] if label else [], value.cumulated(), value.sum_s)

@@ -1,4 +1,4 @@
-"""Histograms of what takes time on a device. They are filled by events, and exist only with an HTTP server."""
+"""Latency histograms of a device. They are filled by events, and exist only if there is an HTTP server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["Latencies"]
 
 
 class _Inference(msgspec.Struct):
-    """The part of `agent.messages.Inference` that is counted."""
+    """The one field of `agent.messages.Inference` that the histogram needs."""
 
     latency_ms: float
 
@@ -54,12 +54,12 @@ class Latencies:
             yield histograms(name, about, "", {"": histogram})
 
     def _on_messages(self, batch: list[Delivered]) -> None:
-        """Count a batch, whose messages have one origin and time."""
+        """Record the latencies of a batch, whose messages share one origin and creation time."""
         first = batch[0]
         if first.origin == self._device:
             for message in batch:
                 if message.topic.startswith(self._inferences) and not message.rebuild:
-                    # A program here may publish anything.
+                    # A local program may have published any payload on this topic.
                     with suppress(ValueError, RecursionError):
                         self._decisions.add(self._decode(message.payload).latency_ms / 1000)
         elif first.made_ns and not first.rebuild:

@@ -24,7 +24,7 @@ _DROPPED: Final = {
     "reserved topic": "ignored",
     "too long or invalid": "unfit",
 }
-"""Why messages of MQTT clients were dropped, by counter of `broker.embedded.statistics`."""
+"""For dropped messages of MQTT clients: maps each `reason` label to a counter of `broker.embedded.statistics`."""
 _REFUSED: Final = {
     "too many connections": "connections_refused",
     "too many handshakes": "handshakes_dropped",
@@ -36,11 +36,11 @@ _REFUSED: Final = {
     "reads too slowly": "slow_consumers",
     "not stored": "not_committed",
 }
-"""Why clients were refused or disconnected, likewise."""
+"""For refused or disconnected clients: maps each `reason` label to a counter of `broker.embedded.statistics`."""
 
 
 def node_metrics(node: NodeStatistics) -> Families:
-    """Return what a node has counted."""
+    """Return the metrics of a node's statistics."""
     yield from _links(node.mesh.peers, set(node.dial_failures))
     yield from _mesh(node)
     yield from _mqtt(node)
@@ -156,7 +156,7 @@ def _mqtt(node: NodeStatistics) -> Families:
 
 
 def identity_metrics(trust: Trust | None) -> Families:
-    """Return the state of the device's certificate, and the connections that it refused."""
+    """Return the metrics of certificate expiry and of refused TLS connections."""
     yield gauge(
         "certificate_expiry_timestamp_seconds",
         "When the device's certificate expires, in seconds since 1970",

@@ -1,9 +1,9 @@
-"""The live page of a device: the fleet as that device sees it.
+"""The live page: a web dashboard of the fleet as one device sees it.
 
-page        adds the page to the HTTP server, and answers what the browser asks
-files       the page's files, which browsers keep
+page        adds the page to the HTTP server, and answers the browser's requests
+files       the page's static files, which browsers cache
 live        the live feed: one stream of changes for all open pages
-fleet_view  the fleet as records for the browser, and what has changed
+fleet_view  the fleet as records for the browser, with change detection
 topics      a searchable tree of topics with their values
-browser/    the page itself, without a build step
+browser/    the front end, which needs no build step
 """

@@ -1,7 +1,7 @@
-"""Serves the files of the page such that browsers load them once.
+"""Serves the page's static files under versioned URLs, so that browsers load them only once.
 
-index.html is loaded each time. It names the others below the version of them all, and browsers keep those until another
-release has other ones. `page/main.js` in it becomes `page/{version}/main.js`.
+index.html is never cached. It refers to the other files by a URL that contains a hash of all files: `page/main.js`
+becomes `page/{version}/main.js`. Browsers cache these until a release changes any file.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ if TYPE_CHECKING:
 __all__ = ["FILES", "PageFiles"]
 
 FILES: Final = Path(__file__).parent / "browser"
-_FIRST: Final = "index.html"
+_INDEX: Final = "index.html"
 _TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
-_KEPT: Final = "private, max-age=31536000, immutable"
+_CACHE_FOREVER: Final = "private, max-age=31536000, immutable"
 
 
 class _Files(NamedTuple):
     version: str
     compressed: dict[str, bytes]
-    """By name."""
+    """The gzipped content, by file name."""
 
 
 class PageFiles:
-    """The files of the page, compressed when somebody first opens it."""
+    """The page's static files, which are read and compressed on first use."""
 
     def add_to(self, routes: HttpRoutes) -> None:
         """Add the routes."""
@@ -41,20 +41,22 @@ class PageFiles:
 
     @cached_property
     def _files(self) -> _Files:
-        found = {path.name: path.read_bytes() for path in FILES.iterdir() if path.suffix in _TYPES}
-        version = blake2b(repr(sorted(found.items())).encode(), digest_size=8).hexdigest()
-        found[_FIRST] = found[_FIRST].replace(b'="page/', f'="page/{version}/'.encode())
-        return _Files(version, {name: gzip.compress(text) for name, text in found.items()})
+        contents = {
+            path.name: path.read_bytes() for path in FILES.iterdir() if path.suffix in _TYPES
+        }
+        version = blake2b(repr(sorted(contents.items())).encode(), digest_size=8).hexdigest()
+        contents[_INDEX] = contents[_INDEX].replace(b'="page/', f'="page/{version}/'.encode())
+        return _Files(version, {name: gzip.compress(text) for name, text in contents.items()})
 
     async def _send(self, request: web.Request) -> web.Response:
-        asked = request.match_info
-        name = asked.get("name", _FIRST)
+        params = request.match_info
+        name = params.get("name", _INDEX)
         content = self._files.compressed.get(name)
-        if content is None or asked.get("version", self._files.version) != self._files.version:
+        if content is None or params.get("version", self._files.version) != self._files.version:
             raise web.HTTPNotFound(text="this file is not part of the page; load the page again\n")
         headers: dict[str, str] = {hdrs.VARY: hdrs.ACCEPT_ENCODING}
-        if "name" in asked:
-            headers[hdrs.CACHE_CONTROL] = _KEPT
+        if "name" in params:
+            headers[hdrs.CACHE_CONTROL] = _CACHE_FOREVER
         if "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, ""):
             headers[hdrs.CONTENT_ENCODING] = "gzip"
         else:

@@ -1,7 +1,7 @@
-"""The fleet as records for the browser, and what has changed in it.
+"""Converts the world to records for the browser, and computes the changes between updates.
 
-The world's snapshot shares unchanged values with the one before, so changes are found by identity, in a microsecond for
-ten values. A record is only sent if it differs from the one that the page has.
+A snapshot of the world shares unchanged values with its predecessor, so changes are found by object identity, at ten
+values per microsecond. A record is sent only if it differs from the one that the page has.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ __all__ = ["Changes", "FleetView"]
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")
 Changes: TypeAlias = "dict[str, dict[str, Any]]"
-"""By section: records by key; None removes one."""
+"""Changed records, by section and key. None removes a record."""
 
 CLOCK_OFF_MS: Final = 10_000
-"""A device's clock that differs by more from this device's is reported. Resources live for so long on their way."""
+"""Clock offset above which a device's clock is reported as wrong. Resources messages may be in transit this long."""
 
 
 class Section(Generic[KeyT, ValueT]):
-    """One map of the world as the page has it.
+    """The page's records for one map of the world.
 
     Args:
-        describe: Returns the key and the record of a value.
-        records_max: Further values are left out.
+        describe: Returns the page's key and record for an entry of the map.
+        records_max: Maximum number of records; further values are left out.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class Section(Generic[KeyT, ValueT]):
 
     @property
     def left_out(self) -> int:
-        """How many values have no record, since there are too many."""
+        """The number of values that have no record because of `records_max`."""
         return len(self._source) - len(self.records)
 
     def update(self, source: Mapping[KeyT, ValueT]) -> dict[str, Any]:
@@ -62,12 +62,10 @@ class Section(Generic[KeyT, ValueT]):
             name, _ = self._describe(key, before[key])
             if records.pop(name, None) is not None:
                 changed[name] = None
-        # Values that were left out have their turn when there is room again.
-        some_return = self._records_max is not None and len(records) < self._records_max < len(
-            before
-        )
+        # Reconsider values that were left out, once there is capacity again.
+        readmits = self._records_max is not None and len(records) < self._records_max < len(before)
         for key, value in source.items():
-            if before.get(key) is value and not some_return:
+            if before.get(key) is value and not readmits:
                 continue
             name, record = self._describe(key, value)
             known = records.get(name)
@@ -78,14 +76,14 @@ class Section(Generic[KeyT, ValueT]):
 
 
 class FleetView:
-    """What the pages of one device show of the fleet."""
+    """The fleet as records, shared by all open pages of one site."""
 
     def __init__(self) -> None:
         self._states: dict[str, str] = {}
         self._since: dict[str, int] = {}
         """When a lost or stopped device was last heard, in monotonic milliseconds."""
         self._clock_ms = 0.0
-        """The hybrid clock at monotonic time 0."""
+        """The offset of the hybrid clock from monotonic time."""
         self._sections: dict[str, Section[Any, Any]] = {
             "resources": Section(self._resources),
             "links": Section(_link),
@@ -99,14 +97,14 @@ class FleetView:
 
     @property
     def obstacles_left_out(self) -> int:
-        """How many obstacles the page does not have."""
+        """The number of obstacles that are not sent to the page."""
         return self._sections["obstacles"].left_out
 
     def update(self, world: Snapshot, now_ns: int, clock_ms: int) -> Changes:
-        """Return what has changed since the last call.
+        """Return the records that have changed since the last call.
 
         Args:
-            world: The world now.
+            world: The current snapshot of the world.
             now_ns: Monotonic time.
             clock_ms: The hybrid clock, in milliseconds since 1970.
         """
@@ -142,19 +140,19 @@ class FleetView:
     def _update_since(
         self, world: Snapshot, states: Mapping[str, str | None]
     ) -> dict[str, int | None]:
-        """Return since when devices are gone whose states have changed."""
-        found: dict[str, int | None] = {}
+        """For each device whose state changed, return since when it has been lost or stopped, or None."""
+        since_ms: dict[str, int | None] = {}
         for name, state in states.items():
             peer, status = world.peers.get(name), world.status.get(name)
             self._since.pop(name, None)
-            found[name] = None
+            since_ms[name] = None
             if state not in {"lost", "stopped"}:
                 continue
             if peer is not None:
-                found[name] = self._since[name] = peer.heard_ns // 1_000_000
-            elif status is not None:  # it was gone before this device started
-                found[name] = self._since[name] = status.at_ms - int(self._clock_ms)
-        return found
+                since_ms[name] = self._since[name] = peer.heard_ns // 1_000_000
+            elif status is not None:  # lost or stopped before this device started
+                since_ms[name] = self._since[name] = status.at_ms - int(self._clock_ms)
+        return since_ms
 
     def _resources(self, device: str, heard: Heard[Resources]) -> tuple[str, Any]:
         resources = heard.message

@@ -1,12 +1,12 @@
-"""Serves pictures of cameras, to those who may see them.
+"""Serves camera images, with access control.
 
-    GET  /pictures/{sensor}            the newest picture of a sensor of this device
-    GET  /pictures/{device}/{sensor}   the newest one that another device has published
-    GET  /pictures/{name}.jpg          a kept picture of an object
-    POST /page/pictures                which there are, for the page
+    GET  /pictures/{sensor}            the newest image of a sensor of this device
+    GET  /pictures/{device}/{sensor}   the newest image that another device has published
+    GET  /pictures/{name}.jpg          a stored image of an object
+    POST /page/pictures                the list of available images, for the page
 
-With `pictures = "device"` only programs on this machine get them. Whoever comes through a reverse proxy does not count
-as one. With "fleet", all who are let in get them.
+With `pictures = "device"`, only programs on this machine get images; requests through a reverse proxy are not treated
+as local. With "fleet", every admitted client gets them.
 """
 
 from __future__ import annotations
@@ -38,19 +38,19 @@ FORWARDED: Final = ("Forwarded", "X-Forwarded-For", "X-Real-IP", "Via")
 _JPEG: Final = b"\xff\xd8"
 
 
-class _Heard(NamedTuple):
+class _ReceivedImage(NamedTuple):
     jpeg: bytes
     heard_ns: int
 
 
 class PictureRoutes:
-    """The pictures that one device shows.
+    """The routes that serve images on one device.
 
     Args:
         node: The device's node.
-        site: Its site.
-        own: The pictures of its own cameras; None: none may be shown.
-        proxy_names: Host names by which a reverse proxy serves the device.
+        site: The device's site.
+        own: The images of the device's own cameras; None if none may be shown.
+        proxy_names: Host names under which a reverse proxy serves the device.
     """
 
     def __init__(
@@ -60,15 +60,15 @@ class PictureRoutes:
         self._site = site
         self._own = own
         self._proxy_names = {name.lower().rstrip(".") for name in proxy_names}
-        self._heard: dict[tuple[str, str], _Heard] = {}
-        """Newest pictures of other devices; the one that was replaced longest ago first."""
+        self._received: dict[tuple[str, str], _ReceivedImage] = {}
+        """The newest images from other devices, least recently updated first."""
         node.subscribe(self._on_messages)
 
     def add_to(self, routes: HttpRoutes) -> None:
         """Add the routes."""
-        routes.add("GET", r"/pictures/{name:[^/]+\.jpg}", self._send_kept)
+        routes.add("GET", r"/pictures/{name:[^/]+\.jpg}", self._send_stored)
         routes.add("GET", "/pictures/{sensor}", self._send_newest)
-        routes.add("GET", "/pictures/{device}/{sensor}", self._send_heard)
+        routes.add("GET", "/pictures/{device}/{sensor}", self._send_received)
         routes.add("POST", "/page/pictures", self._list, access=RouteAccess.READ)
 
     async def _send_newest(self, request: web.Request) -> web.Response:
@@ -79,7 +79,7 @@ class PictureRoutes:
             raise web.HTTPNotFound(text=f"{sensor} has no picture yet\n")
         return _answer(jpeg)
 
-    async def _send_kept(self, request: web.Request) -> web.Response:
+    async def _send_stored(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
         own = self._allowed(request, name.split("_")[1] if name.count("_") == 3 else "")
         jpeg = await own.read(name)
@@ -87,12 +87,12 @@ class PictureRoutes:
             raise web.HTTPNotFound(text="this picture was deleted, or never existed\n")
         return _answer(jpeg)
 
-    async def _send_heard(self, request: web.Request) -> web.Response:
+    async def _send_received(self, request: web.Request) -> web.Response:
         check_reader(client_of(request))
         device, sensor = request.match_info["device"], request.match_info["sensor"]
         if device == self._device:
             return await self._send_newest(request)
-        heard = self._heard.get((device, sensor))
+        heard = self._received.get((device, sensor))
         if heard is None:
             raise web.HTTPNotFound(
                 text=f'{device} has published no picture of {sensor}; it does with pictures = "fleet"\n'
@@ -100,12 +100,12 @@ class PictureRoutes:
         return _answer(heard.jpeg)
 
     async def _list(self, request: web.Request) -> web.Response:
-        """Return the cameras with a picture, and the kept pictures, that the reader may see."""
+        """List the cameras and the stored images that the client may see."""
         check_reader(client_of(request))
         now_ns, own = time.monotonic_ns(), self._own
         cameras: list[dict[str, Any]] = [
             {"device": device, "sensor": sensor, "age": (now_ns - heard.heard_ns) // 1_000_000}
-            for (device, sensor), heard in self._heard.items()
+            for (device, sensor), heard in self._received.items()
         ]
         kept: list[dict[str, Any]] = []
         if own is not None:
@@ -116,10 +116,10 @@ class PictureRoutes:
         return web.json_response({"cameras": cameras, "kept": kept})
 
     def _allowed(self, request: web.Request, sensor: str) -> DevicePictures:
-        """Return this device's pictures if the client may see those of a sensor.
+        """Return this device's images if the client may see those of `sensor`.
 
         Raises:
-            web.HTTPException: It may not, or there are none.
+            web.HTTPException: Access is denied, or the sensor has no images.
         """
         check_reader(client_of(request))
         if self._own is None or sensor not in self._own.sensors:
@@ -133,9 +133,9 @@ class PictureRoutes:
         return self._own
 
     def _may_see(self, request: web.Request, own: DevicePictures, sensor: str) -> bool:
-        return own.sensors[sensor].access == "fleet" or self._is_here(request)
+        return own.sensors[sensor].access == "fleet" or self._is_local(request)
 
-    def _is_here(self, request: web.Request) -> bool:
+    def _is_local(self, request: web.Request) -> bool:
         """Return whether a request comes from a program or browser on this machine."""
         try:
             peer = ipaddress.ip_address((request.remote or "").partition("%")[0])
@@ -160,10 +160,10 @@ class PictureRoutes:
             ):
                 continue
             key = ids["device"], ids["sensor"]
-            self._heard.pop(key, None)
-            self._heard[key] = _Heard(jpeg, time.monotonic_ns())
-            if len(self._heard) > HEARD_MAX:
-                del self._heard[next(iter(self._heard))]
+            self._received.pop(key, None)
+            self._received[key] = _ReceivedImage(jpeg, time.monotonic_ns())
+            if len(self._received) > HEARD_MAX:
+                del self._received[next(iter(self._received))]
 
 
 def _answer(jpeg: bytes) -> web.Response:

@@ -1,7 +1,7 @@
-"""What people have taught the device's model, for the live page.
+"""Live page routes for teaching labels to the device's model.
 
-POST /page/labels   all labels, and the one of the newest result
-POST /page/teach    say what the last seconds showed, or forget a label; operators and programs of this device only
+POST /page/labels   all labels, and the label of the newest result
+POST /page/teach    label the last few seconds, or forget a label; operators and programs of this device only
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ __all__ = ["LabelRoutes"]
 
 
 class LabelRoutes:
-    """The routes about labels.
+    """The routes that list and teach labels.
 
     Args:
-        learner: Learns them.
+        learner: Learns the labels.
     """
 
     def __init__(self, learner: Learner) -> None:

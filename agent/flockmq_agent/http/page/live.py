@@ -1,16 +1,16 @@
 """The live feed of one site: one WebSocket for each open page, all with the same frames.
 
-A frame is JSON and is encoded once, however many pages are open. It has what changed since the last one:
+A frame is JSON and is encoded once, however many pages are open. It holds the changes since the previous frame:
 
     now       this device's monotonic time in milliseconds, which all times in frames refer to
-    fleet     by section: records by key, null for removed ones (`fleet_view.py`)
-    events, seconds, figures    what is new in the journal
-    more      how many obstacles were left out
-    silent    since when another site was not heard; 0: for longer than is known
-    full      true: forget what was before
+    fleet     records by section and key, null for removed ones (`fleet_view.py`)
+    events, seconds, figures    the new entries of the journal
+    more      the number of obstacles that were left out
+    silent    since when a remote site has been silent; 0 if that is unknown
+    full      true if the frame replaces all earlier state
 
-A page that reads too slowly gets no more changes, but a full frame when it has read what was sent. Without a page,
-nothing runs.
+A page that reads too slowly gets no more changes; it gets a full frame once it has caught up. Nothing runs while no
+page is open.
 """
 
 from __future__ import annotations
@@ -45,19 +45,19 @@ if TYPE_CHECKING:
 __all__ = ["Live"]
 
 _MESSAGE_BYTES_MAX: Final = 1_024
-"""Pages send nothing."""
+"""Size limit of incoming messages. Pages send none."""
 _encode: Final = msgspec.json.Encoder().encode
 
 
 class _Page:
-    """What waits for one open page."""
+    """The send queue of one open page."""
 
     def __init__(self, transport: asyncio.Transport | None) -> None:
         self.transport = transport
         self.frames: deque[bytes] = deque()
         self.ready = asyncio.Event()
         self.is_behind = True
-        """Whether it needs a full frame next."""
+        """Whether the page needs a full frame next."""
 
     def add(self, frame: bytes) -> None:
         if len(self.frames) >= FRAMES_MAX:
@@ -72,10 +72,10 @@ class Live:
     """The live feed of one site.
 
     Args:
-        world: The device's world, or what it is told of another site.
+        world: The device's world, or its imported view of a remote site.
         clock: Returns the hybrid clock.
-        journal: What happened.
-        on_watched: Is called with True when the first page opens, and with False after the last one.
+        journal: The site's recent events and latencies.
+        on_watched: Called with True when the first page opens, and with False when the last one closes.
     """
 
     def __init__(
@@ -93,11 +93,11 @@ class Live:
         self._task: asyncio.Task[None] | None = None
         self._view = FleetView()
         self._full: bytes | None = None
-        """The last full frame; None after a change."""
+        """The cached full frame; None after a change."""
         self._event, self._second_ms = 0, 0
-        """The newest event and second in a frame."""
+        """The newest event number and latency sample that were sent in a frame."""
         self._spent_s = 0.0
-        """Processor time since the last frame."""
+        """CPU time spent since the last frame."""
 
     @property
     def is_watched(self) -> bool:
@@ -124,13 +124,13 @@ class Live:
         return socket
 
     async def stop(self, app: web.Application) -> None:
-        """Disconnect all pages; they connect again when the device is back."""
+        """Disconnect all pages; they reconnect when the device is back."""
         del app
         for page in list(self._pages):
             if page.transport is not None:
                 page.transport.abort()
 
-    # Inside.
+    # Internals.
 
     def _open(self, page: _Page) -> None:
         if not self._pages:
@@ -138,7 +138,7 @@ class Live:
             self._view = FleetView()
             self._task = start_task(self._run(), "live pages")
         self._pages[page] = None
-        self._update()  # for a full frame of now
+        self._update()  # bring the view up to date for the full frame
         page.ready.set()
 
     def _close(self, page: _Page) -> None:
@@ -173,7 +173,7 @@ class Live:
             return  # `serve` ends as well
 
     def _update(self) -> None:
-        """Send all pages what has changed."""
+        """Queue a frame with the latest changes for all pages."""
         now_ns, journal = time.monotonic_ns(), self._journal
         events = [event for event in journal.events if event.number > self._event]
         seconds = [second for second in journal.seconds if second.at_ms > self._second_ms]

@@ -1,6 +1,7 @@
-"""Answers what the browser asks about the topics and readings of one site.
+"""Answers the browser's queries about the topics and readings of one site.
 
-Many pages that ask the same are answered once. Nothing is known while no page is open.
+Answers are cached briefly, so the same query from many pages is computed once. No topics are collected while no page is
+open.
 """
 
 from __future__ import annotations
@@ -24,30 +25,30 @@ __all__ = ["Answers", "AskTopics", "AskValue"]
 
 
 class AskTopics(msgspec.Struct, frozen=True):
-    """A question about topics."""
+    """A query for topics."""
 
     below: Annotated[tuple[str, ...], msgspec.Meta(max_length=BRANCHES_MAX)] = ("",)
-    """The open branches of the tree, each with a slash at its end; empty for the first level."""
+    """The open branches of the tree, each ending in a slash; an empty string stands for the root."""
     find: str = ""
-    """If not empty: a text, or a filter with wildcards, instead of `below`."""
+    """Search text or a topic filter with wildcards. If it is not empty, `below` is ignored."""
     rows: Annotated[int, msgspec.Meta(ge=1, le=ROWS_MAX)] = 100
-    """How many topics are returned at most, for each branch."""
+    """Maximum number of topics returned for each branch."""
 
 
 class AskValue(msgspec.Struct):
-    """A question about one topic."""
+    """A query for the value of one topic."""
 
     topic: str
     whole: bool = False
-    """Whether to return a long value as a whole."""
+    """Whether to return a long value in full."""
 
 
 class Answers:
-    """What all pages of one site may ask.
+    """Answers the queries of all open pages of one site.
 
     Args:
-        snapshot: Returns what is known of the site.
-        topics: Its topics.
+        snapshot: Returns a snapshot of the site's world.
+        topics: The site's topics.
         recorded: Returns the paths of the values that have a history.
         writers: Returns the clients of this device that have published on a topic.
     """
@@ -63,37 +64,37 @@ class Answers:
         self._topics = topics
         self._recorded = recorded
         self._writers = writers
-        self._recent: dict[AskTopics | AskReadings, tuple[float, bytes]] = {}
-        """Recent answers, and until when they serve."""
+        self._cache: dict[AskTopics | AskReadings, tuple[float, bytes]] = {}
+        """Cached answers with their expiry times, by query."""
 
     @property
     def is_watched(self) -> bool:
-        """Whether a page is open, so that topics are known."""
+        """Whether a page is open, so that topics are being collected."""
         return self._topics.is_watched
 
     def watch(self, watched: bool) -> None:  # noqa: FBT001 - a callback
-        """Note that the first page was opened, or the last one closed."""
-        self._recent.clear()
+        """Start collecting when the first page opens, or stop when the last one closes."""
+        self._cache.clear()
         self._topics.watch(watched)
 
     async def answer(self, ask: AskTopics | AskReadings) -> bytes:
-        """Answer a question as JSON, or repeat the answer that another page has just got.
+        """Answer a query as JSON, from the cache if another page has just made the same query.
 
         Raises:
-            TopicError: It has an invalid filter.
+            TopicError: The query has an invalid topic filter.
         """
-        until_s, answer = self._recent.get(ask, (0.0, b""))
+        until_s, answer = self._cache.get(ask, (0.0, b""))
         if until_s < time.monotonic():
             if isinstance(ask, AskReadings):
                 now_ns = time.monotonic_ns()
-                found = await find_readings(self._snapshot(), ask, now_ns, self._recorded())
-                answer = msgspec.json.encode(found)
+                readings = await find_readings(self._snapshot(), ask, now_ns, self._recorded())
+                answer = msgspec.json.encode(readings)
             else:
                 answer = await self._find(ask)
-            self._recent.pop(ask, None)
-            self._recent[ask] = (time.monotonic() + ANSWER_S, answer)
-            if len(self._recent) > ANSWERS_MAX:
-                del self._recent[next(iter(self._recent))]
+            self._cache.pop(ask, None)
+            self._cache[ask] = (time.monotonic() + ANSWER_S, answer)
+            if len(self._cache) > ANSWERS_MAX:
+                del self._cache[next(iter(self._cache))]
         return answer
 
     def value(self, ask: AskValue) -> bytes:

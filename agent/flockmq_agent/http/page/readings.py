@@ -1,6 +1,6 @@
-"""The readings of all devices as rows for the page: one for each value, found by words, device and age.
+"""The readings of all devices as table rows for the page: one row per value, filtered by words, device and age.
 
-Results of models are among them, unless they have many values.
+Model results are included, unless they have many values.
 """
 
 from __future__ import annotations
@@ -25,61 +25,61 @@ __all__ = ["AskReadings", "find_readings"]
 KINDS: Final = ("sensor", "inference", "hourly", "count")
 _TIMES: Final = frozenset({OWN_TIME, "from_ms"})
 CHOSEN_MAX: Final = 24
-"""Values that a reader chooses to see first. More fill a screen (guess)."""
+"""Maximum number of values that a user can pin to the top. An estimate of how many fill a screen."""
 _EXACT_MAX: Final = 2**53
-"""Larger whole numbers are sent as text, since browsers would round them."""
+"""Larger integers are sent as strings, because browsers would round them."""
 
 
 class AskReadings(msgspec.Struct, frozen=True):
-    """A question about readings."""
+    """A query for readings."""
 
     find: str = ""
-    """Words that are in the device, the reading, the field or the value."""
+    """Words that must occur in the device, the reading's name, the field or the value."""
     device: str = ""
-    """Only those of one device."""
+    """If not empty, only readings of this device are returned."""
     only: Literal["", "quiet"] = ""
-    """quiet: only readings that no longer come."""
+    """With `quiet`, only readings that have stopped arriving are returned."""
     paths: Annotated[tuple[str, ...], msgspec.Meta(max_length=CHOSEN_MAX)] = ()
-    """If not empty: only these values."""
+    """If not empty, only values with these paths are returned."""
     rows: Annotated[int, msgspec.Meta(ge=1, le=ROWS_MAX)] = 100
-    """How many values are returned at most."""
+    """Maximum number of values to return."""
 
 
 async def find_readings(
     world: Snapshot, ask: AskReadings, now_ns: int, recorded: Collection[str] = ()
 ) -> dict[str, Any]:
-    """Return the values that fit a question.
+    """Return the values that match a query.
 
-    `rows` has path, value and age in milliseconds of each, `units` those that are known, by path, `more` the number of
-    values without a row, and `devices` all devices that have readings.
+    In the result, `rows` has the path, value and age in milliseconds of each match, `units` the known units by path,
+    `more` the number of matches beyond the row limit, and `devices` all devices that have readings.
 
     Args:
-        world: The newest values.
-        ask: The question.
-        now_ns: The monotonic time.
-        recorded: Paths of values with a history. Those that were not heard since the start come last, without a value.
+        world: The snapshot with the newest values.
+        ask: The query.
+        now_ns: Monotonic time.
+        recorded: Paths of values with a history. Those not received since the start come last, without a value.
     """
     words = ask.find.lower().split()
     heard = set()
     rows: list[tuple[str, Any, int | None]] = []
     more, devices = 0, set()
-    found = ((kind, *entry) for kind in KINDS for entry in _sorted(world, kind))
-    for number, (kind, device, name, message, heard_ns) in enumerate(found):
+    messages = ((kind, *entry) for kind in KINDS for entry in _sorted(world, kind))
+    for number, (kind, device, name, message, heard_ns) in enumerate(messages):
         if number % SEARCH_MESSAGES == SEARCH_MESSAGES - 1:
-            await asyncio.sleep(0)  # others' turn
+            await asyncio.sleep(0)  # yield to the event loop
         if kind == "sensor":
             devices.add(device)
         age_ms = None if heard_ns is None else max(0, now_ns - heard_ns) // 1_000_000
         is_quiet = age_ms is not None and age_ms > QUIET_S * 1_000
-        begin = f"{kind}/{name}" if kind == "count" else f"{kind}/{device}/{name}/"
-        heard.add(begin)
+        prefix = f"{kind}/{name}" if kind == "count" else f"{kind}/{device}/{name}/"
+        heard.add(prefix)
         if ask.device not in {"", device} or (ask.only and not is_quiet):
             continue
         values = results_of(message) if kind == "inference" else leaves(message, items=True)
         for field, value in values:
             if field in _TIMES:
                 continue
-            path = begin + field
+            path = prefix + field
             if ask.paths and path not in ask.paths:
                 continue
             shown = _shown(value)
@@ -112,7 +112,7 @@ def _unit(path: str) -> str | None:
 
 
 def _sorted(world: Snapshot, kind: str) -> Iterator[tuple[str, str, Any, int | None]]:
-    """Return the messages of a kind in the order of their names, so that rows keep their place."""
+    """Return the messages of a kind sorted by device and name, so that the order of rows is stable."""
     return iter(sorted(entries(world, kind), key=lambda entry: entry[:2]))
 
 
@@ -121,7 +121,7 @@ def _has_all(text: str, words: list[str]) -> bool:
 
 
 def _shown(value: Any) -> Any:
-    """Return a value as the page shows it: a number or truth value as it is, all else as short text."""
+    """Format a value for the page: numbers and booleans unchanged, anything else as a short string."""
     if isinstance(value, int | float) and -_EXACT_MAX < value < _EXACT_MAX:
         return value
     text = value if isinstance(value, str) else msgspec.json.encode(value).decode()

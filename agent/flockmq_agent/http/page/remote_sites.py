@@ -1,7 +1,7 @@
-"""The pages of other sites, as this device is told of them.
+"""Live pages of remote sites, built from the messages that this device imports from them.
 
-`?site=north` in a page's address means another site. This device asks for everything of that site as long as such a
-page is open. What it has heard is kept, and shown as old when the page is opened again, until the site answers.
+`?site=north` in a page's URL selects a remote site. This device subscribes to all topics of that site while such a page
+is open. The received state is kept, and is shown as stale when the page is reopened, until the site answers.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ if TYPE_CHECKING:
 __all__ = ["OtherPage", "OtherSites"]
 
 LOOK_S: Final = 1.0
-"""How often events are looked for, as on a device's own page."""
+"""Interval between checks for new events, the same as for a device's own page."""
 
 
 class OtherPage:
-    """What all pages of one other site share.
+    """The state that all open pages of one remote site share.
 
     Args:
-        name: The site.
-        sites: Asks other sites.
+        name: The site's name.
+        sites: Subscribes to remote sites.
         clock: Returns the hybrid clock.
     """
 
@@ -52,8 +52,8 @@ class OtherPage:
         self._journal = Journal()
         self._problems = ProblemList()
         self._is_silent = False
-        self._looking: asyncio.Task[None] | None = None
-        """Runs while a page is open."""
+        self._polling: asyncio.Task[None] | None = None
+        """The polling task, which runs while a page is open."""
         self.answers = Answers(self._site.snapshot, Topics(self._site))
         self.live = Live(self._site, clock, self._journal, self._watch)
 
@@ -62,19 +62,19 @@ class OtherPage:
         if watched:
             self._site.begin()
             self._sites.watch(self.name, self._site.receive)
-            self._looking = start_task(self._look_forever(), f"page of {self.name}")
+            self._polling = start_task(self._poll_forever(), f"page of {self.name}")
         else:
             self._sites.unwatch(self.name)
-            if self._looking is not None:
-                self._looking.cancel()
+            if self._polling is not None:
+                self._polling.cancel()
 
-    async def _look_forever(self) -> None:
+    async def _poll_forever(self) -> None:
         while True:
-            self._look(time.monotonic_ns())
+            self._poll(time.monotonic_ns())
             await asyncio.sleep(LOOK_S)
 
-    def _look(self, now_ns: int) -> None:
-        """Note what has happened at the site, as its own devices do."""
+    def _poll(self, now_ns: int) -> None:
+        """Update the journal of the remote site, as the site's own devices do for theirs."""
         site, journal = self._site, self._journal
         site.expire(now_ns)
         was_silent, self._is_silent = self._is_silent, site.silent_since_ms(now_ns) is not None
@@ -97,23 +97,23 @@ class OtherPage:
             }
             for ends, heard in world.links.items()
         ]
-        found = self._problems.look(fleet_problems(world, now_ns), now_ns / 1e9)
+        problems = self._problems.look(fleet_problems(world, now_ns), now_ns / 1e9)
         report: dict[str, Any] = {
-            "problems": msgspec.to_builtins(found),
+            "problems": msgspec.to_builtins(problems),
             "counters": {"delivered": site.received},
             "last_problem": "",
             "links": links,
         }
         journal.look(world, report)
-        journal.figures["links"] = {}  # the page expects those of the device that serves it
+        journal.figures["links"] = {}  # the page would take these for the serving device's links
 
 
 class OtherSites:
-    """The pages of all other sites on one device.
+    """The pages of all remote sites on one device.
 
     Args:
         own: The device's site.
-        sites: Asks other sites; None: only the own one can be shown.
+        sites: Subscribes to remote sites; None if only the device's own site can be shown.
         clock: Returns the hybrid clock.
     """
 
@@ -122,13 +122,13 @@ class OtherSites:
         self._sites = sites
         self._clock = clock
         self._pages: dict[str, OtherPage] = {}
-        """The one that was asked for longest ago first."""
+        """The pages by site, least recently requested first."""
 
     def find(self, request: web.Request) -> OtherPage | None:
-        """Return what knows the site that a request is about; None: it is the own one.
+        """Return the page of the remote site that a request selects; None for the device's own site.
 
         Raises:
-            web.HTTPException: There is no such site, or too many are shown already.
+            web.HTTPException: There is no such site, or too many sites are shown already.
         """
         name = request.query.get("site", self._own)
         if name == self._own:
@@ -139,7 +139,7 @@ class OtherSites:
             )
         page = self._pages.pop(name, None)
         if page is None:
-            self._make_room()
+            self._evict_if_full()
             page = OtherPage(name, self._sites, self._clock)
         self._pages[name] = page
         return page
@@ -149,8 +149,8 @@ class OtherSites:
         for page in self._pages.values():
             await page.live.stop(app)
 
-    def _make_room(self) -> None:
-        """Forget the site that nobody has looked at for longest, if there are too many."""
+    def _evict_if_full(self) -> None:
+        """If the limit is reached, evict the least recently requested site that has no open page."""
         if len(self._pages) < SITES_MAX:
             return
         for name, page in self._pages.items():

@@ -1,17 +1,17 @@
-"""Answers what the browser asks about topics and readings, and does what operators ask for.
+"""The live page's JSON API: queries about topics and readings, and operator actions.
 
-    POST /page/topics   topics below a level, or found by a text
+    POST /page/topics   topics below a level, or matching a search text
     POST /page/value    the newest value of a topic
     POST /page/readings values in the readings of all devices
     POST /page/clients  the MQTT clients of this device
-    POST /page/backlogs who waits for messages, and who has lost some
-    POST /page/history  some of these values over time, with `[history]`
-    POST /page/publish  publish a message, where the client may do so over MQTT
-    POST /page/rollback publish the previous version of a model; operators only, and with an operator's identity here
-    POST /page/drill    what a demo offers: kill a device, cut the network, roll a model back; operators only
+    POST /page/backlogs consumers with a backlog of messages, and those that have lost some
+    POST /page/history  time series of values, with `[history]`
+    POST /page/publish  publish a message, if the client may do so over MQTT
+    POST /page/rollback publish the previous version of a model; operators only, and needs an operator identity here
+    POST /page/drill    demo fault injection: kill a device, cut the network, roll a model back; operators only
 
-A request has a JSON object as its body, since a topic may be longer than a URL. The first three may ask about another
-site: `?site=north`. On failure: an error status, with the reason for people as text.
+Each request has a JSON object as its body, because a topic may be too long for a URL. The first three may refer to a
+remote site with `?site=north`. A failed request gets an error status and a plain-text reason.
 """
 
 from __future__ import annotations
@@ -43,21 +43,21 @@ if TYPE_CHECKING:
 
 __all__ = ["Requests", "check_reader"]
 
-QuestionT = TypeVar("QuestionT")
+QueryT = TypeVar("QueryT")
 
 
-class _AskHistory(msgspec.Struct):
-    """A question about values over time."""
+class _HistoryQuery(msgspec.Struct):
+    """A query for time series of values."""
 
     paths: Annotated[tuple[str, ...], msgspec.Meta(max_length=PATHS_MAX)]
-    """Such as `sensor/pump/motor/rms`."""
+    """The paths of the values, such as `sensor/pump/motor/rms`."""
     minutes: Annotated[int, msgspec.Meta(ge=1, le=MINUTES_MAX)] = 24 * 60
     """How far to look back."""
     points: Annotated[int, msgspec.Meta(ge=1, le=POINTS_MAX)] = 24
 
 
-class _Publish(msgspec.Struct):
-    """A message to publish."""
+class _PublishRequest(msgspec.Struct):
+    """A request to publish a message."""
 
     topic: str
     payload: str = ""
@@ -65,32 +65,32 @@ class _Publish(msgspec.Struct):
     retained: bool = False
 
 
-class _Rollback(msgspec.Struct):
-    """A model to roll back."""
+class _RollbackRequest(msgspec.Struct):
+    """A request to roll a model back."""
 
     model: str
     version: str
     """The current version, as the page shows it."""
 
 
-class _Drill(msgspec.Struct):
-    """Something that a demo does on request."""
+class _DrillRequest(msgspec.Struct):
+    """A request to inject a fault (a "drill") into a demo."""
 
     drill: str
     subject: str = ""
-    """The device or model that it is about."""
+    """The device or model that the fault affects."""
 
 
 class Requests:
-    """The requests of all pages of one device.
+    """Handles the API requests of all pages of one device.
 
     Args:
         node: The device's node.
-        answers: Answers questions about the device's own site.
-        others: Knows other sites.
-        journal: Notes what operators do.
-        drills: What operators may ask for.
-        rollbacks: Rolls models back; None: this device has no operator's identity.
+        answers: Answers queries about the device's own site.
+        others: The pages of remote sites.
+        journal: Records the actions of operators.
+        drills: The fault injections that operators may request.
+        rollbacks: Rolls models back; None if this device has no operator identity.
         recorder: The history of readings; None without `[history]`.
     """
 
@@ -139,14 +139,14 @@ class Requests:
     async def _answer(
         self, request: web.Request, kind: type[AskTopics | AskReadings]
     ) -> web.Response:
-        answers, ask = self._question(request, kind)
+        answers, ask = self._query(request, kind)
         try:
             return _json(await answers.answer(ask))
         except TopicError as error:
             raise web.HTTPBadRequest(text=f"{error}\n") from None
 
     async def _show_value(self, request: web.Request) -> web.Response:
-        answers, ask = self._question(request, AskValue)
+        answers, ask = self._query(request, AskValue)
         return _json(answers.value(ask))
 
     async def _list_backlogs(self, request: web.Request) -> web.Response:
@@ -158,16 +158,16 @@ class Requests:
         return _json(msgspec.json.encode([row._asdict() for row in self._node.list_clients()]))
 
     async def _show_history(self, request: web.Request) -> web.Response:
-        answers, ask = self._question(request, _AskHistory)
+        answers, ask = self._query(request, _HistoryQuery)
         if answers is not self._answers:
             raise web.HTTPNotFound(text="only devices of that site record its readings\n")
         if self._recorder is None:
             raise web.HTTPNotFound(text="nothing is recorded; add [history] to device.toml\n")
-        found = await self._recorder.read(ask.paths, ask.minutes, ask.points)
-        return _json(msgspec.json.encode(found))
+        series = await self._recorder.read(ask.paths, ask.minutes, ask.points)
+        return _json(msgspec.json.encode(series))
 
-    def _question(self, request: web.Request, kind: type[QuestionT]) -> tuple[Answers, QuestionT]:
-        """Decode a question about a site, of which topics are only known while a page is open."""
+    def _query(self, request: web.Request, kind: type[QueryT]) -> tuple[Answers, QueryT]:
+        """Decode a query and find its site. A page must be open, because topics are collected only then."""
         check_reader(client_of(request))
         other = self._others.find(request)
         answers = self._answers if other is None else other.answers
@@ -176,7 +176,7 @@ class Requests:
         return answers, _read(request, kind)
 
     async def _publish(self, request: web.Request) -> web.Response:
-        client, ask = client_of(request), _read(request, _Publish)
+        client, ask = client_of(request), _read(request, _PublishRequest)
         try:
             check_topic_name(ask.topic, deletes=ask.retained and not ask.payload)
             if not client.may_publish(ask.topic):
@@ -192,7 +192,7 @@ class Requests:
         return web.Response(status=204)
 
     async def _roll_back(self, request: web.Request) -> web.Response:
-        client, ask = client_of(request), _read(request, _Rollback)
+        client, ask = client_of(request), _read(request, _RollbackRequest)
         check_reader(client)
         if self._rollbacks is None:
             raise web.HTTPNotFound(text="no operator's key is here; use `flockmq model rollback`\n")
@@ -202,7 +202,7 @@ class Requests:
         return _json(msgspec.json.encode(outcome.text))
 
     async def _drill(self, request: web.Request) -> web.Response:
-        client, ask = client_of(request), _read(request, _Drill)
+        client, ask = client_of(request), _read(request, _DrillRequest)
         if ask.drill not in self._drills:
             raise web.HTTPNotFound(text="only devices of a demo do this\n")
         self._drills[ask.drill](ask.subject)
@@ -214,7 +214,7 @@ class Requests:
 
 
 def _described(client: HttpClient) -> str:
-    """Return who has sent a request, for the events."""
+    """Describe the sender of a request, for the journal."""
     return client.admitted.described("somebody on this device")
 
 
@@ -222,7 +222,7 @@ def check_reader(client: HttpClient) -> None:
     """Check that a client may read all topics.
 
     Raises:
-        web.HTTPForbidden: It may not.
+        web.HTTPForbidden: Topic-access plugins restrict the client.
     """
     if not client.may_subscribe:
         raise web.HTTPForbidden(
@@ -230,11 +230,11 @@ def check_reader(client: HttpClient) -> None:
         )
 
 
-def _read(request: web.Request, kind: type[QuestionT]) -> QuestionT:
+def _read(request: web.Request, kind: type[QueryT]) -> QueryT:
     """Decode the body of a request.
 
     Raises:
-        web.HTTPBadRequest: It is malformed.
+        web.HTTPBadRequest: The body is malformed.
     """
     try:
         return msgspec.json.decode(body_of(request), type=kind)

@@ -1,8 +1,8 @@
-"""Rolls models back from the page of a device that has an operator's identity (`operator` in `[http]`).
+"""Rolls models back from the live page of a device that has an operator identity (`operator` in `[http]`).
 
-Decides: one rollback runs at a time, and only if the version that the page has shown is still the current one.
-Otherwise two clicks would bring the bad version back. On failure: one line for the page and for its events. A rollback
-continues if the browser disconnects. If the device stops, the version is published as a whole or not at all.
+One rollback runs at a time, and only if the version that the page showed is still current. Otherwise a double click
+would bring the bad version back. A failure yields one line of text for the page and its journal. A rollback continues
+if the browser disconnects. If the device stops, the version is published either completely or not at all.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ STOPPED: Final = "the device stops, and nothing was published"
 
 
 class Outcome(NamedTuple):
-    """How a rollback has ended."""
+    """The result of a rollback."""
 
     succeeded: bool
     text: str
-    """One line for people."""
+    """One line for display."""
 
 
 class Rollbacks:
-    """The rollbacks of one device.
+    """Runs the rollbacks of one device, one at a time.
 
     Args:
         node: The device's node.
-        operator: The operator who signs.
-        journal: Notes how each rollback has ended.
+        operator: The operator identity that signs.
+        journal: Records the outcome of each rollback.
     """
 
     def __init__(self, node: Node, operator: OperatorIdentity, journal: Journal) -> None:
@@ -56,9 +56,9 @@ class Rollbacks:
         """Publish the previous version of a model.
 
         Args:
-            who: Who asks for it, for the events.
-            model: The model.
-            replaces: The version that the page has shown as the current one.
+            who: The requester, for the journal.
+            model: The model's name.
+            replaces: The version that the page showed as current.
         """
         problem = ""
         if self._is_stopped:
@@ -71,7 +71,7 @@ class Rollbacks:
         return await asyncio.shield(self._task)
 
     async def stop(self, app: web.Application) -> None:
-        """Stop a rollback that has not begun to publish, and wait for the end of any other."""
+        """Cancel a rollback that has not begun to publish, or wait for one that has."""
         del app
         self._is_stopped = True
         if self._task is not None:

@@ -1,13 +1,13 @@
 """Adds the live page to the device's HTTP server.
 
     GET  /              the page, with its other files below /page/ (`files.py`)
-    POST /page/enter    who the reader is, and a ticket for the live feed
-    GET  /page/live     the live feed (`live.py`), for a ticket
-    POST /page/...      questions about topics, and what operators may do (`requests.py`)
+    POST /page/enter    the client's identity and rights, and a ticket for the live feed
+    GET  /page/live     the live feed (`live.py`), which requires a ticket
+    POST /page/...      queries about topics, and operator actions (`requests.py`)
 
-With `?site=north` they are about another site (`remote_sites.py`).
+With `?site=north`, the requests refer to a remote site (`remote_sites.py`).
 
-Apple's browsers send no password when they open a WebSocket, hence the ticket.
+The ticket is needed because Apple's browsers send no password when they open a WebSocket.
 """
 
 from __future__ import annotations
@@ -56,12 +56,12 @@ class Page:
     Args:
         node: The device's node.
         world: The device's world.
-        journal: What happened lately.
+        journal: Recent events and latencies.
         recorder: The history of readings; None without `[history]`.
-        drills: What operators may ask for.
-        operator: Signs when models are rolled back on the page; None: that is not possible.
-        sites: Asks other sites; None: the page shows the own one only.
-        learns: Whether people can teach the device labels.
+        drills: The fault injections that operators may request.
+        operator: Signs model rollbacks from the page; None disables them.
+        sites: Subscribes to remote sites; None if the page shows only the device's own site.
+        learns: Whether users can teach the device labels.
     """
 
     def __init__(
@@ -142,5 +142,6 @@ class Page:
             raise web.HTTPForbidden(text="the page needs a new ticket\n")
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
-        connection.client = ticket.client  # it is disconnected when it may no longer read
+        # Attach the client, so that the connection is closed if the client loses its read access.
+        connection.client = ticket.client
         return await ticket.live.serve(request)

@@ -1,10 +1,10 @@
 """A searchable tree of the topics that the device knows, with their newest values.
 
-Retained values are there at once. Others appear as they arrive, and only while a page is open. The topics are one
-sorted list, so that those below a level are a range of it, and their number is known without counting.
+Retained values are available at once. Other values appear as they arrive, and only while a page is open. The topics are
+one sorted list, so the topics below a level are a contiguous range, whose size is known without counting.
 
-Theory of operation: `_retained` and `_passing` have the values, `_sorted` the topics of both. What was added or removed
-since the last question is merged then.
+Theory of operation: `_retained` and `_transient` hold the values, and `_sorted` holds the topics of both. Additions and
+removals are merged into `_sorted` lazily, at the next query.
 """
 
 from __future__ import annotations
@@ -46,17 +46,17 @@ class _Value(NamedTuple):
 
     payload: bytes
     origin: str
-    """The device that published it; empty: unknown, since it was retained before."""
+    """The publishing device; empty if the value was retained before the page was opened."""
     heard_ns: int
-    """When it arrived; 0: before the page was opened."""
+    """Arrival time; 0 if the value arrived before the page was opened."""
     retained: bool
 
 
 class Topics:
-    """The topics of one device, or of another site.
+    """The topic tree of one device, or of a remote site.
 
     Args:
-        node: The device's node, or the other site.
+        node: The device's node, or the remote site.
         clock: Returns monotonic time in nanoseconds.
     """
 
@@ -71,16 +71,16 @@ class Topics:
         node.subscribe(self._on_messages)
 
     def watch(self, watched: bool) -> None:  # noqa: FBT001 - a callback
-        """Start to collect values, or stop and forget them."""
+        """Start collecting values, or stop and discard them."""
         self.is_watched = watched
         self._clear()
 
     def below(self, prefix: str, rows_max: int) -> dict[str, Any]:
-        """Return the next level of the tree. Levels that have only one below them are joined with it.
+        """Return the next level of the tree. A level with a single child is merged with that child.
 
         Args:
-            prefix: Empty, or some levels with a slash at the end.
-            rows_max: Further topics are only counted.
+            prefix: Empty, or topic levels that end in a slash.
+            rows_max: Maximum number of rows; further topics are only counted.
         """
         topics = self._merged()
         at, end = bisect_left(topics, prefix), bisect_left(topics, prefix + _LAST)
@@ -100,26 +100,26 @@ class Topics:
         return self._answer(rows, end - at)
 
     async def find(self, text: str, rows_max: int) -> dict[str, Any]:
-        """Return the topics that contain all words of a text, or match it if it is a filter with wildcards."""
+        """Return the topics that contain all words of `text`, or that match it if it has wildcards."""
         matches = _matcher(text)
         topics = self._merged()
         rows: list[dict[str, Any]] = []
         more = 0
         for start in range(0, len(topics), SEARCH_STEP):
-            found = [topic for topic in topics[start : start + SEARCH_STEP] if matches(topic)]
-            room = rows_max - len(rows)
-            rows += [{"name": topic, **self._preview(topic)} for topic in found[:room]]
-            more += len(found[room:])
-            await asyncio.sleep(0)  # others' turn
+            matching = [topic for topic in topics[start : start + SEARCH_STEP] if matches(topic)]
+            rows_left = rows_max - len(rows)
+            rows += [{"name": topic, **self._preview(topic)} for topic in matching[:rows_left]]
+            more += len(matching[rows_left:])
+            await asyncio.sleep(0)  # yield to the event loop
         return self._answer(rows, more)
 
     def value(self, topic: str, *, whole: bool = False) -> dict[str, Any] | None:
-        """Return the newest value of a topic for people; None if there is none."""
-        value = self._passing.get(topic)
+        """Return the newest value of a topic for display; None if there is none."""
+        value = self._transient.get(topic)
         if value is None:
             value = self._retained.get(topic)
             if value is not None and not any(self._node.retained_matching(topic)):
-                self._forget_retained(topic)  # it has expired
+                self._forget_retained(topic)  # the retained value has expired
                 return None
         if value is None:
             return None
@@ -130,39 +130,41 @@ class Topics:
         described |= {"hex": shown[:VALUE_BYTES].hex()} if text is None else {"text": text}
         return {**described, "origin": value.origin, "retained": value.retained}
 
-    # Inside.
+    # Internals.
 
     def _clear(self) -> None:
         self._retained: dict[str, _Value] = {}
-        self._passing: dict[str, _Value] = {}
-        """Not retained; the one that was quiet for longest first."""
-        self._passing_bytes = 0
+        self._transient: dict[str, _Value] = {}
+        """Non-retained values, least recently updated first."""
+        self._transient_bytes = 0
         self._sorted: list[str] = []
         self._added: set[str] = set()
         self._removed: set[str] = set()
         self._is_full = False
-        """Whether topics were left out."""
+        """Whether topics were evicted because of the memory limit."""
         self._is_loaded = False
-        """Whether the retained values from before are here."""
+        """Whether the previously retained values have been loaded."""
 
     def _load(self) -> None:
-        """Add what was retained before the page was opened; takes a microsecond for each value."""
+        """Load the values that were retained before the page was opened, at a microsecond each."""
         self._is_loaded = True
         now_ns = self._clock()
         for topic, payload, _ in self._node.retained_matching("#"):
-            if topic in self._retained or topic in self._passing:
+            if topic in self._retained or topic in self._transient:
                 continue
             self._add(topic)
-            if _OBSTACLE in topic and classify(topic).name == "obstacle":  # kept, but not retained
-                self._passing[topic] = _Value(payload, "", now_ns, retained=False)
-                self._passing_bytes += len(topic) + len(payload) + VALUE_OVERHEAD_BYTES
+            if (
+                _OBSTACLE in topic and classify(topic).name == "obstacle"
+            ):  # stored, but not a retained value
+                self._transient[topic] = _Value(payload, "", now_ns, retained=False)
+                self._transient_bytes += len(topic) + len(payload) + VALUE_OVERHEAD_BYTES
             else:
                 self._retained[topic] = _Value(payload, "", 0, retained=True)
 
     def _on_messages(self, batch: list[Delivered]) -> None:
         if not self.is_watched:
             return
-        now_ns, passing = self._clock(), self._passing
+        now_ns, transient = self._clock(), self._transient
         for message in batch:
             topic, payload = message.topic, message.payload
             value = _Value(payload, message.origin, now_ns, message.retained)
@@ -170,32 +172,32 @@ class Topics:
                 if not payload:
                     self._forget_retained(topic)
                     continue
-                if topic in passing:
-                    self._forget_passing(topic)
+                if topic in transient:
+                    self._forget_transient(topic)
                 if topic not in self._retained:
                     self._add(topic)
                 self._retained[topic] = value
                 continue
-            before = passing.pop(topic, None)
+            before = transient.pop(topic, None)
             if before is None:
-                self._passing_bytes += len(topic) + VALUE_OVERHEAD_BYTES
+                self._transient_bytes += len(topic) + VALUE_OVERHEAD_BYTES
                 if topic not in self._retained:
                     self._add(topic)
             else:
-                self._passing_bytes -= len(before.payload)
-            passing[topic] = value
-            self._passing_bytes += len(payload)
-        while self._passing_bytes > VALUES_BYTES_MAX:
+                self._transient_bytes -= len(before.payload)
+            transient[topic] = value
+            self._transient_bytes += len(payload)
+        while self._transient_bytes > VALUES_BYTES_MAX:
             self._is_full = True
-            self._forget_passing(next(iter(passing)))
+            self._forget_transient(next(iter(transient)))
 
     def _forget_retained(self, topic: str) -> None:
-        if self._retained.pop(topic, None) is not None and topic not in self._passing:
+        if self._retained.pop(topic, None) is not None and topic not in self._transient:
             self._remove(topic)
 
-    def _forget_passing(self, topic: str) -> None:
-        value = self._passing.pop(topic)
-        self._passing_bytes -= len(topic) + len(value.payload) + VALUE_OVERHEAD_BYTES
+    def _forget_transient(self, topic: str) -> None:
+        value = self._transient.pop(topic)
+        self._transient_bytes -= len(topic) + len(value.payload) + VALUE_OVERHEAD_BYTES
         if topic not in self._retained:
             self._remove(topic)
 
@@ -212,15 +214,15 @@ class Topics:
             self._removed.add(topic)
 
     def _merged(self) -> list[str]:
-        """Return all topics in order. The list never changes afterwards."""
+        """Return all topics, sorted. The returned list is never mutated afterwards."""
         if not self._is_loaded:
             self._load()
         until_ns = self._clock() - int(VALUE_S * 1e9)
-        while self._passing:
-            topic, value = next(iter(self._passing.items()))
+        while self._transient:
+            topic, value = next(iter(self._transient.items()))
             if value.heard_ns > until_ns:
                 break
-            self._forget_passing(topic)
+            self._forget_transient(topic)
         if self._removed:
             self._sorted = [topic for topic in self._sorted if topic not in self._removed]
         if self._added:
@@ -233,7 +235,7 @@ class Topics:
         return {"rows": rows, "more": more, "all": len(self._sorted), "full": self._is_full}
 
     def _preview(self, topic: str) -> dict[str, Any]:
-        value = self._passing.get(topic) or self._retained.get(topic)
+        value = self._transient.get(topic) or self._retained.get(topic)
         if value is None:
             return {}
         shown = value.payload[:PREVIEW_BYTES]
@@ -256,10 +258,10 @@ def _text(payload: bytes, *, is_cut: bool) -> str | None:
 
 
 def _matcher(text: str) -> Callable[[str], object]:
-    """Return whether a topic fits what somebody has typed.
+    """Return a predicate that matches topics against a user's search text.
 
     Raises:
-        TopicError: It is an invalid filter.
+        TopicError: The text is an invalid topic filter.
     """
     if "#" in text or "+" in text:
         return topic_matcher(text)

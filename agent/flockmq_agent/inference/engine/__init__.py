@@ -1,1 +1,1 @@
-"""Runs a model in its own worker process, and the loop that feeds it."""
+"""Local inference: the worker process that runs a model, its client, and the loop that supplies inputs."""

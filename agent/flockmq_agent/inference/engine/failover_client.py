@@ -1,20 +1,20 @@
-"""Runs several versions of a model side by side, on the processor and on an Edge TPU.
+"""Inference client with failover between model versions, and from an Edge TPU to the CPU.
 
-Each version has a worker process of its own on the processor. `prepare` loads a version beside the one in use. `use`
-switches between two inferences; a current inference ends in its own worker. `retire` ends a worker afterwards. The
-previous version may be named as a fallback; it answers when the one in use fails.
+Each version has its own CPU worker process. `prepare` loads a version beside the active one. `use` switches versions
+between two inferences; an inference in progress finishes in its own worker. `retire` then ends the old worker. The
+previous version may be set as a fallback, which answers when the active version fails.
 
-A version with a file for the Edge TPU also runs there, in one more worker that reloads, since only one process can open
-the accelerator. After each `use`, the processor answers until the Edge TPU has loaded the version and passed its
-sample. If an inference fails there for any reason, the processor handles the same input at once. A lost worker is
-restarted (`inference_client.py`); after another failure, the Edge TPU is not used for TPU_RETRY_S. So losing the
-accelerator delays one inference by INVOKE_TIMEOUT_S at most.
+A version with an Edge TPU file also runs on the accelerator. Only one process can open the accelerator, so a single
+extra worker loads each version in turn. After each `use`, the CPU answers until the Edge TPU has loaded the version and
+passed its sample check. If an inference fails on the Edge TPU for any reason, the CPU handles the same input at once. A
+lost worker is restarted (`inference_client.py`); after any other failure, the Edge TPU is not used for TPU_RETRY_S.
+Losing the accelerator therefore delays one inference by at most INVOKE_TIMEOUT_S.
 
-Each loaded version costs a worker: two while one is tried or watched, and one more for an Edge TPU. Each has 13 MB of
-its own, of 40 MB resident, with a model of 4 MB (measured).
+Each loaded version costs one worker, so there are two while a new version is tested or monitored, and one more for an
+Edge TPU. With a model of 4 MB, a worker has 40 MB resident, of which 13 MB are private (measured).
 
-Call `start` first and `stop` last, in one event loop. `reason` is why the Edge TPU is not in use. An unexpected
-exception in its supervision is logged and shown there, and retried after TPU_RETRY_S.
+Call `start` first and `stop` last, in one event loop. `reason` explains why the Edge TPU is not in use. An unexpected
+exception in the Edge TPU's supervisor is logged and shown in `reason`, and the supervisor retries after TPU_RETRY_S.
 """
 
 from __future__ import annotations
@@ -56,12 +56,13 @@ logger = get_logger(__name__)
 M = TypeVar("M")
 
 TPU_RETRY_S: Final = 10.0
-"""Interval for looking for a missing accelerator, and pause after a failure of one. Guess."""
+"""Polling interval for a missing accelerator, and back-off after it has failed. The value is an estimate."""
 OPEN_BACKOFF_S: Final = 30.0
-"""Longest pause between starts of its worker. Each start resets the accelerator. Guess."""
+"""Maximum back-off between starts of the Edge TPU worker; each start resets the accelerator. The value is an estimate.
+"""
 INVOKE_TIMEOUT_S: Final = 2.0
-"""Longest inference on the Edge TPU. The slowest first one known takes 154 ms (coral/edgetpu #451). Three seconds
-without a result would be too long."""
+"""Time-out of an inference on the Edge TPU. The slowest known first inference takes 154 ms (coral/edgetpu #451). Three
+seconds without a result would be too long."""
 
 
 async def _accept_any(client: InferenceClient, info: ModelInfo) -> str:
@@ -85,34 +86,35 @@ class LoadedVersion(NamedTuple):
 
     client: InferenceClient
     info: ModelInfo
-    """Describes its file for the processor."""
+    """Description of the version's CPU file."""
     compiled: ModelFile | None
-    """Its file for the Edge TPU."""
+    """The version's Edge TPU file, if it has one."""
     check: Check
-    """Checks that file after it was loaded there. Returns what is wrong; empty if nothing."""
+    """Checks the Edge TPU file once the accelerator has loaded it. Returns the problem, or an empty string."""
 
 
 class Watcher(Protocol):
-    """Receives the results of inferences of the version in use."""
+    """Observer of the active version's inferences and failures."""
 
     def add_inference(self, kind: Kind, invoke_ns: int) -> None:
-        """Record an inference by a file of this kind."""
+        """Record a successful inference by a model file of this kind."""
 
     def add_failure(self, reason: str) -> None:
-        """Record a failure on the processor, unless the input was at fault."""
+        """Record a failure on the CPU. Failures caused by the input are not reported."""
 
 
 class FailoverClient:
-    """Runs inferences on the Edge TPU if possible, otherwise on the processor. Used like `InferenceClient`.
+    """Runs inferences on the Edge TPU if possible, otherwise on the CPU. Used like `InferenceClient`.
 
     Args:
-        limits: Limits of the workers on the processor.
-        num_threads: Threads of their runtime.
-        edge_tpu: The accelerator; None to use none.
-        always: Whether to try it even if the kernel shows none.
-        pixels: As in `InferenceClient`.
-        nice: The same.
-        guests: Whether others choose the inputs. If one makes the output infinite, that is not the version's fault.
+        limits: Limits of the CPU workers.
+        num_threads: Number of runtime threads in each CPU worker.
+        edge_tpu: The accelerator; None to use only the CPU.
+        always: Whether to try the accelerator even if the kernel does not list one.
+        pixels: Image normalisation; see `InferenceClient`.
+        nice: Niceness of the workers; see `InferenceClient`.
+        foreign_inputs: Whether other devices or programs choose the inputs. An output that is not finite is then not
+            blamed on the version.
     """
 
     def __init__(
@@ -124,7 +126,7 @@ class FailoverClient:
         always: bool = False,
         pixels: Pixels | None = None,
         nice: int = 0,
-        guests: bool = False,
+        foreign_inputs: bool = False,
     ) -> None:
         self._limits = limits or InferenceLimits()
         self._num_threads = num_threads
@@ -132,29 +134,29 @@ class FailoverClient:
         self._always = always
         self._pixels = pixels
         self._nice = nice
-        self._guests = guests
+        self._foreign_inputs = foreign_inputs
         self._tpu_limits = replace(
             self._limits,
             invoke_timeout_s=min(INVOKE_TIMEOUT_S, self._limits.invoke_timeout_s),
             restart_backoff_max_s=OPEN_BACKOFF_S,
         )
-        self._template: SharedTemplate | None = None
+        self._fork_server: SharedTemplate | None = None
         self._serving: LoadedVersion | None = None
         self._fallback: LoadedVersion | None = None
         self._clients: list[InferenceClient] = []
         """Clients of all workers that have not ended."""
         self._ended_workers = NO_STATISTICS
-        """Counts of the workers that have ended."""
+        """Summed statistics of the workers that have ended."""
         self._retiring: set[asyncio.Task[None]] = set()
         self._tpu: InferenceClient | None = None
         self._tpu_file: ModelFile | None = None
-        self._current = ""
-        """Digest of the file on the Edge TPU, if it belongs to the version in use."""
-        self._trusted_from_s = 0.0
+        self._tpu_digest = ""
+        """Digest of the file loaded on the Edge TPU; empty unless it belongs to the active version."""
+        self._tpu_retry_at_s = 0.0
         self._changed = asyncio.Event()
         self._supervision: asyncio.Task[None] | None = None
         self.watcher: Watcher | None = None
-        """Receives the results of the version in use."""
+        """Observer of the active version's results."""
         self.reason = "" if edge_tpu is not None else "edge_tpu is off"
         """Why the Edge TPU is not in use; empty if it is."""
 
@@ -167,21 +169,23 @@ class FailoverClient:
 
     async def start(self) -> None:
         """Check that workers can be started, and supervise the Edge TPU. Raises RuntimeUnavailable, WorkerLost."""
-        self._template = SharedTemplate.hold()  # keeps it running until the first version arrives
+        self._fork_server = (
+            SharedTemplate.hold()
+        )  # keeps the fork server running until the first version arrives
         try:
             await self._end(await self._worker())
         except BaseException:
-            await self._release_template()
+            await self._release_fork_server()
             raise
         if self._edge_tpu is not None:
             self._supervision = asyncio.create_task(self._supervise_tpu(self._edge_tpu))
 
     async def stop(self) -> None:
         """Stop all workers and wait until they have ended."""
-        keeping, self._supervision = self._supervision, None
-        if keeping is not None:
-            keeping.cancel()
-            await asyncio.gather(keeping, return_exceptions=True)
+        supervision, self._supervision = self._supervision, None
+        if supervision is not None:
+            supervision.cancel()
+            await asyncio.gather(supervision, return_exceptions=True)
         if self._tpu is not None:
             await self._tpu.stop()
             self._tpu = None
@@ -190,8 +194,8 @@ class FailoverClient:
         self._ended_workers = _sum(
             self._ended_workers, *(client.statistics() for client in self._clients)
         )
-        self._clients.clear()  # they hold memory, and `start` may follow
-        await self._release_template()
+        self._clients.clear()  # clients hold memory, and `start` may be called again
+        await self._release_fork_server()
 
     async def prepare(
         self,
@@ -200,11 +204,12 @@ class FailoverClient:
         begin: Callable[[], Awaitable[None]] | None = None,
         late_tries: int = 0,
     ) -> LoadedVersion:
-        """Load a version in a worker of its own, beside the one in use.
+        """Load a version in a new worker, beside the active version.
 
-        `begin` is called once there is a worker, before it loads a file. `check` tests the file for the Edge TPU after
-        it was loaded there. `late_tries` is how often the version was late before, since it then gets more time, also
-        for its inferences. Raises the same as `InferenceClient.start` and `load`, and what `begin` raises.
+        `begin` is called after the worker has started and before it loads a file. `check` tests the Edge TPU file once
+        the accelerator has loaded it. `late_tries` is the number of earlier time-outs of this version; each extends the
+        time-outs for loading and for inferences. Raises the errors of `InferenceClient.start`, `InferenceClient.load`
+        and `begin`.
         """
         client = await self._worker(late_tries)
         try:
@@ -217,12 +222,12 @@ class FailoverClient:
         return LoadedVersion(client, info, files.get(Kind.EDGETPU), check)
 
     def use(self, version: LoadedVersion | None, fallback: LoadedVersion | None = None) -> None:
-        """Use a version from the next inference on, and set the fallback for its failures.
+        """Activate a version from the next inference on, and set the fallback for its failures.
 
-        Without a version there are no inferences.
+        If `version` is None, inferences raise NoModel.
         """
         self._serving, self._fallback = version, fallback
-        self._current, self._tpu_file = "", version.compiled if version is not None else None
+        self._tpu_digest, self._tpu_file = "", version.compiled if version is not None else None
         if self._edge_tpu is not None and self._tpu_file is None:
             self._set_reason("the version has no file for the Edge TPU")
         self._changed.set()
@@ -257,7 +262,7 @@ class FailoverClient:
                 result = await run(tpu)
             except (WorkerLost, InvokeFailed, Busy, NoModel) as problem:
                 self._set_reason(problem.reason)
-                self._trusted_from_s = asyncio.get_running_loop().time() + TPU_RETRY_S
+                self._tpu_retry_at_s = asyncio.get_running_loop().time() + TPU_RETRY_S
             else:
                 self._set_reason("")
                 if self.watcher is not None and self._usable_tpu() is tpu:
@@ -278,22 +283,22 @@ class FailoverClient:
         return result
 
     def statistics(self) -> ClientStatistics:
-        """Return the counts of all workers on the processor, with the process id of the one in use."""
-        found = _sum(self._ended_workers, *(client.statistics() for client in self._clients))
+        """Return the summed statistics of all CPU workers, with the process id of the active worker."""
+        total = _sum(self._ended_workers, *(client.statistics() for client in self._clients))
         if self._serving is None:
-            return found
+            return total
         now = self._serving.client.statistics()
-        return replace(found, worker_pid=now.worker_pid, runtime=now.runtime)
+        return replace(total, worker_pid=now.worker_pid, runtime=now.runtime)
 
     @property
     def wants_compiled(self) -> bool:
-        """Whether this device can use a version's file for the Edge TPU."""
+        """Whether this device can use a version's Edge TPU file."""
         wanted = self._always or self._tpu is not None or plugged_in() != ""
         return self._edge_tpu is not None and wanted
 
     @property
     def in_use(self) -> ModelInfo | None:
-        """The model of the next inference."""
+        """The model that will run the next inference."""
         tpu = self._usable_tpu()
         if tpu is not None:
             return tpu.model
@@ -301,26 +306,26 @@ class FailoverClient:
 
     def _usable_tpu(self) -> InferenceClient | None:
         tpu = self._tpu
-        if tpu is None or not self._current or not tpu.ready:
+        if tpu is None or not self._tpu_digest or not tpu.ready:
             return None
-        return tpu if asyncio.get_running_loop().time() >= self._trusted_from_s else None
+        return tpu if asyncio.get_running_loop().time() >= self._tpu_retry_at_s else None
 
     def _fallback_for(
         self, version: LoadedVersion, problem: InferenceError
     ) -> LoadedVersion | None:
-        """Return the version that handles an input after this one failed; None if there is none."""
+        """Return the version that retries an input after `version` has failed; None if there is no fallback."""
         if self._serving is not version:
-            return self._serving  # it was replaced meanwhile
-        innocent = self._guests and isinstance(problem, OutputNotFinite)
-        if self.watcher is not None and not innocent:
+            return self._serving  # the failed version was replaced in the meantime
+        input_at_fault = self._foreign_inputs and isinstance(problem, OutputNotFinite)
+        if self.watcher is not None and not input_at_fault:
             self.watcher.add_failure(problem.reason)
         return self._fallback
 
-    async def _release_template(self) -> None:
-        """Release the template."""
-        template, self._template = self._template, None
-        if template is not None:
-            await template.release()
+    async def _release_fork_server(self) -> None:
+        """Release this client's reference to the fork server."""
+        fork_server, self._fork_server = self._fork_server, None
+        if fork_server is not None:
+            await fork_server.release()
 
     async def _worker(self, late_tries: int = 0) -> InferenceClient:
         """Start a worker without a model. Raises RuntimeUnavailable, WorkerLost."""
@@ -342,12 +347,12 @@ class FailoverClient:
             self._ended_workers = _sum(self._ended_workers, client.statistics())
 
     async def _supervise_tpu(self, edge_tpu: EdgeTpu) -> None:
-        """Keep a worker for the Edge TPU with the version in use, until cancelled."""
+        """Keep an Edge TPU worker running with the active version, until cancelled."""
         while True:
             try:
                 if self._tpu is None:
                     await self._open(edge_tpu)
-                if self._tpu is not None and self._tpu_file is not None and not self._current:
+                if self._tpu is not None and self._tpu_file is not None and not self._tpu_digest:
                     await self._load_on_tpu(self._tpu, self._tpu_file)
             except Exception as defect:
                 reason = f"unexpected error: {type(defect).__name__}: {defect}"
@@ -392,7 +397,7 @@ class FailoverClient:
             self._tpu_file = None  # a retry would fail, too
             self._set_reason(wrong)
         else:
-            self._current = file.sha256
+            self._tpu_digest = file.sha256
 
     def _set_reason(self, reason: str) -> None:
         """Record why the Edge TPU is not in use; empty if it is."""
@@ -400,7 +405,7 @@ class FailoverClient:
             return
         self.reason = reason
         if reason:
-            # Most devices have none, so this is no warning there.
+            # Most devices have no Edge TPU, so warn only where one is expected.
             expected = self._always or self._tpu is not None
             level = logging.WARNING if expected else logging.DEBUG
             logger.log(level, "inference runs on the processor; Edge TPU: %s", reason)
@@ -409,7 +414,7 @@ class FailoverClient:
 
 
 def _shape_difference(compiled: ModelInfo, info: ModelInfo) -> str:
-    """Describe how the shapes of the Edge TPU file differ from those of the other file; empty if they do not."""
+    """Describe how the tensor shapes of the Edge TPU file differ from the CPU file's; empty if they match."""
     shapes, others = (
         tuple(tensor.shape for tensor in (*each.inputs, *each.outputs)) for each in (compiled, info)
     )
@@ -430,7 +435,7 @@ async def _load(client: InferenceClient, files: Mapping[Kind, ModelFile]) -> Mod
 
 
 def _sum(*counted: ClientStatistics) -> ClientStatistics:
-    """Add the counts of several workers. None of them is the current one."""
+    """Sum the statistics of several workers. The result has no process id."""
     return ClientStatistics(
         inferences=sum(each.inferences for each in counted),
         inferences_failed=sum(each.inferences_failed for each in counted),

@@ -1,12 +1,12 @@
-"""The device's side of inference: keeps one model running in one worker process.
+"""Inference client: the device's side of one worker process that runs one model.
 
-Decides when a worker and a model are usable. A model's digest is checked first; the model is accepted once it has
-loaded and run in the worker. A lost worker is replaced and the last good model is loaded again: at once the first time,
-then with growing pauses until an inference succeeds. Requests run one at a time, so a model is replaced between two
-inferences and none is lost. Features are written just before the inference, so they are as recent as possible.
+A model is accepted once its digest matches and it has loaded and run in the worker. A lost worker is replaced, and the
+last good model is reloaded: immediately the first time, then with exponential back-off until an inference succeeds.
+Requests run one at a time, so a model is swapped between two inferences and no inference is lost. Features are written
+just before the inference, so they are as recent as possible.
 
-Assumes one event loop; `start` comes first and `stop` last. On failure: each method raises an InferenceError for its
-own request. The next request uses a working worker, or waits for one for at most `recovery_wait_s`.
+Use the client in one event loop; call `start` first and `stop` last. A failure raises an InferenceError only for the
+affected request. The next request uses a working worker, or waits up to `recovery_wait_s` for a restart.
 """
 
 from __future__ import annotations
@@ -69,17 +69,17 @@ logger = get_logger(__name__)
 
 M = TypeVar("M")
 
-PROCESSOR: Final = (Kind.TFLITE, Kind.ONNX)
-"""The kinds that run in a worker without an accelerator."""
+CPU_KINDS: Final = (Kind.TFLITE, Kind.ONNX)
+"""Model kinds that run on the CPU."""
 ANY_EDGE_TPU: Final = EdgeTpu()
 
 
 class InferenceClient:
     """Runs inferences in a worker process. Use `start` and `stop`, or `async with`.
 
-    `kinds` are the kinds of models that the worker runs; `edge_tpu` is the accelerator, if it is one of them. With
-    `pixels`, callers write pictures as uint8 instead of float32, and the worker normalises them for the model. `nice`
-    is how much other processes come first.
+    `kinds` lists the model kinds that the worker runs; `edge_tpu` selects the accelerator if they include
+    `Kind.EDGETPU`. With `pixels`, callers write images as uint8 instead of float32, and the worker normalises them for
+    the model. `nice` is added to the worker's niceness.
     """
 
     def __init__(
@@ -87,7 +87,7 @@ class InferenceClient:
         limits: InferenceLimits | None = None,
         *,
         num_threads: int = 1,
-        kinds: Sequence[Kind] = PROCESSOR,
+        kinds: Sequence[Kind] = CPU_KINDS,
         edge_tpu: EdgeTpu = ANY_EDGE_TPU,
         pixels: Pixels | None = None,
         nice: int = 0,
@@ -103,16 +103,16 @@ class InferenceClient:
             nice,
         )
         self._invoke_ns_max = (self._settings.alarm_s + 1) * 1_000_000_000
-        """A longer inference is impossible: the worker's alarm, in whole seconds, would have killed it."""
+        """Longest plausible inference time: the worker's alarm, in whole seconds, would have killed it after that."""
         self._load_s = 0.0
         """How long the last load took."""
-        self._template: SharedTemplate
+        self._fork_server: SharedTemplate
         self._memory: BinaryIO | None = None
         self._worker: WorkerProcess | None = None
         self._worker_changed = asyncio.Event()
         self._supervision: asyncio.Task[None] | None = None
         self._stopping = asyncio.Lock()
-        """Lets every caller of `stop` wait for the end."""
+        """Makes concurrent callers of `stop` all wait until the worker has ended."""
         self._requests = _BoundedLock(self._limits.callers_waiting_max)
         self._losses_in_row = 0
         self._model: ModelInfo | None = None
@@ -123,7 +123,7 @@ class InferenceClient:
         self._inferences = 0
         self._inferences_failed = 0
         self._last_rejected = ("", "")
-        """Digest and reason, to log a file that is tried again and again once."""
+        """Digest and reason of the last rejected model, so that repeated attempts cause only one warning."""
         self._models_loaded = 0
         self._models_rejected = 0
         self._workers_lost = 0
@@ -147,19 +147,19 @@ class InferenceClient:
         """Start the worker. Raises RuntimeUnavailable, WorkerLost."""
         self._memory = wire.nameless_file()
         self._arrays = SharedArrays(self._memory.fileno(), self._limits.tensor_bytes_max)
-        self._template = SharedTemplate.hold()
+        self._fork_server = SharedTemplate.hold()
         try:
             self._worker = await self._start_worker(self._memory)
         except BaseException:
             self._memory.close()
-            await self._template.release()
+            await self._fork_server.release()
             raise
         self._supervision = start_task(
             self._supervise(self._memory, self._worker), "supervision of an inference worker"
         )
 
     async def stop(self) -> None:
-        """Stop the worker and wait until it has ended, even if cancelled. Open requests raise WorkerLost."""
+        """Stop the worker and wait until it has ended, even if cancelled. Pending requests raise WorkerLost."""
         supervision, self._supervision = self._supervision, None
         await run_to_completion(self._stop(supervision))
 
@@ -176,7 +176,7 @@ class InferenceClient:
             for file in (self._memory, self._model_file):
                 if file is not None:
                     file.close()
-            await self._template.release()
+            await self._fork_server.release()
 
     async def finish(self) -> None:
         """Stop after the current inference."""
@@ -189,10 +189,10 @@ class InferenceClient:
         return self._model is not None and self._current_worker is not None
 
     async def load(self, model: bytes, sha256: str, kind: Kind = Kind.TFLITE) -> ModelInfo:
-        """Use a model if its bytes match the SHA-256 (lower-case hex) and it runs.
+        """Load and activate a model, provided that its bytes match the SHA-256 (lower-case hex) and it runs.
 
-        Raises ModelRejected, NoRoom or NoTime, and the previous model stays in use; WorkerLost if there was no worker
-        to try it; Busy.
+        After ModelRejected, NoRoom or LoadTimeoutError, the previous model stays in use. Also raises Busy, and
+        WorkerLost if no worker was available to try the model.
         """
         try:
             info = await self._load(model, sha256, kind)
@@ -207,9 +207,9 @@ class InferenceClient:
         return info
 
     async def infer(self, features: InputArray) -> InferenceResult:
-        """Run the model on float32 of its input's shape, or on pixels.
+        """Run the model on a float32 array of its input shape, or on uint8 pixels.
 
-        Raises InputRefused, NoModel, InvokeFailed, WorkerLost, Busy. Cancelling it during the inference kills the
+        Raises InputRefused, NoModel, InvokeFailed, WorkerLost, Busy. Cancellation during the inference kills the
         worker, since nothing else can stop an inference.
         """
 
@@ -228,22 +228,22 @@ class InferenceClient:
     async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
         """Run the model on the input that `fill` writes. Return the result of `fill`, and the inference.
 
-        `fill(into)` is called just before the model runs. It overwrites all of `into`, which has the input's shape and
-        is float32 or pixels, and keeps no reference to it. If it raises, nothing runs and the exception is passed on.
-        Otherwise raises the same as `infer`.
+        `fill(into)` is called just before the model runs. `into` has the input's shape and holds float32 or uint8
+        pixels; `fill` must overwrite all of it and keep no reference to it. If `fill` raises, the model does not run
+        and the exception propagates. Otherwise the errors are those of `infer`.
         """
         async with self._requests:
             worker = await self._wait_for_worker()
             model = self._model
             if model is None:
                 raise NoModel("no model is loaded")
-            into = self._input if model.plain else self._row(model)
+            into = self._input if model.plain else self._new_flat_input(model)
             filled = fill(into)
             if self._settings.pixels is None and not is_finite(into):
                 raise InputRefused("the features contain NaN or infinity")
             if not model.plain:
                 return filled, await self._run(worker, model, split_row(into, model.inputs))
-            self._inferences_failed += 1  # taken back on success
+            self._inferences_failed += 1  # decremented again on success
             answer = await worker.request(Verb.INVOKE, self._limits.invoke_s(self._load_s))
             if answer.verb is not Verb.DONE or answer.value > self._invoke_ns_max:
                 self._fail(worker, answer)
@@ -254,11 +254,11 @@ class InferenceClient:
             return filled, InferenceResult(output, answer.value, model)
 
     async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
-        """Run the model on inputs with names. Return the result of `fill`, and the inference.
+        """Run the model on named inputs. Return the result of `fill`, and the inference.
 
-        `fill(into)` is called just before the model runs. It puts something that numpy turns into an array into `into`,
-        which is NamedInputs, for each input of the model. Where the file leaves a dimension open, it may have any
-        length, with up to ROWS_MAX rows. A picture is uint8 and the first input. Raises the same as `infer_filled`.
+        `fill(into)` is called just before the model runs. `into` is a NamedInputs dictionary, and `fill` must store an
+        array-like value in it for each input of the model. Dynamic dimensions may have any length, with up to ROWS_MAX
+        rows. An image must be uint8 and the first input. The errors are those of `infer_filled`.
         """
         async with self._requests:
             worker = await self._wait_for_worker()
@@ -267,11 +267,11 @@ class InferenceClient:
                 raise NoModel("no model is loaded")
             into = NamedInputs(model.inputs)
             filled = fill(into)
-            arrays = arrays_of(into, model.inputs, is_picture=self._settings.pixels is not None)
+            arrays = arrays_of(into, model.inputs, is_image=self._settings.pixels is not None)
             return filled, await self._run(worker, model, arrays)
 
-    def _row(self, model: ModelInfo) -> InputArray:
-        """Return an array for the values of all inputs."""
+    def _new_flat_input(self, model: ModelInfo) -> InputArray:
+        """Allocate an array for the flattened inputs."""
         return np.zeros(model.input.shape, self._settings.input_dtype)
 
     async def _run(
@@ -280,20 +280,20 @@ class InferenceClient:
         """Run the model on an array for each input. Raises InputRefused, NoRoom, InvokeFailed, WorkerLost."""
         assert self._arrays is not None, "it belongs to the shared memory"
         try:
-            place = self._arrays.write(arrays)
+            extent = self._arrays.write(arrays)
         except ValueError as problem:
             raise InputRefused(f"the inputs have {problem}") from problem
         except OSError as problem:
             raise NoRoom(f"not enough memory for the inputs: {problem}") from problem
-        self._inferences_failed += 1  # taken back on success
+        self._inferences_failed += 1  # decremented again on success
         answer = await worker.request(
-            Verb.INVOKE, self._limits.invoke_s(self._load_s), value=place.forms_bytes
+            Verb.INVOKE, self._limits.invoke_s(self._load_s), value=extent.header_bytes
         )
         if answer.verb is not Verb.DONE or answer.value > self._invoke_ns_max:
             self._fail(worker, answer)
         try:
-            outputs = read_outputs(self._arrays, answer.tail, place.end, model.outputs)
-        except (ValueError, OSError) as problem:  # the model may have taken control of the worker
+            outputs = read_outputs(self._arrays, answer.tail, extent.end, model.outputs)
+        except (ValueError, OSError) as problem:  # a malicious model may control the worker
             reason = f"sent {problem}"
             worker.kill(reason)
             raise WorkerLost(reason) from problem
@@ -305,14 +305,14 @@ class InferenceClient:
         )
 
     def _fail(self, worker: WorkerProcess, answer: wire.WorkerMessage) -> NoReturn:
-        """End an inference that has failed. Raises InputRefused, InvokeFailed, WorkerLost."""
+        """Raise the error for a failed inference: InputRefused, InvokeFailed or WorkerLost."""
         if answer.verb is Verb.REFUSED:
             self._inferences_failed -= 1
             raise InputRefused(answer.text)
         if answer.verb is not Verb.DONE:
             raise InvokeFailed(answer.text)
         reason = f"reported an inference of {answer.value / 1e9:g} s"
-        worker.kill(reason)  # the model may have taken control of it
+        worker.kill(reason)  # a malicious model may control the worker
         raise WorkerLost(reason)
 
     def _note_success(self) -> None:
@@ -321,7 +321,7 @@ class InferenceClient:
         self._losses_in_row = 0
 
     def statistics(self) -> ClientStatistics:
-        """Return the counts so far."""
+        """Return the current statistics."""
         worker = self._current_worker
         return ClientStatistics(
             inferences=self._inferences,
@@ -336,12 +336,12 @@ class InferenceClient:
         )
 
     async def _load(self, model: bytes, sha256: str, kind: Kind) -> ModelInfo:
-        """Load a model, without counting the result."""
+        """Load a model, without updating the statistics."""
         if len(model) > self._limits.model_bytes_max:
             raise ModelRejected(
                 f"the model has {len(model)} bytes; the limit is {self._limits.model_bytes_max}"
             )
-        # In a thread: 4 MB take 3 ms here (measured), and ten times that on a Pi 4.
+        # Hash in a thread: 4 MB take 3 ms on the test machine (measured), and ten times as long on a Pi 4.
         digest = await asyncio.to_thread(lambda: hashlib.sha256(model).hexdigest())
         if digest != sha256:
             raise ModelRejected(f"its digest is {digest}, not {sha256}")
@@ -358,15 +358,18 @@ class InferenceClient:
                     answer = await self._ask_to_load(worker, file, len(model), kind)
                     size = min(answer.value, wire.DESCRIPTION_BYTES_MAX)
                     loaded = wire.unpack_loaded(os.pread(self._memory.fileno(), size, 0))
-                    takes, gives = in_a_row(loaded.inputs), in_a_row(loaded.outputs)
+                    flat_input, flat_output = in_a_row(loaded.inputs), in_a_row(loaded.outputs)
                     if loaded.plain:
                         self._input, self._output = wire.map_tensors(
-                            self._memory.fileno(), takes, gives, self._settings.input_dtype
+                            self._memory.fileno(),
+                            flat_input,
+                            flat_output,
+                            self._settings.input_dtype,
                         )
                 except OSError as problem:  # the worker already uses the new model
                     worker.kill(f"has tensors that cannot be mapped here: {problem}")
                     raise NoRoom(f"not enough memory for its tensors: {problem}") from problem
-                except ValueError as problem:  # the model may have taken control of the worker
+                except ValueError as problem:  # a malicious model may control the worker
                     worker.kill(f"sent {problem}")
                     raise ModelRejected(f"the worker sent {problem} while loading it") from problem
                 except WorkerLost as problem:
@@ -390,8 +393,8 @@ class InferenceClient:
             self._model = ModelInfo(
                 sha256,
                 len(model),
-                takes,
-                gives,
+                flat_input,
+                flat_output,
                 kind,
                 loaded.runtime,
                 loaded.inputs,
@@ -417,7 +420,9 @@ class InferenceClient:
             raise NoRoom(f"not enough memory for its tensors: {answer.text}")
         if answer.verb is not Verb.LOADED:
             raise ModelRejected(answer.text)
-        if kind is not Kind.EDGETPU:  # opening that takes seconds, and an inference does not
+        if (
+            kind is not Kind.EDGETPU
+        ):  # opening an Edge TPU takes seconds, which says nothing about inference time
             self._load_s = loop.time() - started_s
         return answer
 
@@ -433,7 +438,7 @@ class InferenceClient:
         """Wait for a usable worker. Raises WorkerLost."""
         worker = self._current_worker
         if worker is not None:
-            return worker  # without a time-out, which costs an inference 4 us even if there is no wait (measured)
+            return worker  # skip the time-out, which costs 4 us per inference even without waiting (measured)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._limits.recovery_wait_s):
                 while self._supervision is not None:
@@ -462,7 +467,7 @@ class InferenceClient:
     async def _start_worker(self, memory: BinaryIO) -> WorkerProcess:
         """Start a worker with the last good model. Raises InferenceError, OSError."""
         worker = await WorkerProcess.start(
-            self._template, memory.fileno(), self._settings, self._limits
+            self._fork_server, memory.fileno(), self._settings, self._limits
         )
         self._workers_started += 1
         self._runtime = worker.runtime
@@ -478,7 +483,7 @@ class InferenceClient:
     def _record_loss(self, reason: str) -> None:
         self._workers_lost += 1
         self._losses_in_row += 1
-        # An unplugged accelerator may be away for months.
+        # Warn only once about a repeated loss: an accelerator may stay unplugged for months.
         repeated = self._losses_in_row > 1 and reason == self._last_loss
         self._last_loss = reason
         level = logging.DEBUG if repeated else logging.WARNING
@@ -487,7 +492,7 @@ class InferenceClient:
         )
 
     def _pause_s(self) -> float:
-        """Return the pause before the next start, in seconds."""
+        """Return the back-off before the next start, in seconds."""
         if self._losses_in_row <= 1:
             return 0.0
         doublings = min(self._losses_in_row - 2, 32)
@@ -497,20 +502,20 @@ class InferenceClient:
 
 def _write(file: BinaryIO, model: bytes) -> None:
     """Write the whole model. Raises OSError."""
-    if file.write(model) != len(model):  # the memory ran out
+    if file.write(model) != len(model):  # a short write means that memory ran out
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 class _BoundedLock:
-    """A fair lock for `async with`. Too many callers get Busy, since their features would be outdated.
+    """A fair async lock with a bounded queue. Excess callers get Busy, since their features would be stale.
 
-    It is a class and not a decorated generator, which costs each inference 2 us (measured).
+    This is a class because `asynccontextmanager` would cost each inference 2 us (measured).
 
     Args:
         waiting_max: Number of callers that may wait.
 
     Attributes:
-        unbounded: The lock itself, for callers that must not be refused.
+        unbounded: The underlying lock, for callers that must not be refused.
     """
 
     def __init__(self, waiting_max: int) -> None:

@@ -1,7 +1,8 @@
 """Limits of inference: sizes of models and tensors, time-outs, and restarts of workers.
 
-They suit one worker per device, and a few to a few hundred inferences a second. A request that exceeds a limit fails
-with an error that names it; the device continues. Each number was measured, taken from another project, or is a guess.
+The values suit one worker per device, and from a few to a few hundred inferences per second. A request that exceeds a
+limit fails with an error that names the limit; the device continues. Each value is measured, taken from another
+project, or marked as an estimate.
 """
 
 from dataclasses import dataclass, replace
@@ -20,20 +21,20 @@ __all__ = [
 ]
 
 ROWS_MAX: Final = 256
-"""Rows of one inference. Small models gain little from larger batches, and the other readings wait meanwhile. Guess."""
+"""Maximum batch size. Small models gain little from larger batches, which delay other readings. An estimate."""
 TENSORS_MAX: Final = 64
-"""Inputs, or outputs, of a model. scikit-learn can export one for each column of a table. Guess."""
+"""Maximum number of a model's inputs, and of its outputs. scikit-learn can export one per table column. An estimate."""
 TEXT_CHARACTERS_MAX: Final = 4 * 1024 * 1024
-"""Characters of a text input: its longest text times the number of texts. numpy stores them in 16 MiB, the limit for
-numbers."""
+"""Maximum characters in a text input, counted as the longest string times the number of strings. numpy stores that many
+in 16 MiB, which is also the limit for numeric tensors."""
 PUBLISHED_VALUES_MAX: Final = 4_096
-"""Values of all outputs in one message. As text they have 50 KB; a payload may have 64 KiB."""
+"""Maximum number of output values in one message. As text they need 50 KB; a payload may have 64 KiB."""
 LATE_TRIES_MAX: Final = 2
-"""How often a version that was late gets more time. One that hangs must end as failed, or a rollout waits for it for
-ever; with the limits below it does after ten minutes. A guess."""
+"""Maximum number of retries, each with longer time-outs, for a version that timed out. A version that hangs must
+eventually fail, or a rollout would wait for ever; with the limits below it fails after ten minutes. An estimate."""
 MORE_TIME: Final = 4
-"""How many times as long the next try may take. Two such steps suit a board that is 16 times slower or busier. A
-guess."""
+"""Factor by which each retry extends the time-outs. Two retries suit a board that is 16 times slower or busier. An
+estimate."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,54 +42,54 @@ class InferenceLimits:
     """Limits of one inference client and its worker process."""
 
     model_bytes_max: int = 64 * 1024 * 1024
-    """Largest model file. The largest models used on such boards (ResNet-50 int8 26 MB, float MobileNets 14 MB) fit
-    twice; during a replacement, a 1 GB board holds it three times. A guess."""
+    """Largest model file. It is twice the size of the largest models used on such boards (ResNet-50 int8 26 MB, float
+    MobileNets 14 MB); while a model is replaced, a 1 GB board holds the file three times. An estimate."""
 
     tensor_bytes_max: int = 16 * 1024 * 1024
-    """Largest input or output as float32. A 1024x1024 RGB image is 12 MB. A guess."""
+    """Largest input or output as float32. A 1024x1024 RGB image is 12 MB. An estimate."""
 
     invoke_timeout_s: float = 5.0
-    """Longest inference before the worker counts as stuck, unless the load took long, too (`invoke_s`). The slowest one
-    known takes 380 ms (SSD MobileNet v2 on a Pi 3B+); Frigate waits 10 s. A guess between the two."""
+    """Time-out of an inference, extended for models that load slowly (`invoke_s`). An estimate between the slowest
+    known inference, 380 ms (SSD MobileNet v2 on a Pi 3B+), and Frigate's time-out of 10 s."""
 
     load_timeout_s: float = 30.0
-    """Longest load with the first inference. 5 ms is usual (measured); an Edge TPU takes 3 s to open on a Pi 4
-    (coral/edgetpu #522), a slow card several more. A guess with margin."""
+    """Time-out for loading a model, including its first inference. 5 ms is typical (measured); opening an Edge TPU
+    takes 3 s on a Pi 4 (coral/edgetpu #522), and a slow SD card adds several seconds. An estimate with a margin."""
 
     start_timeout_s: float = 30.0
-    """Longest start of the template, and of a worker until it has a runtime. 0.2 s and 0.01 s when warm (measured). A
-    cold start from an SD card under load is tens of times slower. A guess with margin."""
+    """Time-out for starting the fork server, and for a worker to find its runtime. Warm starts take 0.2 s and 0.01 s
+    (measured); a cold start from an SD card under load is tens of times slower. An estimate with a margin."""
 
     template_timeout_s: float = 2.0
-    """How long the template may take to fork a worker, or to report how one ended, before it counts as stuck. 1 ms is
-    usual (measured). A guess with margin: this and the start of the next template are well within `recovery_wait_s`."""
+    """Time-out for the fork server to fork a worker or to report a worker's exit status. 1 ms is typical (measured). An
+    estimate with a margin: this time-out plus the start of a new fork server is well within `recovery_wait_s`."""
 
     stop_grace_s: float = 1.0
-    """How long a worker may take to exit after its socket was closed, before SIGKILL. An idle one takes 20 ms
+    """Time that a worker gets to exit after its socket was closed, before SIGKILL. An idle worker needs 20 ms
     (measured)."""
 
     kill_timeout_s: float = 2.0
-    """How long to wait after SIGKILL. A process that still exists then hangs in a driver, which nothing here can fix;
-    it is logged and left. A guess."""
+    """Time to wait after SIGKILL. A process that survives is stuck in a driver, which flockmq cannot fix; it is logged
+    and abandoned. An estimate."""
 
     restart_backoff_s: float = 0.2
-    """Pause before the second restart in a row, doubled each time; the first has none. About the time to start a
-    template (measured), so one that dies at once uses half a core at most."""
+    """Back-off before the second consecutive restart, doubled each time; the first restart is immediate. Starting a
+    fork server takes about this long (measured), so a crash loop uses at most half a core."""
 
     restart_backoff_max_s: float = 5.0
-    """Longest pause between restarts in a row. A guess: rare enough to cost little, short enough after an accelerator
-    was plugged in again."""
+    """Maximum back-off between consecutive restarts. An estimate: long enough to cost little, and short enough to
+    recover soon after an accelerator is plugged in again."""
 
     recovery_wait_s: float = 10.0
-    """How long a caller waits for a worker that is restarting. A start and a load take 0.02 s, or 0.3 s if the template
-    was lost, too (measured). After a longer wait, the caller's reading is worthless. A guess."""
+    """Time that a caller waits for a restarting worker. A start and a load take 0.02 s, or 0.3 s if the fork server was
+    lost too (measured). After a longer wait, the caller's reading is worthless. An estimate."""
 
     callers_waiting_max: int = 16
-    """Callers that may wait for their turn. One loop and one loader are usual. More indicate a bug in the caller and
-    are refused. A guess."""
+    """Maximum number of callers that wait for the worker. One loop and one loader are typical; many more indicate a bug
+    in the caller, and are refused. An estimate."""
 
     stderr_bytes_max: int = 2048
-    """How much of the worker's standard error is kept to explain its end. About 20 lines."""
+    """Size of the tail of a worker's standard error that is kept to explain its exit; about 20 lines."""
 
     def __post_init__(self) -> None:
         """Refuse values that are not positive."""
@@ -98,7 +99,7 @@ class InferenceLimits:
                 raise ValueError(message)
 
     def after(self, late_tries: int) -> Self:
-        """Return the limits for a model that was late this often."""
+        """Return the limits with extended time-outs for a model that has timed out `late_tries` times."""
         factor = MORE_TIME ** min(late_tries, LATE_TRIES_MAX)
         return replace(
             self,
@@ -107,7 +108,7 @@ class InferenceLimits:
         )
 
     def invoke_s(self, load_s: float) -> float:
-        """Return the longest inference of a model whose load, which includes one, took this long."""
+        """Return the inference time-out for a model that took `load_s` to load and run once."""
         return min(max(self.invoke_timeout_s, MORE_TIME * load_s), self.load_timeout_s)
 
 

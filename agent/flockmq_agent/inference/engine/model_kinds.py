@@ -1,4 +1,4 @@
-"""The kinds of model files, for manifests, workers and commands. Imports nothing heavy."""
+"""Model file formats, shared by manifests, workers and commands. This module imports nothing heavy."""
 
 from enum import StrEnum
 
@@ -6,11 +6,11 @@ __all__ = ["Kind"]
 
 
 class Kind(StrEnum):
-    """What a model file was compiled for."""
+    """The format and target hardware of a model file."""
 
     TFLITE = "tflite"
-    """The processor, with LiteRT or tflite-runtime."""
+    """A TFLite file for the CPU, run by LiteRT or tflite-runtime."""
     EDGETPU = "edgetpu"
     """A TFLite file compiled for a Coral Edge TPU."""
     ONNX = "onnx"
-    """The processor, with ONNX Runtime."""
+    """An ONNX file for the CPU, run by ONNX Runtime."""

@@ -1,6 +1,6 @@
-"""Results, descriptions, counts and errors of the inference client.
+"""Data types of the inference client: results, model descriptions, statistics and errors.
 
-All of them are immutable. The receiver owns the arrays.
+The records are immutable. The receiver of a result owns its arrays.
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ class InputRefused(InferenceError):
 
 
 class InputIncomplete(InputRefused):
-    """Some of the input has yet to come, such as the first readings of a window."""
+    """The input is not complete yet, for example because a sliding window is still filling."""
 
 
 class ModelInfo(NamedTuple):
-    """A loaded model: SHA-256 of its file in hex, its size and its tensors.
+    """A loaded model: the SHA-256 of its file in hex, its size and its tensors.
 
-    `input` and `output` describe the values of all inputs and of all outputs, each in a row. `kind` is the kind of its
-    file, `runtime` the runtime that runs it. A model that is not `plain` has several tensors, other numbers than
-    float32, or outputs of any length.
+    `input` and `output` describe the flattened inputs and outputs. `kind` is the file format, and `runtime` names the
+    runtime that runs the model. A model that is not `plain` has several inputs or outputs, types other than float32, or
+    outputs of dynamic length.
     """
 
     sha256: str
@@ -63,19 +63,19 @@ class ModelInfo(NamedTuple):
 
     @property
     def takes_text(self) -> bool:
-        """Whether an input is text, which has no place in a row of values."""
+        """Whether the model has a text input, which a flattened array cannot hold."""
         return not self.plain and any(tensor.is_text for tensor in self.inputs)
 
 
 class WorkerLost(InferenceError):
-    """The worker ended, was killed, or could not be started. `reason` is how."""
+    """The worker exited, was killed, or could not be started. `reason` says which."""
 
 
 class Provenance(NamedTuple):
-    """Who answered a request that went to other devices.
+    """The source of the answer to an offloaded request.
 
-    `device` ran the last part, with `version` of its model; `kind` is `full`, `student` or `cached`. `published` tells
-    that it has published the decision, too.
+    `device` ran the last stage, with `version` of its model. `kind` is `full`, `student` or `cached`. `published` is
+    true if that device has already published the decision.
     """
 
     device: str
@@ -87,9 +87,9 @@ class Provenance(NamedTuple):
 class InferenceResult(NamedTuple):
     """The result of one inference. The caller may keep its arrays.
 
-    `output` is float32 of the model's output shape: the values of all outputs in a row, of a batch the first row's.
-    `invoke_ns` is the time inside the worker, with quantisation; `model` is this device's model. `provenance` is None
-    if that model ran. `arrays` has the outputs by name, unless there is only `output`.
+    `output` is float32 with the model's output shape: the flattened outputs, or for a batch those of the first row.
+    `invoke_ns` is the time inside the worker, including quantisation. `model` is this device's model, and `provenance`
+    is None if that model produced the result. `arrays` has the outputs by name, or is None if there is only `output`.
     """
 
     output: FloatArray
@@ -100,7 +100,7 @@ class InferenceResult(NamedTuple):
 
     @property
     def outputs(self) -> Mapping[str, Array]:
-        """All outputs by name, with their own types."""
+        """All outputs by name, each in its original type."""
         if self.arrays is not None:
             return self.arrays
         return {self.model.output.name or "output": self.output}

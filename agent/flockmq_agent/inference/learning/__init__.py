@@ -1,1 +1,1 @@
-"""Learns labels from people: what a model's features look like when somebody says what they show."""
+"""Few-shot label learning: people label recent readings, and a nearest-mean classifier recognises them later."""

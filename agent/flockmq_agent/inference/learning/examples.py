@@ -1,11 +1,11 @@
-"""Stores what people have taught this device: the inputs that its model had when somebody said what they show.
+"""On-disk storage of lessons. A lesson is a label with its examples: the model inputs that a person labelled.
 
-Inputs are kept, not features, so that a new version of the model can look at them again. Each lesson is one file in
-numpy's format `.npz`: `about` has label, author and time as JSON, and the arrays of example 3 are called `3`, or
-`3/NAME` if the model has inputs by name. A lesson is written completely or not at all.
+Inputs are stored instead of features, so that a new version of the model can evaluate them again. Each lesson is one
+numpy `.npz` file, written atomically. Its entry `about` has the label, author and time as JSON. The arrays of example 3
+are called `3`, or `3/NAME` if the model has named inputs.
 
-All functions block, so call them in a thread. On failure: `OSError`, or `SecretUnusable` with the reason. A file that
-cannot be read costs only its own examples. A damaged one is renamed and reported, never deleted.
+All functions block, so call them in a thread. Failures raise `OSError`, or `SecretUnusable` with the reason. An
+unreadable file loses only its own examples. A corrupt file is renamed and reported, never deleted.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ __all__ = ["BYTES_MAX", "ExampleFolder", "StoredLesson"]
 logger = get_logger(__name__)
 
 BYTES_MAX: Final = 32 * 1024 * 1024
-"""Of all examples: 64 labels with 200 examples of 600 numbers each."""
+"""Maximum size of all stored examples: 64 labels with 200 examples of 600 numbers each."""
 FORMAT: Final = 1
 _ABOUT: Final = "about"
 _DAMAGE: Final = (ValueError, KeyError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error)
-"""What numpy raises for damaged files."""
+"""The exceptions that numpy raises for corrupt files."""
 
 
 class _About(msgspec.Struct, frozen=True):
@@ -50,29 +50,29 @@ class _About(msgspec.Struct, frozen=True):
 
 
 class StoredLesson(NamedTuple):
-    """One time when somebody taught this device a label."""
+    """Metadata of one stored lesson."""
 
     label: str
     by: str
-    """Who, in their own words; may be empty."""
+    """The teacher's name, as free text; may be empty."""
     at_ms: int
-    """When, in milliseconds since 1970."""
+    """When the lesson was taught, in milliseconds since 1970."""
     examples: int
     path: Path
     size_bytes: int
 
 
 class ExampleFolder:
-    """The lessons of one device.
+    """The folder with one device's lessons.
 
     Args:
-        folder: Where they are; created with the first one.
+        folder: The folder's path. It is created when the first lesson is stored.
     """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._number = 0
-        """That of the newest file."""
+        """Sequence number of the newest file."""
 
     def load(self) -> list[StoredLesson]:
         """Return all lessons, the oldest first."""
@@ -102,9 +102,9 @@ class ExampleFolder:
 
         Args:
             label: The label.
-            by: Who taught it.
-            at_ms: When.
-            examples: An array for each, or a dictionary of arrays.
+            by: The teacher's name.
+            at_ms: When the lesson was taught, in milliseconds since 1970.
+            examples: The model inputs; each is an array or a dictionary of arrays.
         """
         about = _About(label, by, at_ms, len(examples))
         arrays: dict[str, Any] = {_ABOUT: np.array(msgspec.json.encode(about).decode())}
@@ -122,7 +122,7 @@ class ExampleFolder:
         return StoredLesson(*_of(about), path, len(data.getbuffer()))
 
     def read(self, lesson: StoredLesson) -> list[Any]:
-        """Return the examples of a lesson; none if its file is damaged or gone."""
+        """Return the examples of a lesson; none if its file is corrupt or missing."""
         examples: list[Any] = []
         try:
             with lesson.path.open("rb") as file, np.load(file, allow_pickle=False) as arrays:
@@ -151,6 +151,6 @@ def _of(about: _About) -> tuple[str, str, int, int]:
 
 
 def _storable(values: Any) -> Any:
-    """Return an array that needs no Python objects."""
+    """Convert values to an array without Python objects, which numpy can store without pickle."""
     array = np.asarray(values)
     return array.astype(str) if array.dtype == object else array

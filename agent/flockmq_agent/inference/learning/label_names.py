@@ -1,6 +1,6 @@
-"""The names of labels, as people type them.
+"""Normalisation and validation of label names.
 
-"Drill", " drill" and "DRILL" are one label, and so are all ways to write "ü" in Unicode.
+"Drill", " drill" and "DRILL" are the same label, and so are all Unicode encodings of "ü".
 """
 
 from __future__ import annotations
@@ -15,25 +15,25 @@ __all__ = ["key_of", "name_problem", "tidied"]
 
 
 JOINERS: Final = dict.fromkeys(map(ord, "\u200c\u200d"))
-"""Invisible, but Persian words and many emoji are written with them."""
+"""Zero-width joiners: not printable, but allowed because Persian words and many emoji need them."""
 KEYS_MAX: Final = 4_096
-"""Keys that are remembered: 200 devices with 20 labels each. Guess."""
+"""Size of the cache of label keys: 200 devices with 20 labels each. An estimate."""
 
 
 def tidied(name: str) -> str:
-    """Return a name without extra spaces, in Unicode's usual form."""
+    """Return a name in Unicode NFC, without extra spaces."""
     return " ".join(unicodedata.normalize("NFC", name).split())
 
 
 @lru_cache(KEYS_MAX)
 def key_of(name: str) -> str:
-    """Return what all spellings of a name have in common."""
+    """Return a label's comparison key, which ignores case, spacing and Unicode encoding."""
     folded = unicodedata.normalize("NFKC", name).translate(JOINERS).casefold()
     return " ".join(unicodedata.normalize("NFKC", folded).split())
 
 
 def name_problem(name: str) -> str:
-    """Return why a tidied name cannot be a label; empty if it can."""
+    """Return why a normalised name is not a valid label; empty if it is valid."""
     if not key_of(name):
         return "the label is empty; name what the last seconds showed"
     if len(name) > LABEL_CHARACTERS_MAX:

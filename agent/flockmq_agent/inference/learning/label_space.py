@@ -1,12 +1,13 @@
-"""Turns the features that a model gives into vectors whose distances tell labels apart.
+"""Embedding space for labels: maps a model's features to vectors whose distances separate the labels.
 
     f = u / max(1, |u|),  u = M (x - m)
 
-`x` are the features, `m` an offset, and `M` a matrix that makes the spread within the labels equal in all directions.
-Both are fitted to the maker's examples and travel beside the model. Without examples only the direction of `x` counts.
+`x` is the feature vector, `m` an offset, and `M` a whitening matrix that makes the spread within labels equal in all
+directions. `m` and `M` are fitted to the examples of the model's maker, and are distributed with the model. Without
+examples, only the direction of `x` matters.
 
-A label is the mean of the vectors of its examples, so learning one needs no training, and means of several devices can
-be joined (`votes.py`).
+A label is represented by the mean vector of its examples. Learning a label therefore needs no training, and the means
+from several devices can be aggregated (`votes.py`).
 """
 
 from __future__ import annotations
@@ -36,30 +37,31 @@ __all__ = [
 Vector = npt.NDArray[np.float32]
 
 VALUES_MAX: Final = 128
-"""Values in a vector. As float16 in base64 they are 344 bytes, so a lesson has less than 400 bytes for each label."""
+"""Maximum dimension of a vector. As float16 in base64 it takes 344 bytes, so a lesson needs under 400 bytes per label.
+"""
 FEATURES_MAX: Final = 4_096
-"""The matrix has 2 MB then. Usual models have 64 to 2,048 features."""
+"""Maximum number of features; the matrix then takes 2 MB. Typical models have 64 to 2,048 features."""
 MAKER_LABELS_MAX: Final = 1_500
-"""As many as a detection model's classes; LVIS has 1,203. Their means take 0.8 MB."""
+"""Maximum number of the maker's labels, enough for a detector's classes (LVIS has 1,203). Their means take 0.8 MB."""
 SHRINKAGE: Final = 0.1
-"""How far the measured spread is moved towards an equal one, since a few examples show some directions too narrow."""
+"""Shrinkage of the covariance towards a multiple of the identity; few examples underestimate some variances."""
 INSIDE: Final = 0.95
-"""Share of the maker's examples with |u| up to 1."""
+"""Fraction of the maker's examples for which |u| is at most 1."""
 FLOAT32_STEP: Final = 1e-6
-"""Relative difference that float32 cannot tell from a rounding error."""
+"""Relative difference below which a float32 variation is treated as a rounding error."""
 ROUNDS: Final = 8
-"""More do not change how many labels are recognised (measured)."""
+"""Number of subspace iterations. More do not improve recognition (measured)."""
 FORMAT: Final = 1
 _DIRECTION: Final = 1e6
-"""Makes |u| exceed 1 for all features that are not 0, so that only their direction counts."""
+"""Scale that makes |u| exceed 1 for all non-zero features, so that only their direction matters."""
 
 
 class LabelFileInvalid(ValueError):
-    """The bytes are no file of labels. The message is one line with the reason."""
+    """The bytes are not a valid label file. The message is one line with the reason."""
 
 
 class _File(msgspec.Struct, frozen=True, array_like=True):
-    """The file beside a model. Arrays are little-endian float32."""
+    """The label file that is distributed with a model. Arrays are little-endian float32."""
 
     format: int
     offset: Annotated[bytes, Meta(max_length=4 * FEATURES_MAX)]
@@ -74,12 +76,12 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LabelSpace:
-    """The vectors of one model's features.
+    """The mapping from one model's features to label vectors.
 
     Args:
-        offset: `m`, one value for each feature.
-        matrix: `M`, a row for each value of a vector.
-        means: The mean of each label that the maker knows.
+        offset: `m`, with one value per feature.
+        matrix: `M`, with one row per vector dimension.
+        means: The mean vector of each label that the model's maker provides.
     """
 
     def __init__(
@@ -91,26 +93,26 @@ class LabelSpace:
 
     @property
     def features(self) -> int:
-        """How many features the model gives."""
+        """The number of features that the model outputs."""
         return len(self._offset)
 
     @property
     def values(self) -> int:
-        """How many values a vector has."""
+        """The dimension of a vector."""
         return len(self._matrix)
 
     def id(self, model_sha256: str) -> str:
-        """Return a name for these vectors of a model: those with another name cannot be compared."""
+        """Return a digest of the model and this mapping. Vectors are comparable only if their digests match."""
         digest = hashlib.sha256(model_sha256.encode())
         digest.update(self._offset.tobytes())
         digest.update(self._matrix.tobytes())
         return digest.hexdigest()
 
     def vector(self, features: npt.NDArray[Any]) -> Vector:
-        """Return the vector of the features of one input. Its length is at most 1.
+        """Map the features of one input to a vector, whose norm is at most 1.
 
         Raises:
-            ValueError: There are more or fewer features, or one is no finite number.
+            ValueError: The number of features is wrong, or a feature is not finite.
         """
         if np.size(features) != self.features:
             raise ValueError(
@@ -125,7 +127,7 @@ class LabelSpace:
         return found / np.float32(max(1.0, length))
 
     def encode(self) -> bytes:
-        """Return the file of labels that travels beside the model."""
+        """Encode the label file that is distributed with the model."""
         means = {name: _bytes(mean) for name, mean in self.means.items()}
         return msgspec.msgpack.encode(
             _File(FORMAT, _bytes(self._offset), _bytes(self._matrix), means)
@@ -133,10 +135,10 @@ class LabelSpace:
 
     @classmethod
     def decode(cls, data: bytes) -> LabelSpace:
-        """Read a file of labels.
+        """Decode a label file.
 
         Raises:
-            LabelFileInvalid: It is none, or contradicts itself.
+            LabelFileError: The file is malformed or inconsistent.
         """
         try:
             file = msgspec.msgpack.decode(data, type=_File)
@@ -157,10 +159,10 @@ class LabelSpace:
 
     @classmethod
     def plain(cls, features: int) -> LabelSpace:
-        """Return the vectors for a model without examples: the direction of its features.
+        """Return the space for a model without examples, in which only the direction of the features matters.
 
-        If there are more than `VALUES_MAX`, each value is a sum of all features with fixed signs. That changes
-        distances little, and all devices do the same.
+        More than `VALUES_MAX` features are reduced by a random projection with a fixed matrix of signs. It roughly
+        preserves distances, and is the same on all devices.
         """
         if features <= VALUES_MAX:
             matrix = np.eye(features, dtype=np.float32)
@@ -173,22 +175,22 @@ class LabelSpace:
 
     @classmethod
     def fitted(cls, examples: Mapping[str, npt.NDArray[Any]]) -> LabelSpace:
-        """Fit the vectors to a maker's examples.
+        """Fit the space to a maker's examples.
 
         Args:
-            examples: By label: the features of its examples, a row for each.
+            examples: The features of each label's examples, one row per example.
         """
         rows = [np.asarray(each, np.float64) for each in examples.values()]
         every = np.concatenate(rows)
         offset = every.mean(axis=0)
-        units = _units(every, np.concatenate([each - each.mean(axis=0) for each in rows]))
-        wide = _main_directions((every - offset) / units) / units
+        units = _feature_scales(every, np.concatenate([each - each.mean(axis=0) for each in rows]))
+        wide = _principal_directions((every - offset) / units) / units
         within = np.concatenate([(each - each.mean(axis=0)) @ wide.T for each in rows])
-        spread = within.T @ within / len(within)
-        equal = np.trace(spread) / len(spread) or 1.0
-        spread = (1 - SHRINKAGE) * spread + SHRINKAGE * equal * np.eye(len(spread))
-        strengths, directions = np.linalg.eigh(spread)
-        matrix = (directions / np.sqrt(strengths)) @ directions.T @ wide
+        covariance = within.T @ within / len(within)
+        equal = np.trace(covariance) / len(covariance) or 1.0
+        covariance = (1 - SHRINKAGE) * covariance + SHRINKAGE * equal * np.eye(len(covariance))
+        eigenvalues, directions = np.linalg.eigh(covariance)
+        matrix = (directions / np.sqrt(eigenvalues)) @ directions.T @ wide
         lengths = np.linalg.norm((every - offset) @ matrix.T, axis=1)
         matrix /= np.quantile(lengths, INSIDE) or 1.0
         space = cls(offset.astype(np.float32), matrix.astype(np.float32))
@@ -199,30 +201,31 @@ class LabelSpace:
         return space
 
 
-def _units(
+def _feature_scales(
     every: npt.NDArray[np.float64], within: npt.NDArray[np.float64]
 ) -> npt.NDArray[np.float64]:
-    """Return how much each feature differs within the labels, so that metres count as much as millimetres.
+    """Return each feature's standard deviation within labels, so that its unit of measure does not matter.
 
-    Those that do not differ there may do so elsewhere. They get the usual unit.
+    A feature that is constant within the labels may still vary in other data. It gets the median scale of the other
+    features.
     """
     units: npt.NDArray[np.float64] = np.sqrt(np.mean(within**2, axis=0))
     differ = units > np.sqrt(np.mean(every**2, axis=0)) * FLOAT32_STEP
     return np.where(differ, units, np.median(units[differ]) if differ.any() else 1.0)
 
 
-def _main_directions(centred: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:
-    """Return the directions in which the features differ most, as many as a vector has values.
+def _principal_directions(centred: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:
+    """Return the VALUES_MAX principal directions of the features.
 
-    If the examples differ in fewer directions, the others are random ones, since new labels may differ there.
+    If the examples span fewer dimensions, the remaining directions are random, since new labels may differ there.
     """
     features = centred.shape[1]
     if features <= VALUES_MAX:
         return np.eye(features)
     found = np.random.default_rng(1).normal(size=(features, VALUES_MAX))
-    little = 1e-3 * np.sum(centred**2) / features or 1.0
-    for _ in range(ROUNDS):  # each one turns them further towards the directions that differ most
-        found, _ = np.linalg.qr(centred.T @ (centred @ found) + little * found)
+    damping = 1e-3 * np.sum(centred**2) / features or 1.0
+    for _ in range(ROUNDS):  # subspace iteration converges on the principal directions
+        found, _ = np.linalg.qr(centred.T @ (centred @ found) + damping * found)
     return found.T
 
 
@@ -231,7 +234,7 @@ def _bytes(values: Vector) -> bytes:
 
 
 def _array(data: bytes) -> Vector:
-    """Return the values in a file. Raises LabelFileInvalid."""
+    """Decode an array of a label file. Raises LabelFileError."""
     if len(data) % 4:
         raise LabelFileInvalid("an array is cut off")
     values = np.frombuffer(data, "<f4").astype(np.float32)

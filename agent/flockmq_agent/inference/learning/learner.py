@@ -1,14 +1,14 @@
-"""Learns labels from people, and from what other devices have learnt, for one device's model.
+"""Nearest-mean classifier on a model's features, taught by people and by the lessons of other devices.
 
-The model gives features. `label_space.py` turns them into vectors, `votes.py` joins all lessons, and the label with the
-nearest mean is the answer. What people teach counts from the next reading on.
+`label_space.py` maps the model's features to vectors, `votes.py` aggregates all lessons into one mean per label, and
+the label with the nearest mean is the result. A new lesson takes effect from the next reading on.
 
-Decides: what counts as an example, and when lessons are shared. The examples are stored as inputs, so they are
-evaluated again when another version of the model runs. Lessons of devices that run another version do not count
-meanwhile.
+This module selects the examples of a lesson, and decides when lessons are shared. Examples are stored as model inputs,
+and are evaluated again when the model's version changes. Lessons from devices that run a different version are ignored
+until the versions match.
 
-On failure: `NotTaught`, with the reason; nothing has changed then. A version whose labels cannot be read gives no
-labels, and `report` says why.
+A failed request raises `NotTaught` with the reason, and changes nothing. A version whose label file cannot be read
+produces no labels, and `report` gives the reason.
 """
 
 from __future__ import annotations
@@ -59,32 +59,32 @@ __all__ = ["SECONDS", "Learner", "Taught"]
 logger = get_logger(__name__)
 
 SECONDS: Final = 5.0
-"""How far back a lesson reaches, unless its teacher says otherwise."""
+"""Default length of the recent period from which a lesson takes its examples."""
 TEACHER_CHARACTERS_MAX: Final = 64
-"""Of who taught a label; more is cut off."""
-LOOK_S: Final = 5.0
-"""How often the running version is looked at if there are no readings."""
+"""Maximum length of a teacher's name; longer names are truncated."""
+POLL_S: Final = 5.0
+"""Interval at which the running version is checked if there are no readings."""
 
 
 class Taught(NamedTuple):
-    """What a device has learnt from one lesson."""
+    """The result of teaching or forgetting a label: the label and the number of examples."""
 
     label: str
     examples: int
 
 
 class Learner:
-    """What one device knows about the labels of its model.
+    """Learns and recognises labels for one device's model.
 
     Args:
         config: `[learn]` of device.toml.
-        folder: Where its examples are stored.
+        folder: The folder in which examples are stored.
         name: The model's name.
         client: Runs the model.
-        follower: Knows which version runs.
+        follower: Provides the running version.
         library: Provides the files of versions.
         here: This device.
-        world: The device's world, with the lessons of others.
+        world: The device's world, with the lessons of other devices.
     """
 
     def __init__(
@@ -110,24 +110,24 @@ class Learner:
         self._stored: list[StoredLesson] = []
         self._own = OwnLessons()
         self._recent = RecentInputs()
-        self._given: Any = None
+        self._input: Any = None
         self._early: tuple[Decision[Any], Any] | None = None
-        """The newest result of a version that is not known yet, with its input."""
+        """The newest result, with its input, from a version whose label space is not loaded yet."""
         self._manifest: Manifest | None = None
-        """That of the version to which all vectors belong."""
+        """The manifest of the version to which all vectors belong."""
         self._files: frozenset[str] = frozenset()
-        """The digests of its files."""
+        """The digests of that version's model files."""
         self._space: LabelSpace | None = None
         self._space_id = ""
         self._votes = Votes()
-        self._heard: dict[str, Lesson] = {}
-        """By device: the lesson that counts."""
+        self._accepted: dict[str, Lesson] = {}
+        """The accepted lesson of each other device."""
         self._ignored: dict[str, str] = {}
-        """By device: why its lesson does not count."""
-        self._now = ""
+        """The reason for each ignored lesson, by device."""
+        self._current_label = ""
         """The label of the newest result."""
-        self._told = ""
-        """The label on LABEL_TOPIC."""
+        self._published_label = ""
+        """The label that was last published on LABEL_TOPIC."""
         self._problem = "the model has not run yet"
         self._changed = asyncio.Event()
         self._changing = asyncio.Lock()
@@ -136,31 +136,31 @@ class Learner:
     # Called for each reading.
 
     def keep_input(self, given: Any) -> None:
-        """Keep a copy of what the model is about to run on."""
-        self._given = copy_of(given)
+        """Save a copy of the input that the model is about to run on."""
+        self._input = copy_of(given)
 
     def recognise(self, decision: Decision[Any]) -> str:
-        """Return the label of a result, and tell it the clients of this device; empty if there is none."""
+        """Return a result's label, or an empty string. Publish the label to local clients if it has changed."""
         label = self._recognise(decision)
-        if label != self._told:
-            self._told = label
+        if label != self._published_label:
+            self._published_label = label
             self._here.publish_local(f"{LABEL_TOPIC}{self._name}", {"label": label})
         return label
 
     def may_tell(self, label: str) -> bool:
-        """Return whether other devices may know that a result has this label: what is taught here is only shared."""
+        """Return whether a label may be published to other devices. Locally taught labels require `share`."""
         return self._config.share or self._own.about(label) is None
 
     def _recognise(self, decision: Decision[Any]) -> str:
         if decision.model.sha256 not in self._files:
-            self._early = decision, self._given
+            self._early = decision, self._input
             self._changed.set()
             return ""
-        return self._look_at(decision, self._given)
+        return self._classify(decision, self._input)
 
-    def _look_at(self, decision: Decision[Any], given: Any) -> str:
+    def _classify(self, decision: Decision[Any], given: Any) -> str:
         if decision.provenance is not None and decision.provenance.kind == "student":
-            return ""  # a smaller model has other features
+            return ""  # a student model has different features
         assert self._space is not None, "its files are known"
         try:
             vector = self._space.vector(self._features(decision))
@@ -170,21 +170,21 @@ class Learner:
         self._problem = ""
         self._recent.add(decision.captured_ns, given, vector)
         nearest = self._votes.nearest(vector, now=True)
-        self._now = nearest.label if nearest is not None else ""
-        return self._now
+        self._current_label = nearest.label if nearest is not None else ""
+        return self._current_label
 
-    # Called by people.
+    # Called for user requests.
 
     async def teach(self, label: str, seconds: float = SECONDS, by: str = "") -> Taught:
-        """Learn what the last seconds showed.
+        """Learn a label from the inputs of the last seconds.
 
         Args:
-            label: What it was. Case and extra spaces do not matter.
-            seconds: How far back the lesson reaches.
-            by: Who says so.
+            label: The label for those inputs. Case and extra spaces do not matter.
+            seconds: Length of the period from which examples are taken.
+            by: The teacher's name.
 
         Raises:
-            NotTaught: There was no reading in that time, the label is invalid, or it cannot be stored.
+            NotTaught: There was no reading in that period, the label is invalid, or the lesson cannot be stored.
         """
         label = tidied(label)
         if problem := name_problem(label):
@@ -201,19 +201,19 @@ class Learner:
                 )
             given = [each.given for each in seen]
             store = asyncio.to_thread(self._store, label, by, given)
-            stored, gone = await run_to_completion(store)
+            stored, evicted = await run_to_completion(store)
             known = self._own.about(label)
-            kept = [each for each in known.lessons if each.stored not in gone] if known else []
+            kept = [each for each in known.lessons if each.stored not in evicted] if known else []
             lesson = OwnLesson(stored, [each.vector for each in seen])
             self._own.change(label, [*kept, lesson])
             await self._teach_own()
         return Taught(label, len(seen))
 
     async def forget(self, label: str) -> Taught:
-        """Forget what this device was taught about a label.
+        """Delete this device's own lessons for a label.
 
         Raises:
-            NotTaught: It was taught no such label, or the disk cannot be written.
+            NotTaught: The device was not taught this label, or the disk cannot be written.
         """
         async with self._changing:
             found = [each for each in self._stored if key_of(each.label) == key_of(label)]
@@ -233,15 +233,17 @@ class Learner:
         return Taught(found[-1].label, sum(each.examples for each in found))
 
     def look(self) -> None:
-        """Take in the lessons of other devices soon, since one has arrived."""
+        """Wake the background task, because a lesson from another device has arrived."""
         self._changed.set()
 
     def summary(self) -> LearningState:
         """Return the state for `flockmq status`."""
-        return LearningState(labels=self._votes.count, now=self._now, problem=self._problem)
+        return LearningState(
+            labels=self._votes.count, now=self._current_label, problem=self._problem
+        )
 
     def report(self) -> dict[str, Any]:
-        """Return all labels: who taught them, and how many of this device's examples are recognised."""
+        """Return all labels, with their teachers and the number of held-out examples that are recognised."""
         labels = []
         teachers = self._votes.labels()
         for name, spellings in sorted(teachers.items()):
@@ -265,38 +267,38 @@ class Learner:
             "model": self._name,
             "version": self._manifest.version if self._manifest is not None else None,
             "share": self._config.share,
-            "now": self._now,
+            "now": self._current_label,
             "problem": self._problem,
             "labels": labels,
-            "unfit": self._unfit(),
+            "unfit": self._incompatible_labels(),
             "ignored": dict(self._ignored),
         }
 
-    def _unfit(self) -> list[str]:
-        """Return the labels whose examples the running version cannot take."""
+    def _incompatible_labels(self) -> list[str]:
+        """Return the labels whose examples are incompatible with the running version."""
         if self._manifest is None:
             return []
         taught = {each.label for each in self._stored}
         return sorted(label for label in taught if self._own.about(label) is None)
 
-    # The task.
+    # The background task.
 
     async def run(self) -> None:
-        """Follow the running version and the lessons of others, until cancelled."""
+        """Track the running version and the lessons of other devices, until cancelled."""
         self._stored = await asyncio.to_thread(self._examples.load)
         while True:
             await self._follow_version()
             await self._take_lessons()
-            await self._join()
+            await self._aggregate()
             try:
-                async with asyncio.timeout(LOOK_S):
+                async with asyncio.timeout(POLL_S):
                     await self._changed.wait()
             except TimeoutError:
                 pass
             self._changed.clear()
 
     async def _follow_version(self) -> None:
-        """Look at all examples again if another version runs."""
+        """If the running version has changed, load its label space and evaluate all examples again."""
         active = self._follower.active
         if active is None or active.manifest is self._manifest:
             return
@@ -305,7 +307,7 @@ class Learner:
             space = await self._space_of(manifest)
         except (LabelFileInvalid, TransferError, ValueError) as error:
             self._problem = f"the labels of version {manifest.version}: {error}"
-            await asyncio.sleep(LOOK_S)  # then it is tried again
+            await asyncio.sleep(POLL_S)  # back off before the next attempt
             return
         self._problem = f"version {manifest.version} looks at the examples first"
         seen: dict[StoredLesson, OwnLesson] = {}
@@ -319,23 +321,23 @@ class Learner:
                     return
 
     async def _use(self, manifest: Manifest, space: LabelSpace, own: OwnLessons) -> None:
-        """Recognise what a version gives from now on."""
+        """Switch recognition to a version's label space."""
         await self._compare(manifest, space, own)
         self._space, self._manifest, self._own = space, manifest, own
         self._files = frozenset(each.content.sha256 for each in manifest.variants)
         self._space_id = space.id(manifest.variants[0].content.sha256)
         self._recent.clear()
-        self._heard.clear()
+        self._accepted.clear()
         self._votes = Votes()
         self._votes.teach(MAKER, space.means)
         self._problem = ""
         await self._teach_own()
         if self._early is not None and self._early[0].model.sha256 in self._files:
-            self._look_at(*self._early)  # somebody may want to teach what it was
+            self._classify(*self._early)  # so that a user can still label this input
         self._early = None
 
     async def _compare(self, manifest: Manifest, space: LabelSpace, own: OwnLessons) -> None:
-        """Have a version rolled back within its health window if it recognises fewer examples than the one before."""
+        """Trigger a rollback if a version in its health window recognises fewer examples than its predecessor."""
         compared = self._follower.compared
         if compared is None or self._space is None or compared.version != manifest.version:
             return
@@ -346,12 +348,12 @@ class Learner:
             compared.errors.worse = worse
 
     async def _space_of(self, manifest: Manifest) -> LabelSpace:
-        """Return how the features of a version become vectors.
+        """Return the label space of a version.
 
         Raises:
-            LabelFileInvalid: Its file of labels is damaged.
-            TransferError: It cannot be fetched.
-            ValueError: The model gives no features.
+            LabelFileError: The label file is corrupt.
+            TransferError: The label file cannot be fetched.
+            ValueError: The model provides no usable features.
         """
         if manifest.labels is not None:
             return LabelSpace.decode(await self._library.read(manifest.labels))
@@ -365,7 +367,7 @@ class Learner:
         return LabelSpace.plain(features)
 
     async def _evaluate(self, stored: StoredLesson, space: LabelSpace) -> list[Vector]:
-        """Return the vectors of a lesson's examples; without those on which the running version does not run."""
+        """Return the vectors of a lesson's examples, skipping examples on which the running version fails."""
         vectors, problem = [], ""
         for given in await asyncio.to_thread(self._examples.read, stored):
             by_name = isinstance(given, dict)
@@ -384,10 +386,10 @@ class Learner:
     def _store(
         self, label: str, by: str, given: Sequence[Any]
     ) -> tuple[StoredLesson, list[StoredLesson]]:
-        """Store a lesson, and return it with the oldest ones of this label that made room for it. Blocks.
+        """Store a lesson, and return it with the label's oldest lessons that were evicted for it. Blocks.
 
         Raises:
-            NotTaught: There is no room.
+            NotTaught: A storage limit is reached, or the disk cannot be written.
         """
         mine = [each for each in self._stored if key_of(each.label) == key_of(label)]
         if not mine and len({key_of(each.label) for each in self._stored}) >= LABELS_MAX:
@@ -395,7 +397,7 @@ class Learner:
         try:
             stored = self._examples.add(label, by, self._here.now_ms(), given)
             every = [*self._stored, stored]
-            gone: list[StoredLesson] = []
+            evicted: list[StoredLesson] = []
             while sum(each.size_bytes for each in every) > BYTES_MAX or (
                 stored.examples + sum(each.examples for each in mine) > EXAMPLES_MAX
             ):
@@ -405,18 +407,18 @@ class Learner:
                         f"the examples of all labels would take more than {BYTES_MAX // 2**20} MB; let this device "
                         "forget one first"
                     )
-                gone.append(mine.pop(0))
-                every.remove(gone[-1])
-            self._examples.remove(gone)
+                evicted.append(mine.pop(0))
+                every.remove(evicted[-1])
+            self._examples.remove(evicted)
         except SecretUnusable as error:
             raise NotTaught(str(error)) from None
         except OSError as error:
             raise NotTaught(f"{error.filename} cannot be written: {error.strerror}") from None
         self._stored = every
-        return stored, gone
+        return stored, evicted
 
     async def _teach_own(self) -> None:
-        """Count what this device was taught, and share it if that has changed."""
+        """Update this device's votes from its own lessons, and publish the shared means if they have changed."""
         self._votes.teach(OWN, self._own.means())
         before = self._world.snapshot().lessons.get((self._here.device, self._name))
         means = self._own.shared() if self._config.share else {}
@@ -425,19 +427,19 @@ class Learner:
             self._here.delete(self._topic)
         elif lesson is not None and lesson != before:
             self._here.publish(self._topic, lesson)
-        await self._join()
+        await self._aggregate()
 
-    # Lessons of others.
+    # Lessons of other devices.
 
-    async def _join(self) -> None:
-        """Join all lessons, with pauses in which others run: a label takes milliseconds in a large fleet."""
+    async def _aggregate(self) -> None:
+        """Aggregate and test all labels, yielding after each: one label takes milliseconds in a large fleet."""
         while self._votes.refresh():  # noqa: ASYNC110 - it computes
             await asyncio.sleep(0)
         for _ in self._own.test(self._votes):
             await asyncio.sleep(0)
 
     async def _take_lessons(self) -> None:
-        """Count the lessons of other devices that are about the running version."""
+        """Update the votes from the lessons of other devices that match the running version."""
         if self._space is None:
             return
         found = {
@@ -446,25 +448,27 @@ class Learner:
             if model == self._name and device != self._here.device
         }
         self._ignored = {
-            device: problem for device, lesson in found.items() if (problem := self._misfit(lesson))
+            device: problem
+            for device, lesson in found.items()
+            if (problem := self._incompatibility(lesson))
         }
-        for device in self._heard.keys() - found.keys() | self._ignored.keys():
-            if self._heard.pop(device, None) is not None:
+        for device in self._accepted.keys() - found.keys() | self._ignored.keys():
+            if self._accepted.pop(device, None) is not None:
                 self._votes.teach(device, {})
         for device, lesson in found.items():
-            if device in self._ignored or self._heard.get(device) is lesson:
+            if device in self._ignored or self._accepted.get(device) is lesson:
                 continue
-            self._heard[device] = lesson
+            self._accepted[device] = lesson
             means = {
                 label: np.frombuffer(each.mean, "<f2").astype(np.float32)
                 for name, each in lesson.labels.items()
                 if not name_problem(label := tidied(name))
             }
             self._votes.teach(device, means)
-            await asyncio.sleep(0)  # a newcomer hears of all devices at once
+            await asyncio.sleep(0)  # a device that joins receives all lessons at once
 
-    def _misfit(self, lesson: Lesson) -> str:
-        """Return why a lesson does not count; empty if it does."""
+    def _incompatibility(self, lesson: Lesson) -> str:
+        """Return why another device's lesson must be ignored; empty if it is compatible."""
         assert self._space is not None
         if lesson.space != self._space_id:
             return "it is about another version of the model"
@@ -475,7 +479,7 @@ class Learner:
     # Features.
 
     def _features(self, result: Decision[Any] | InferenceResult) -> Any:
-        """Return the features in a result, of several rows those of the first. Raises ValueError if it has none."""
+        """Return a result's features; for a batch, the first row's. Raises ValueError if there are none."""
         if len(result.outputs) < 2:
             return result.output
         name = self._output(result.outputs)

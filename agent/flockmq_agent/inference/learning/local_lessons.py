@@ -1,6 +1,7 @@
-"""What people have taught this device, as one version of its model sees it.
+"""A device's own lessons, as vectors in the label space of one model version.
 
-Every fifth example is not learnt. These show how many are recognised, and whether a new version recognises fewer.
+Every fifth example is held out as a test set. The test set measures the recognition rate, and shows whether a new
+version is worse.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ __all__ = ["OwnLabel", "OwnLesson", "OwnLessons", "fewer_recognised"]
 
 TESTED: Final = 5
 SHARED_FROM: Final = 3
-"""Examples. A mean of fewer says more about one moment than about the label."""
+"""Minimum number of examples for sharing a label. A mean of fewer describes one moment rather than the label."""
 DEVIATIONS: Final = 3.0
-"""How many standard deviations of chance more examples must be lost than won."""
+"""Significance threshold: lost examples must exceed gained examples by this many standard deviations (sign test)."""
 
 
 class OwnLesson(NamedTuple):
@@ -37,32 +38,32 @@ class OwnLesson(NamedTuple):
 
     @property
     def learnt(self) -> list[Vector]:
-        """The vectors that count."""
+        """The training vectors, which contribute to the label's mean."""
         return [each for number, each in enumerate(self.vectors, 1) if number % TESTED]
 
     @property
     def tested(self) -> Sequence[Vector]:
-        """The others."""
+        """The held-out test vectors."""
         return self.vectors[TESTED - 1 :: TESTED]
 
 
 class OwnLabel:
-    """What a device was taught about one label.
+    """A device's own lessons for one label, with their mean and test set.
 
     Args:
-        lessons: Its lessons, the oldest first.
+        lessons: The label's lessons, the oldest first.
     """
 
     def __init__(self, lessons: Sequence[OwnLesson]) -> None:
         self.lessons = lessons
         self.name = lessons[-1].stored.label
-        """As its last teacher wrote it."""
+        """The label as spelt in the newest lesson."""
         learnt = [vector for each in lessons for vector in each.learnt]
         self.learnt = len(learnt)
         self.mean: Vector = np.mean(learnt, axis=0)
         self.tested = [vector for each in lessons for vector in each.tested]
         self.recognised = 0
-        """How many of those tested; `OwnLessons.test` counts them."""
+        """Number of test vectors that are recognised; `OwnLessons.test` updates it."""
 
 
 class OwnLessons:
@@ -79,13 +80,13 @@ class OwnLessons:
         self._labels = {key: OwnLabel(found) for key, found in by_key.items()}
 
     def change(self, label: str, lessons: Sequence[OwnLesson]) -> None:
-        """Replace the lessons about a label; without any it is forgotten."""
+        """Replace the lessons for a label. An empty sequence removes the label."""
         self._labels.pop(key_of(label), None)
         if lessons:
             self._labels[key_of(label)] = OwnLabel(lessons)
 
     def about(self, label: str) -> OwnLabel | None:
-        """Return what is known about a label, however it was written."""
+        """Return the entry for a label in any spelling; None if it was not taught."""
         return self._labels.get(key_of(label))
 
     def means(self) -> dict[str, Vector]:
@@ -93,7 +94,7 @@ class OwnLessons:
         return {each.name: each.mean for each in self._labels.values()}
 
     def shared(self) -> dict[str, LabelMean]:
-        """Return what other devices may know."""
+        """Return the means that may be shared: those of labels with at least SHARED_FROM training examples."""
         return {
             each.name: LabelMean(min(each.learnt, EXAMPLES_MAX), each.mean.astype("<f2").tobytes())
             for each in self._labels.values()
@@ -101,13 +102,13 @@ class OwnLessons:
         }
 
     def test(self, votes: Votes) -> Iterator[None]:
-        """Count which examples that were not learnt are recognised: one label at each step."""
+        """Count the recognised test examples of each label, yielding after each label."""
         for key, label in [*self._labels.items()]:
             label.recognised = sum(_recognised(votes, key, label))
             yield
 
     def recognised(self, maker: Mapping[str, Vector]) -> list[bool]:
-        """Return which of the examples that were not learnt are recognised, without the lessons of other devices.
+        """Return whether each test example is recognised, without the lessons of other devices.
 
         Args:
             maker: The means that the model's maker ships.
@@ -115,7 +116,7 @@ class OwnLessons:
         votes = Votes()
         votes.teach(MAKER, maker)
         votes.teach(OWN, self.means())
-        # In one order for all versions, since they are compared.
+        # Sort the labels, since the results of two versions are compared pairwise.
         return [
             each
             for key, label in sorted(self._labels.items())
@@ -129,14 +130,14 @@ def _recognised(votes: Votes, key: str, label: OwnLabel) -> list[bool]:
 
 
 def fewer_recognised(now: Sequence[bool], before: Sequence[bool]) -> str:
-    """Describe how many fewer examples a version recognises than the one before; empty if chance explains it.
+    """Describe how a version recognises fewer examples than its predecessor; empty if not significant.
 
     Args:
-        now: Whether it recognises each example.
-        before: The same for the version before; empty if there was none.
+        now: Whether the new version recognises each example.
+        before: Whether the previous version recognises each example; empty if there was no previous version.
     """
     if len(now) != len(before):
-        return ""  # some examples do not fit one of them
+        return ""  # some examples are incompatible with one of the versions
     lost = sum(b and not n for n, b in zip(now, before, strict=True))
     won = sum(n and not b for n, b in zip(now, before, strict=True))
     if lost - won <= DEVIATIONS * math.sqrt(lost + won):

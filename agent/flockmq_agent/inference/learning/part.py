@@ -1,4 +1,4 @@
-"""The part that lets people teach a device labels. Without `[learn]` it only answers that this is missing."""
+"""The part that lets people teach labels to a device. Without `[learn]`, it answers requests with an error."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -26,7 +26,7 @@ NO_LEARNING: Final = "to teach this device labels, add [learn] to its device.tom
 
 
 class DeviceLearning(Part):
-    """What connects the learner of one device to its clients and to other devices."""
+    """Connects a device's learner to local MQTT and HTTP clients, and to lessons from other devices."""
 
     def __init__(self, home: Home) -> None:
         self._home = home

@@ -1,4 +1,4 @@
-"""What a model has seen in the last seconds, for people who say afterwards what it was."""
+"""Ring buffer of a model's recent inputs, so that people can label them after the event."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ if TYPE_CHECKING:
 __all__ = ["SECONDS_MAX", "RecentInputs", "Seen"]
 
 SECONDS_MAX: Final = 60.0
-"""Nobody remembers longer what exactly happened when."""
+"""Maximum age of a buffered input. People do not remember the exact timing of older events."""
 BYTES_MAX: Final = 16 * 1024 * 1024
-"""100 pictures of 224 x 224 pixels. With larger inputs, less of the past is kept."""
+"""Size of the buffer: 100 images of 224 x 224 pixels. With larger inputs, the buffer covers less time."""
 LESSON_MAX: Final = 50
-"""Examples of one lesson. Those of neighbouring moments are alike, so more would only take room."""
+"""Maximum number of examples in one lesson. Consecutive inputs are similar, so more would only waste space."""
 LESSON_BYTES_MAX: Final = 4 * 1024 * 1024
-"""So that eight lessons with large pictures can be stored."""
+"""Maximum size of one lesson, so that eight lessons with large images can be stored."""
 
 
 class Seen(NamedTuple):
-    """An input, and what the model made of it."""
+    """A buffered model input, with its label vector."""
 
     at_ns: int
     given: Any
-    """An array, or a dictionary of arrays."""
+    """The input: an array, or a dictionary of arrays."""
     vector: Vector
     size_bytes: int
 
@@ -38,31 +38,31 @@ class RecentInputs:
     """The inputs of the last seconds."""
 
     def __init__(self) -> None:
-        self._seen: deque[Seen] = deque()
+        self._inputs: deque[Seen] = deque()
         self._size_bytes = 0
 
     def add(self, at_ns: int, given: Any, vector: Vector) -> None:
-        """Add an input, and drop what is too old or too much."""
+        """Add an input, and evict the oldest inputs that exceed the age or size limit."""
         arrays = given.values() if isinstance(given, dict) else (given,)
-        seen = Seen(at_ns, given, vector, sum(np.asarray(each).nbytes for each in arrays))
-        self._seen.append(seen)
-        self._size_bytes += seen.size_bytes
+        entry = Seen(at_ns, given, vector, sum(np.asarray(each).nbytes for each in arrays))
+        self._inputs.append(entry)
+        self._size_bytes += entry.size_bytes
         oldest_ns = at_ns - round(SECONDS_MAX * 1e9)
-        while len(self._seen) > 1 and (
-            self._size_bytes > BYTES_MAX or self._seen[0].at_ns < oldest_ns
+        while len(self._inputs) > 1 and (
+            self._size_bytes > BYTES_MAX or self._inputs[0].at_ns < oldest_ns
         ):
-            self._size_bytes -= self._seen.popleft().size_bytes
+            self._size_bytes -= self._inputs.popleft().size_bytes
 
     def clear(self) -> None:
-        """Forget all."""
-        self._seen.clear()
+        """Discard all inputs."""
+        self._inputs.clear()
         self._size_bytes = 0
 
     def since(self, at_ns: int) -> Sequence[Seen]:
-        """Return the inputs since a moment, evenly spaced if they are too many for a lesson."""
-        found = [seen for seen in self._seen if seen.at_ns >= at_ns]
-        if not found:
-            return found
-        largest = max(seen.size_bytes for seen in found)
-        count = min(len(found), LESSON_MAX, max(1, LESSON_BYTES_MAX // max(1, largest)))
-        return [found[len(found) * number // count] for number in range(count)]
+        """Return the inputs since `at_ns`, evenly subsampled if there are too many for one lesson."""
+        entries = [entry for entry in self._inputs if entry.at_ns >= at_ns]
+        if not entries:
+            return entries
+        largest = max(entry.size_bytes for entry in entries)
+        count = min(len(entries), LESSON_MAX, max(1, LESSON_BYTES_MAX // max(1, largest)))
+        return [entries[len(entries) * number // count] for number in range(count)]

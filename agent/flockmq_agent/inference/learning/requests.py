@@ -1,7 +1,7 @@
-"""Answers the clients of this device that teach it labels: `flockmq model teach`, buttons, Node-RED.
+"""MQTT interface for teaching labels, used by `flockmq model teach`, buttons and Node-RED.
 
-They publish on TEACH_TOPIC: either the label alone, or JSON as `TeachingRequest` describes it. The answer, with the
-same `id`, is on TAUGHT_TOPIC.
+Local clients publish either a bare label or a JSON `TeachingRequest` on TEACH_TOPIC. The answer, with the same `id`, is
+published on TAUGHT_TOPIC.
 """
 
 from __future__ import annotations
@@ -24,42 +24,42 @@ if TYPE_CHECKING:
 __all__ = ["TeachingAnswer", "TeachingRequest", "TeachingRequests"]
 
 WAITING_MAX: Final = 16
-"""Requests that wait for the disk. A person teaches one at a time. Guess."""
+"""Maximum number of requests that wait for the disk. A person teaches one label at a time. An estimate."""
 
 
 class _Identified(msgspec.Struct, frozen=True, kw_only=True):
     id: Annotated[str, Meta(max_length=64)] = ""
-    """The caller's choice, repeated in the answer."""
+    """A correlation id that the caller chooses; the answer repeats it."""
 
 
 class TeachingRequest(_Identified, frozen=True, kw_only=True):
-    """Something that a device is to learn, or to forget."""
+    """A request to learn or to forget a label."""
 
     label: str
     seconds: float = SECONDS
-    """How far back the lesson reaches."""
+    """Length of the recent period from which examples are taken."""
     by: str = ""
-    """Who teaches it."""
+    """The teacher's name."""
     forget: bool = False
 
 
 class TeachingAnswer(msgspec.Struct, frozen=True, kw_only=True):
-    """What has come of it."""
+    """The answer to a `TeachingRequest`."""
 
     id: str
     label: str = ""
-    """Empty if it was not done."""
+    """The label; empty if the request failed."""
     examples: int = 0
-    """How many were learnt, or forgotten."""
+    """Number of examples that were learnt or forgotten."""
     problem: str = ""
-    """Why not; empty if it was done."""
+    """Why the request failed; empty on success."""
 
 
 class TeachingRequests:
-    """The requests to one device.
+    """Handles the teaching requests to one device.
 
     Args:
-        learner: Learns.
+        learner: The device's learner.
         here: This device.
     """
 
@@ -69,7 +69,7 @@ class TeachingRequests:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def take(self, payload: bytes) -> None:
-        """Answer a request soon."""
+        """Parse a request, and handle it in a background task."""
         try:
             request = read_request(payload)
         except ValueError as error:
@@ -83,7 +83,7 @@ class TeachingRequests:
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        """Wait for the requests that are under way."""
+        """Wait for the requests in progress."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _handle(self, request: TeachingRequest) -> None:

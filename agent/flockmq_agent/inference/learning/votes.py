@@ -1,10 +1,10 @@
-"""Joins what the maker, this device and others teach about labels into one mean for each.
+"""Robust aggregation of lessons from the model's maker, this device and other devices into one mean per label.
 
-The mean of a label is the median of all lessons about it, value by value, where each teacher counts with its votes. A
-device has one vote in all, divided by the labels that it teaches, so a device that teaches everything wrong moves each
-label little. If it teaches fewer labels than most devices, its share for each is still theirs. Otherwise two liars that
-choose one label could outvote those who also teach others. There are no rounds, and the order of arrival does not
-matter.
+A label's mean is the element-wise weighted median of the means that its teachers report. Each other device has one vote
+in total, divided among the labels that it teaches, so a device that teaches everything wrong moves each label only
+slightly. A device's weight per label is also capped at that of a device with the median number of labels. Otherwise two
+malicious devices that teach only one label could outvote devices that teach several. There are no rounds, and the order
+of arrival does not matter.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ __all__ = ["MAKER", "OWN", "OWN_VOTES", "Nearest", "Votes", "weighted_median"]
 
 MAKER: Final = "/maker"
 OWN: Final = "/own"
-"""Teachers that are no other device. No device has a slash in its name."""
+"""MAKER and OWN are the teacher ids of the model's maker and of this device. No device id contains a slash."""
 MAKER_VOTES: Final = 1.0
 OWN_VOTES: Final = 4.0
-"""For each label that this device teaches itself: people, rooms and machines differ, and where they differ most, own
-lessons are better than those of all others."""
+"""Weight of this device's own lessons, per label. People, rooms and machines differ, and where they differ most, local
+lessons are better than those of all other devices."""
 
 
 class Nearest(NamedTuple):
@@ -42,27 +42,27 @@ class Nearest(NamedTuple):
 
 
 class Votes:
-    """What is taught about the labels of one model."""
+    """The teachers' votes on the labels of one model, and the nearest-mean classifier that results from them."""
 
     def __init__(self) -> None:
         self._taught: dict[str, dict[str, Vector]] = {}
-        """By teacher, then by key of the label."""
+        """The mean vectors, by teacher and then by label key."""
         self._spellings: dict[str, dict[str, str]] = {}
-        """By key, then by teacher."""
+        """The spellings of the labels, by label key and then by teacher."""
         self._means: dict[str, Vector] = {}
         self._changed: set[str] = set()
         self._share_max = 1.0
-        """A device's largest share of its vote for one label."""
+        """Maximum weight of another device for one label."""
         self._is_current = True
-        """Whether the three below have all changes."""
+        """Whether `_names`, `_rows` and `_squares` reflect all changes to `_means`."""
         self._names: list[str] = []
         self._rows: npt.NDArray[np.float32] = np.zeros((0, 1), np.float32)
-        """The mean of each name."""
+        """The mean vectors, in the order of `_names`."""
         self._squares: npt.NDArray[np.float32] = np.zeros(0, np.float32)
-        """The square of the length of each mean."""
+        """The squared norm of each mean."""
 
     def teach(self, teacher: str, means: Mapping[str, Vector]) -> None:
-        """Replace what a teacher teaches."""
+        """Replace all label means of one teacher."""
         before = self._taught.pop(teacher, {})
         now = {key_of(name): mean for name, mean in means.items()}
         if now:
@@ -71,7 +71,7 @@ class Votes:
             self._spellings[key].pop(teacher, None)
         for name in means:
             self._spellings.setdefault(key_of(name), {})[teacher] = name
-        # With another number of labels, each one has another share of the teacher's vote.
+        # Recompute all of the teacher's labels, since their weights depend on how many labels it teaches.
         self._changed |= before.keys() | now.keys()
         others = self._taught.keys() - {MAKER, OWN}
         share_max = 1 / median(len(self._taught[each]) for each in others) if others else 1.0
@@ -81,7 +81,7 @@ class Votes:
 
     @property
     def count(self) -> int:
-        """How many labels there are."""
+        """The number of labels."""
         return sum(map(bool, self._spellings.values()))
 
     def labels(self) -> dict[str, dict[str, str]]:
@@ -89,9 +89,9 @@ class Votes:
         return {self._spelling(key): dict(found) for key, found in self._spellings.items() if found}
 
     def refresh(self) -> bool:
-        """Join the lessons about one label that has changed. Return whether there is more to do."""
+        """Recompute the mean of one changed label. Return whether to call again."""
         if self._changed:
-            self._join(self._changed.pop())
+            self._aggregate(self._changed.pop())
             return True
         if not self._is_current:
             keys = sorted(self._means)
@@ -102,11 +102,11 @@ class Votes:
         return False
 
     def nearest(self, vector: Vector, *, now: bool = False) -> Nearest | None:
-        """Return the label of a vector; None if there are no labels.
+        """Return the label whose mean is nearest to a vector; None if there are no labels.
 
         Args:
             vector: The vector.
-            now: Whether to answer at once, without changes for which `refresh` still has something to do.
+            now: Whether to answer at once, ignoring changes that `refresh` has not applied yet.
         """
         while not now and self.refresh():
             pass
@@ -115,7 +115,7 @@ class Votes:
         best = int(np.argmin(self._squares - 2 * (self._rows @ vector)))
         return Nearest(self._names[best], float(np.linalg.norm(self._rows[best] - vector)))
 
-    def _join(self, key: str) -> None:
+    def _aggregate(self, key: str) -> None:
         found = [(who, taught[key]) for who, taught in self._taught.items() if key in taught]
         self._is_current = False
         if not found:
@@ -126,18 +126,18 @@ class Votes:
         self._means[key] = weighted_median([mean for _, mean in found], votes)
 
     def _votes(self, teacher: str) -> float:
-        """Return a teacher's votes for each of its labels."""
+        """Return a teacher's weight for each of its labels."""
         fixed = {MAKER: MAKER_VOTES, OWN: OWN_VOTES}
         return fixed.get(teacher, min(self._share_max, 1 / len(self._taught[teacher])))
 
     def _spelling(self, key: str) -> str:
-        """Return how this device's people write a label; otherwise as the maker does, or the first device by name."""
+        """Return a label's spelling: this device's, else the maker's, else that of the first device by name."""
         spellings = self._spellings[key]
         return spellings.get(OWN) or spellings.get(MAKER) or spellings[min(spellings)]
 
 
 def weighted_median(vectors: Sequence[Vector], votes: Sequence[float]) -> Vector:
-    """Return the median of vectors, value by value. Between two middle ones it is their mean."""
+    """Return the element-wise weighted median of vectors. A tie gives the mean of the two middle values."""
     values = np.stack(vectors)
     order = np.argsort(values, axis=0)
     ordered = np.take_along_axis(values, order, axis=0)

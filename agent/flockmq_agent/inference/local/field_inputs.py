@@ -1,4 +1,4 @@
-"""Fills a model's inputs from values of the fleet, by settings alone.
+"""Built-in features: fills a model's inputs with values from the world, using configuration instead of code.
 
     [model]
     name = "vibration"
@@ -9,13 +9,13 @@
     room = { value = "{device}" }
     X = { last = 64, of = ["sensor/pump/motor/rms", "sensor/pump/motor/peak"] }
 
-Each input of the model has a list of values, or one. A path (`flockmq_agent/world/values/paths.py`) leads to a number,
-to true or false, which count as 1 and 0 unless `on` and `off` name them, to text, or to an array of these, which gives
-all its values. `value` is always the same. `last` has a window of readings (`windows.py`). The model runs whenever a
-message with one of the values arrives.
+Each model input has one source or a list of sources. A path (`flockmq_agent/world/values/paths.py`) selects a number, a
+boolean, a string, or an array of these, which contributes all its elements. Booleans become 1 and 0 unless `on` and
+`off` give them names. `value` is a constant. `last` is a sliding window of readings (`windows.py`). The model runs
+whenever a message with one of the values arrives.
 
-Without each of its values the model does not run: nothing is made up for one that is missing, null or of another type.
-The same holds if one is older than `state_age_max_ms` in `[model]`. `flockmq status` names it.
+Values are never imputed: the model does not run while a value is missing, null, of the wrong type, or older than
+`state_age_max_ms` in `[model]`. `flockmq status` names the value.
 """
 
 from __future__ import annotations
@@ -47,34 +47,34 @@ if TYPE_CHECKING:
 __all__ = ["ValueFields", "make"]
 
 PATHS_MAX: Final = 1_000
-"""Of all inputs together. A longer row of values comes as an array, under one path. Guess."""
+"""Maximum number of paths over all inputs; longer vectors must come as an array under one path. An estimate."""
 STEP_S_MAX: Final = 86_400
 NEAR_MAX: Final = 3
-"""Paths that a message proposes."""
+"""Maximum number of similar paths that an error message suggests."""
 EXAMPLE: Final = 'inputs = { float_input = ["sensor/pump/motor/rms"] }'
 WINDOW_EXAMPLE: Final = '{ last = 64, of = ["sensor/pump/motor/rms"] }'
 NAMES_EXAMPLE: Final = '{ of = "sensor/hall/window/contact", on = "closed", off = "open" }'
 DEVICE: Final = "{device}"
-"""Stands for this device's id in a fixed text."""
+"""Placeholder for this device's id in a constant string."""
 
 
 class Newest(NamedTuple):
-    """The newest value at a path."""
+    """Input source that yields the latest value at a path."""
 
     path: ValuePath
     names: tuple[str, ...] = ()
-    """Texts that stand for false and true; empty if there are none."""
+    """Strings that replace false and true; empty to keep the booleans."""
 
 
 Part: TypeAlias = Newest | Window | float | str
-"""Some values of an input: the newest at a path, a window of readings, or always the same."""
+"""A source of values for one input: the latest value at a path, a window of readings, or a constant."""
 
 
 class ValueFields:
-    """Features that are values of the fleet.
+    """Features that read the model's inputs from paths in the world.
 
     Args:
-        inputs: The parts of each input, by its name in the model's file.
+        inputs: The sources of each input, keyed by the input's name in the model file.
     """
 
     horizon_s = 0.0
@@ -85,22 +85,22 @@ class ValueFields:
         self._world: Snapshot | None = None
         self._oldest_ns = 0
         self.oldest = ""
-        """Names the oldest value in `inputs`."""
+        """Name of the oldest value that the last call of `inputs` used."""
         self._fitted: Sequence[TensorInfo] | None = None
         self._tensors: dict[str, TensorInfo] = {}
         self._texts: set[str] = set()
-        """The inputs that take text."""
+        """Names of the text inputs."""
 
     def note(self, observation: object, world: Snapshot) -> None:
-        """Take in the world just before the model runs."""
+        """Store the snapshot of the world. Called just before the model runs."""
         del observation
         self._world = world
 
     def fit(self, tensors: Sequence[TensorInfo]) -> None:
-        """Take in the inputs of the model that is about to run.
+        """Adapt to the inputs of the model that is about to run.
 
         Raises:
-            InputRefused: They have other names than in the settings.
+            InputRefused: The model's input names differ from the configured names.
         """
         if tensors is self._fitted:
             return
@@ -114,10 +114,10 @@ class ValueFields:
         self._fitted = tensors
 
     def inputs(self) -> dict[str, Any]:
-        """Return the values of each input, of one row unless a window gives several.
+        """Return the values of each input: one row, or several rows from a window.
 
         Raises:
-            InputRefused: A value is missing, or has another type than the model takes.
+            InputRefused: A value is missing, or its type is not the one that the model expects.
         """
         self._oldest_ns = 0
         now_ns = time.monotonic_ns()
@@ -132,7 +132,7 @@ class ValueFields:
         return found
 
     def missing(self, world: Snapshot) -> str:
-        """Describe a path at which there is no value, and what is there instead; empty if all have one."""
+        """Describe the first path that has no value, and suggest similar paths; empty if all paths have values."""
         now_ns = time.monotonic_ns()
         for name, parts in self._inputs.items():
             for path in _paths({name: parts}):
@@ -145,11 +145,11 @@ class ValueFields:
         return ""
 
     def state_age_ns(self) -> int:
-        """Return the age of the oldest value in `inputs`."""
+        """Return the age of the oldest value that the last call of `inputs` used."""
         return self._oldest_ns
 
     def _values(self, name: str, part: Part, now_ns: int, *, alone: bool = False) -> Any:
-        """Return the values of a part. Raises InputRefused."""
+        """Return the values of one input source. Raises InputRefused."""
         if isinstance(part, Window):
             values = part.values(self._tensors.get(name), alone=alone)
             self._note_age(f"a reading in the window of {part.paths[0]}", part.age_ns(now_ns))
@@ -158,11 +158,11 @@ class ValueFields:
             return [part]
         path = part.path
         found = None if self._world is None else next(path.find(self._world, now_ns), None)
-        place, is_text = f"inputs.{name}", name in self._texts
-        values = flat(place, path, None if found is None else found.value, part.names)
+        setting, is_text = f"inputs.{name}", name in self._texts
+        values = flat(setting, path, None if found is None else found.value, part.names)
         if found is not None:
             self._note_age(str(path), found.age_ns or 0)
-        return [checked(place, path, value, is_text=is_text) for value in values]
+        return [checked(setting, path, value, is_text=is_text) for value in values]
 
     def _note_age(self, name: str, age_ns: int) -> None:
         if age_ns > self._oldest_ns:
@@ -170,25 +170,25 @@ class ValueFields:
 
 
 class WindowFields(ValueFields):
-    """Features with windows of readings, which need each message."""
+    """Features with sliding windows, which must see every message and not only the latest values."""
 
     def __init__(self, inputs: Mapping[str, Sequence[Part]]) -> None:
         super().__init__(inputs)
         parts = [part for parts in inputs.values() for part in parts]
         self._windows = [part for part in parts if isinstance(part, Window)]
         self._newest = {message_of(part.path) for part in parts if isinstance(part, Newest)}
-        """The messages of which only the newest values count."""
+        """Topics, without the site prefix, of which only the latest value is used."""
 
     def hear(self, messages: Sequence[Delivered], world: Snapshot) -> bool:
-        """Take in messages with values, in order. Return whether the model should run."""
+        """Feed messages to the windows, in order. Return whether the model should run."""
         now_ns = time.monotonic_ns()
         runs = False
         for message in messages:
             name = message.topic.split("/", 3)[-1]
-            heard = [window.hear(name, message.payload, now_ns) for window in self._windows]
-            runs = runs or name in self._newest or any(heard)
-        looked = [window.look(world, now_ns) for window in self._windows]
-        return runs or any(looked)
+            added = [window.add_message(name, message.payload, now_ns) for window in self._windows]
+            runs = runs or name in self._newest or any(added)
+        sampled = [window.sample(world, now_ns) for window in self._windows]
+        return runs or any(sampled)
 
 
 def _paths(inputs: Mapping[str, Sequence[Part]]) -> Iterator[ValuePath]:
@@ -215,8 +215,8 @@ def make(device: str, options: Mapping[str, Any]) -> ValueFields:
         raise ConfigError(f"[model]: inputs names no input of the model; write {EXAMPLE}")
     listed = {name: parts if isinstance(parts, list) else [parts] for name, parts in inputs.items()}
     windows = sum(_is_window(part) for parts in listed.values() for part in parts)
-    room = VALUES_MAX // max(1, windows)
-    read = {name: _read_parts(name, parts, device, room) for name, parts in listed.items()}
+    values_max = VALUES_MAX // max(1, windows)
+    read = {name: _read_parts(name, parts, device, values_max) for name, parts in listed.items()}
     count = len(list(_paths(read)))
     if count > PATHS_MAX:
         raise ConfigError(
@@ -235,105 +235,106 @@ def _is_window(part: object) -> bool:
     return isinstance(part, dict) and "last" in part
 
 
-def _read_parts(name: str, parts: list[Any], device: str, room: int) -> list[Part]:
-    """Return the parts of an input. Raises ConfigError."""
-    place = f"[model]: inputs.{name}"
+def _read_parts(name: str, parts: list[Any], device: str, values_max: int) -> list[Part]:
+    """Parse the sources of one input. Raises ConfigError."""
+    setting = f"[model]: inputs.{name}"
     known = all(isinstance(part, str | dict) for part in parts)
     if not parts or not known:
         raise ConfigError(
-            f'{place} is no list of paths; write {name} = ["sensor/DEVICE/NAME/FIELD"], or {name} = {{ value = 21.5 }}'
+            f'{setting} is no list of paths; write {name} = ["sensor/DEVICE/NAME/FIELD"], '
+            f"or {name} = {{ value = 21.5 }}"
         )
     return [
-        Newest(_read_path(place, part))
+        Newest(_read_path(setting, part))
         if isinstance(part, str)
-        else _read_table(name, part, device, room)
+        else _read_table(name, part, device, values_max)
         for part in parts
     ]
 
 
-def _read_path(place: str, text: str) -> ValuePath:
-    """Return a path to one value. Raises ConfigError."""
+def _read_path(setting: str, text: str) -> ValuePath:
+    """Parse a path that must select a single value. Raises ConfigError."""
     try:
         path = parse_path(text)
     except PathInvalid as error:
-        raise ConfigError(f"{place}: {error}") from None
+        raise ConfigError(f"{setting}: {error}") from None
     if "+" in {path.device, path.name}:
         raise ConfigError(
-            f"{place}: {path} may mean several values; write a name in place of each +"
+            f"{setting}: {path} may mean several values; write a name in place of each +"
         )
     return path
 
 
-def _read_table(name: str, table: dict[str, Any], device: str, room: int) -> Part:
-    """Return what a table stands for. Raises ConfigError."""
-    place = f"[model]: inputs.{name}"
+def _read_table(name: str, table: dict[str, Any], device: str, values_max: int) -> Part:
+    """Parse an input source that is written as a TOML table. Raises ConfigError."""
+    setting = f"[model]: inputs.{name}"
     if _is_window(table):
-        _check_keys(place, table, "last", "of", "every_s", "on", "off")
-        return _read_window(f"inputs.{name}", place, table, room)
+        _check_keys(setting, table, "last", "of", "every_s", "on", "off")
+        return _read_window(f"inputs.{name}", setting, table, values_max)
     if "of" in table:
-        _check_keys(place, table, "of", "on", "off")
-        names = _read_names(place, table)
+        _check_keys(setting, table, "of", "on", "off")
+        names = _read_names(setting, table)
         if not names or not isinstance(table["of"], str):
             raise ConfigError(
-                f"{place}: add last, the number of readings, or on and off, the names of true and false, as in "
+                f"{setting}: add last, the number of readings, or on and off, the names of true and false, as in "
                 f"{NAMES_EXAMPLE}"
             )
-        return Newest(_read_path(place, table["of"]), names)
-    _check_keys(place, table, "value")
+        return Newest(_read_path(setting, table["of"]), names)
+    _check_keys(setting, table, "value")
     value = table["value"]
     if isinstance(value, str):
         return value.replace(DEVICE, device)
     if not isinstance(value, int | float) or not math.isfinite(value):
-        raise ConfigError(f"{place}: value is {value!r:.40}; write a number or a text")
+        raise ConfigError(f"{setting}: value is {value!r:.40}; write a number or a text")
     return float(value)
 
 
-def _check_keys(place: str, table: dict[str, Any], *known: str) -> None:
-    """Raise ConfigError if a table is empty, or has other keys."""
+def _check_keys(setting: str, table: dict[str, Any], *known: str) -> None:
+    """Raise ConfigError if a table is empty or has a key that is not in `known`."""
     unknown = next((key for key in table if key not in known), None)
     if unknown is not None or not table:
         what = f"{unknown} is unknown" if table else "it is empty"
-        raise ConfigError(f"{place}: {what}; write {{ value = 21.5 }} or {WINDOW_EXAMPLE}")
+        raise ConfigError(f"{setting}: {what}; write {{ value = 21.5 }} or {WINDOW_EXAMPLE}")
 
 
-def _read_names(place: str, table: dict[str, Any]) -> tuple[str, ...]:
-    """Return the names of false and true; empty if there are none. Raises ConfigError."""
+def _read_names(setting: str, table: dict[str, Any]) -> tuple[str, ...]:
+    """Parse `off` and `on`, the names of false and true; empty if both are absent. Raises ConfigError."""
     names = [table.get("off"), table.get("on")]
     if names == [None, None]:
         return ()
     if not all(isinstance(name, str) for name in names):
-        raise ConfigError(f"{place}: on and off are two texts; write {NAMES_EXAMPLE}")
+        raise ConfigError(f"{setting}: on and off are two texts; write {NAMES_EXAMPLE}")
     return tuple(map(str, names))
 
 
-def _read_window(shown: str, place: str, table: dict[str, Any], room: int) -> Window:
-    """Return a window of readings. Raises ConfigError."""
-    names = _read_names(place, table)
+def _read_window(shown: str, setting: str, table: dict[str, Any], values_max: int) -> Window:
+    """Parse a sliding window. Raises ConfigError."""
+    names = _read_names(setting, table)
     last, of, every_s = table["last"], table.get("of"), table.get("every_s")
     paths = [of] if isinstance(of, str) else of
     if not isinstance(paths, list) or not paths or not all(isinstance(each, str) for each in paths):
-        raise ConfigError(f"{place}: of names no values; write {WINDOW_EXAMPLE}")
-    read = [_read_path(place, path) for path in paths]
-    most = room // len(read)
+        raise ConfigError(f"{setting}: of names no values; write {WINDOW_EXAMPLE}")
+    read = [_read_path(setting, path) for path in paths]
+    most = values_max // len(read)
     is_number = isinstance(last, int | float) and not isinstance(last, bool)
     if not is_number or not 1 <= last <= most or last != int(last):
         raise ConfigError(
-            f"{place}: last is {last!r:.40}; write how many readings the model takes, from 1 to {most}"
+            f"{setting}: last is {last!r:.40}; write how many readings the model takes, from 1 to {most}"
         )
     if every_s is None:
         if len({message_of(path) for path in read}) > 1:
             raise ConfigError(
-                f"{place}: {read[0]} and the others come in different messages; add every_s, the seconds between two "
+                f"{setting}: {read[0]} and the others come in different messages; add every_s, the seconds between two "
                 "rows, such as every_s = 1"
             )
         if read[0].kind == "count":
             raise ConfigError(
-                f"{place}: {read[0]} is a total, not a reading; add every_s, the seconds between two rows"
+                f"{setting}: {read[0]} is a total, not a reading; add every_s, the seconds between two rows"
             )
-        return LastReadings(shown, read, int(last), room, names)
+        return LastReadings(shown, read, int(last), values_max, names)
     is_number = isinstance(every_s, int | float) and not isinstance(every_s, bool)
     if not is_number or not 0.001 <= every_s <= STEP_S_MAX:
         raise ConfigError(
-            f"{place}: every_s is {every_s!r:.40}; write seconds from 0.001 to {STEP_S_MAX}, or leave it out"
+            f"{setting}: every_s is {every_s!r:.40}; write seconds from 0.001 to {STEP_S_MAX}, or leave it out"
         )
-    return SpacedReadings(shown, read, int(last), room, names, every_ns=int(every_s * 1e9))
+    return SpacedReadings(shown, read, int(last), values_max, names, every_ns=int(every_s * 1e9))

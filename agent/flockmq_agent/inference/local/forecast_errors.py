@@ -1,7 +1,7 @@
-"""Measures how wrong the forecasts of each version of a model are.
+"""Measures the forecast error of each version of a model.
 
-While a new version is watched, the previous one also runs, in its own worker and on the same inputs. Its forecasts are
-only compared, never used. `rollout/error_comparison.py` decides whether the new version is worse.
+While a new version is monitored, the previous version runs in shadow mode: in its own worker and on the same inputs.
+Its forecasts are only compared, never used. `rollout/error_comparison.py` decides whether the new version is worse.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 __all__ = ["VersionErrors"]
 
 ERROR_MAX: Final = 1e30
-"""Higher errors do not count: a sensor may report the largest number there is if it has no value."""
+"""Errors from this size on are ignored: a sensor without a value may report the largest possible number."""
 VERSIONS_MAX: Final = 4
-"""The running version, the one before it, and two that were rolled back."""
+"""Number of versions tracked: the running version, its predecessor, and two that were rolled back."""
 
 
 class _Version:
@@ -38,24 +38,24 @@ class _Version:
         self.values = 0
 
 
-class _Made(NamedTuple):
-    """What the new version made a forecast from."""
+class _ShadowInput(NamedTuple):
+    """An input of the new version that is waiting for a shadow run."""
 
     at_s: float
     now: Sequence[float]
-    """The measured values at that time."""
+    """The measured values at the time of the forecast."""
     given: Any
-    """The model's input, or its inputs by name."""
+    """The model's input array, or its named inputs."""
     others: tuple[str, ...]
-    """The versions that must run on it too."""
+    """The versions that must also run on this input."""
 
 
 class VersionErrors:
-    """The errors of one model's versions on this device.
+    """The forecast errors of one model's versions on this device.
 
     Args:
         horizon_s: How far ahead the model forecasts.
-        by_name: Whether the model gets its inputs by name.
+        by_name: Whether the model has named inputs.
         follower: Switches between the versions.
     """
 
@@ -64,13 +64,13 @@ class VersionErrors:
         self._by_name = by_name
         self._follower = follower
         self._versions: dict[str, _Version] = {}
-        """By name; the one that made a forecast last is the last."""
+        """Versions by name, ordered from least to most recently used."""
         self._given: Any = None
-        self._next: _Made | None = None
+        self._next: _ShadowInput | None = None
         self._arrived = asyncio.Event()
 
     def keep_input(self, given: Any) -> None:
-        """Keep a copy of what the model is about to run on, if the previous version must run on it too."""
+        """Save a copy of the next input, if the previous version must also run on it."""
         if self._follower.compared is None:
             self._given = None
         else:
@@ -87,20 +87,21 @@ class VersionErrors:
     ) -> None:
         """Add a forecast that was made at second `at_s`, when the measured values were `now`.
 
-        An Edge TPU rounds more than the processor, where the previous version runs. So there, both are compared.
+        An Edge TPU has larger rounding errors than the CPU, on which the previous version runs. For a fair comparison,
+        a forecast from the Edge TPU is therefore recomputed on the CPU.
         """
-        self._forget_namesake(version)
+        self._discard_if_files_changed(version)
         compared = self._follower.compared
         others: tuple[str, ...] = ()
         if self._given is not None and compared is not None and compared.version == version:
             others = (compared.previous, version) if on_edge_tpu else (compared.previous,)
-            self._next = _Made(at_s, now, self._given, others)
+            self._next = _ShadowInput(at_s, now, self._given, others)
             self._arrived.set()
         if version not in others:
             self._add(version, at_s, now, forecast)
 
     def came(self, at_s: float, truth: Sequence[float]) -> None:
-        """Compare the forecasts for second `at_s` with what was measured."""
+        """Score the forecasts for second `at_s` against the measured values."""
         errors: dict[str, tuple[float, float]] = {}
         for name, version in self._versions.items():
             judged = version.judge.came(at_s, truth)
@@ -126,42 +127,42 @@ class VersionErrors:
         }
 
     async def run(self) -> None:
-        """Run the previous version on the same inputs as the new one, until cancelled.
+        """Run the previous version on the same inputs as the new version, until cancelled.
 
-        If it is slower than the readings, it skips some.
+        Inputs are skipped if the shadow runs cannot keep up with the readings.
         """
         while True:
             await self._arrived.wait()
             self._arrived.clear()
-            made, compared = self._next, self._follower.compared
-            if made is None or compared is None:
+            pending, compared = self._next, self._follower.compared
+            if pending is None or compared is None:
                 continue
-            for version in made.others:
+            for version in pending.others:
                 client = compared.clients.get(version)
                 if client is None:
                     continue  # another version was published
                 infer: Any = client.infer_named if self._by_name else client.infer_filled
                 try:
-                    _, result = await infer(partial(fill_again, made.given))
+                    _, result = await infer(partial(fill_again, pending.given))
                 except InferenceError:
-                    continue  # these results are only compared
-                self._add(version, made.at_s, made.now, result.output.ravel().tolist())
+                    continue  # shadow results are only compared, so a failure is harmless
+                self._add(version, pending.at_s, pending.now, result.output.ravel().tolist())
 
-    def _forget_namesake(self, version: str) -> None:
-        """Forget the errors of an earlier version with the same name and other files."""
-        active, found = self._follower.active, self._versions.get(version)
-        if active is None or found is None or active.manifest.version != version:
+    def _discard_if_files_changed(self, version: str) -> None:
+        """Discard the errors of an earlier version that had the same name but different files."""
+        active, entry = self._follower.active, self._versions.get(version)
+        if active is None or entry is None or active.manifest.version != version:
             return
-        if found.files and found.files != active.manifest.variants:
+        if entry.files and entry.files != active.manifest.variants:
             del self._versions[version]
         else:
-            found.files = active.manifest.variants
+            entry.files = active.manifest.variants
 
     def _add(
         self, version: str, at_s: float, now: Sequence[float], forecast: Sequence[float]
     ) -> None:
-        found = self._versions.pop(version, None) or _Version(self._horizon_s)
-        self._versions[version] = found
+        entry = self._versions.pop(version, None) or _Version(self._horizon_s)
+        self._versions[version] = entry
         for oldest in [*self._versions][:-VERSIONS_MAX]:
             del self._versions[oldest]
-        found.judge.forecast(at_s, now, forecast)
+        entry.judge.forecast(at_s, now, forecast)

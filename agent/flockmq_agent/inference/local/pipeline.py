@@ -1,8 +1,9 @@
-"""Runs a device's own model: readings in, results out.
+"""Runs a device's own model on its readings, and publishes the results.
 
-Connects features, inference loop, worker and model follower. If there is no runtime or the worker does not start, the
-device has no results, reports the reason and tries again later. If the loop or the follower fails because of a
-bug, the other ends too, and both begin anew as after a restart of the device (`parts/supervisor.py`).
+This module connects the features, the inference loop, the worker and the model follower, which tracks and rolls out
+versions. If there is no runtime or the worker does not start, the device produces no results, reports the reason and
+retries later. If a bug ends the loop or the follower, the other is stopped too, and both start again as after a restart
+of the device (`parts/supervisor.py`).
 """
 
 from __future__ import annotations
@@ -67,32 +68,33 @@ __all__ = ["OwnModel"]
 
 logger = get_logger(__name__)
 
-START_AGAIN_S: Final = 30.0
-"""A worker that does not start may lack memory or a runtime, which can change while the device runs."""
+START_RETRY_S: Final = 30.0
+"""Delay before retrying a worker that failed to start. Missing memory or a missing runtime may become available."""
 NEEDS_NAMES: Final = "the model takes text, so the features need inputs() instead of fill()"
 LOGGED_MAX: Final = 8
-"""Problems of the features. One that names the value is new with each reading. Guess."""
+"""Maximum number of distinct feature errors that are logged. An error that quotes a value differs for each reading. An
+estimate."""
 PUBLISHED_WITHIN_S: Final = 10.0
-"""By then, a device with a neighbour knows which version is published."""
+"""Time after start-up by which a device with a neighbour knows the published version."""
 
 
-class _Noted(NamedTuple):
-    """An observation that the features have taken in."""
+class _AcceptedObservation(NamedTuple):
+    """An observation that the features have accepted."""
 
     observation: Observation
     outcome: Sequence[float] | None
-    """The measured values that the model forecasts, if the features return them."""
+    """The ground truth: measured values of the quantities that the model forecasts, if the features provide them."""
 
 
 class OwnModel:
-    """The model of one device.
+    """The model that `[model]` configures, with its features, inference loop and worker.
 
     Args:
         here: This device.
         config: `[model]` of device.toml.
         world: The device's world, for the features.
-        models: Has the versions.
-        tell: Passes events on to other parts.
+        models: Provides the model's versions.
+        tell: Emits events to other parts.
 
     Raises:
         AgentError: The configured features or models cannot be used.
@@ -115,21 +117,24 @@ class OwnModel:
         self._features: Features = call_factory(
             config.features, device, config.options, Features, INSTEAD
         )
-        made: Any = self._features
-        # Programs of earlier releases may use these names for something else, but all have `fill`.
-        self._by_name: GivesInputs | None = None if hasattr(made, "fill") else made
-        """The features, if they give inputs by name."""
-        self._fits: FitsModel | None = made if isinstance(made, FitsModel) else None
-        """The features, if they depend on what the model takes."""
-        follows = self._by_name is not None and isinstance(made, FollowsValues)
-        self.paths: Sequence[ValuePath] = made.paths if follows else ()
-        """The values whose changes make the model run, instead of this device's sensor; empty if there are none."""
-        self._hears: HearsMessages | None = (
-            made if follows and isinstance(made, HearsMessages) else None
+        features: Any = self._features
+        # Features written for earlier releases may use the newer method names for something else, but they all have
+        # `fill`.
+        self._by_name: GivesInputs | None = None if hasattr(features, "fill") else features
+        """The features, if they provide named inputs."""
+        self._fitting_features: FitsModel | None = (
+            features if isinstance(features, FitsModel) else None
         )
-        """The features, if they need each message with a value."""
+        """The features, if they adapt to the model's input tensors."""
+        follows = self._by_name is not None and isinstance(features, FollowsValues)
+        self.paths: Sequence[ValuePath] = features.paths if follows else ()
+        """Paths whose updates trigger the model; empty if this device's sensor triggers it."""
+        self._message_features: HearsMessages | None = (
+            features if follows and isinstance(features, HearsMessages) else None
+        )
+        """The features, if they need every message and not only the latest values."""
         self.elsewhere: Sequence[str] = (
-            made.topics_of_other_sites if isinstance(made, UsesOtherSites) else ()
+            features.topics_of_other_sites if isinstance(features, UsesOtherSites) else ()
         )
         """Topics of readings at other sites that the features use."""
         self._client = FailoverClient(
@@ -144,40 +149,42 @@ class OwnModel:
         self._loop = self._make_loop(self._client)
         self._judge = Judge(self._features.horizon_s)
         self._has_noted = False
-        """Whether the features have taken in an observation."""
+        """Whether the features have accepted an observation."""
         self._has_ignored = False
-        """Whether they have ignored one."""
+        """Whether the features have ignored an observation."""
         self._features_problem = ""
-        """Why the features failed last."""
+        """The last error of the features."""
         self._logged: set[str] = set()
-        """Problems of the features that were logged, each once."""
+        """Errors of the features that were already logged."""
         self._forecast: tuple[float, ...] = ()
         self._left_out: list[str] = []
         """Names of outputs that are too large to be published."""
         filters = dict.fromkeys(path.topic_filter(here.site) for path in self.paths)
-        self._followed = [topic_names.topic_matcher(each) for each in filters]
-        """Test topics for values that the model uses."""
-        self._results = topic_names.inference_topic(site=here.site, device=device, name=self._name)
-        """The topic of its results."""
+        self._input_matchers = [topic_names.topic_matcher(each) for each in filters]
+        """Matchers for the topics that carry the model's input values."""
+        self._results_topic = topic_names.inference_topic(
+            site=here.site, device=device, name=self._name
+        )
+        """The topic on which results are published."""
         self.follower = models.follow(
             self._client, self._name, describe_misfit=self._describe_misfit, main=True
         )
-        """Keeps the model up to date."""
+        """Tracks the published version of the model and rolls it out."""
         self._errors: VersionErrors | None = None
-        """The errors of each version, if the features return what was measured."""
-        if isinstance(made, MeasuresOutcome):
+        """Forecast errors of each version, if the features provide ground truth."""
+        if isinstance(features, MeasuresOutcome):
             by_name = self._by_name is not None
             self._errors = VersionErrors(
                 self._features.horizon_s, by_name=by_name, follower=self.follower
             )
             self.follower.report_errors(self._errors.means)
         self.learner: Learner | None = None
-        """Knows labels, if people may teach them."""
+        """The label learner, if `[learn]` is configured."""
         self._ended = ""
-        """The bug that has ended inference, until it begins anew."""
+        """The unexpected exception that stopped inference; empty once inference has restarted."""
 
     def learn(self, config: LearnConfig, folder: Path) -> Learner:
-        """Let people teach labels."""
+        """Enable label learning."""
         from flockmq_agent.inference.learning.learner import Learner  # noqa: PLC0415 - few devices need it
 
         self.learner = Learner(
@@ -193,18 +200,20 @@ class OwnModel:
         return self.learner
 
     def ask_others(self, shared: SharedInference, ask: AskConfig) -> None:
-        """Let other devices run this model, or help with it."""
+        """Route this model's inferences through the offloading plan that `[ask]` selects."""
         client = shared.client(ask, self._client, self._describe, self._features)
         self._loop = self._make_loop(client)
 
-    def _make_loop(self, client: FailoverClient | SharedClient) -> InferenceLoop[_Noted]:
+    def _make_loop(
+        self, client: FailoverClient | SharedClient
+    ) -> InferenceLoop[_AcceptedObservation]:
         if self._by_name is None:
             return InferenceLoop(client, self._fill, self._on_decision, limits=self._limits)
         named = ByName(client)
         return InferenceLoop(named, self._fill_named, self._on_decision, limits=self._limits)
 
     async def run(self) -> None:
-        """Follow the fleet's current model and make forecasts until cancelled."""
+        """Track the fleet's current version of the model and make forecasts, until cancelled."""
         problem = ""
         while True:
             try:
@@ -214,7 +223,7 @@ class OwnModel:
                 if str(error) != problem:
                     logger.error("%s: no inference for now: %s", self._device, error)
                 problem = str(error)
-                await asyncio.sleep(START_AGAIN_S)
+                await asyncio.sleep(START_RETRY_S)
         self._ended = ""
         try:
             async with asyncio.TaskGroup() as parts:
@@ -252,23 +261,25 @@ class OwnModel:
             message
             for message, outcome in zip(batch.messages, batch.outcomes, strict=True)
             if outcome is Outcome.APPLIED
-            and any(matches(message.topic) for matches in self._followed)
+            and any(matches(message.topic) for matches in self._input_matchers)
         ]
         if not messages:
             return
-        # A model that uses its own results must not run for ever.
-        runs = any(message.topic != self._results for message in messages)
-        if self._hears is not None:
+        # The model's own results must not trigger it, or it would run in an endless loop.
+        runs = any(message.topic != self._results_topic for message in messages)
+        if self._message_features is not None:
             try:
-                runs = self._hears.hear(messages, self._world.snapshot()) and runs
+                runs = self._message_features.hear(messages, self._world.snapshot()) and runs
             except Exception as error:  # noqa: BLE001 - users' features may raise anything
                 self._loop.refuse_nowait(self._features_failed(error))
                 return
         if runs and self._client.in_use is not None:
-            self._loop.submit_nowait(_Noted(Observation(time.monotonic_ns(), None), None))
+            self._loop.submit_nowait(
+                _AcceptedObservation(Observation(time.monotonic_ns(), None), None)
+            )
 
     def observe(self, observation: Observation) -> None:
-        """Pass an observation to the features, compare an old forecast with it, and request a new one."""
+        """Pass an observation to the features, score an earlier forecast against it, and request a new forecast."""
         if self.paths:
             return
         try:
@@ -291,10 +302,10 @@ class OwnModel:
             if self._errors is not None:
                 self._errors.came(_second(observation), outcome)
         if self._client.in_use is not None:
-            self._loop.submit_nowait(_Noted(observation, outcome))
+            self._loop.submit_nowait(_AcceptedObservation(observation, outcome))
 
     def _features_failed(self, error: Exception) -> str:
-        """Note what users' features have raised, and return it."""
+        """Record and log an exception from the user's features, and return its description."""
         problem = self._features_problem = reason_of(error)
         if problem not in self._logged and len(self._logged) < LOGGED_MAX:
             self._logged.add(problem)
@@ -302,9 +313,13 @@ class OwnModel:
         return problem
 
     def _missing(self) -> str:
-        """Return which values the features wait for; empty if they have all."""
+        """Describe the values that the features are waiting for; empty if none is missing."""
         try:
-            return str(self._fits.missing(self._world.snapshot())) if self._fits is not None else ""
+            return (
+                str(self._fitting_features.missing(self._world.snapshot()))
+                if self._fitting_features is not None
+                else ""
+            )
         except Exception as error:  # noqa: BLE001 - users' features may raise anything
             return self._features_failed(error)
 
@@ -315,7 +330,7 @@ class OwnModel:
 
     @property
     def runtime(self) -> str:
-        """What the model runs on; empty if it does not run."""
+        """Name of the runtime that runs the model; empty if there is none."""
         in_use = self._client.in_use
         return in_use.runtime if in_use is not None else self._client.statistics().runtime
 
@@ -363,20 +378,24 @@ class OwnModel:
         }
 
     def _describe_misfit(self, info: ModelInfo) -> str:
-        """Return why the features do not fit a model; empty if they do.
+        """Return why the features are incompatible with a model; empty if they are compatible.
 
         Features may need an observation before they can fill any input. Until then, any first version is accepted. If
-        they give inputs by name and do not fit the running version either, device.toml may be wrong, and the version
-        must not count as failed.
+        features with named inputs do not fit the running version either, device.toml may be wrong, so the new version
+        must not be marked as failed.
         """
         if self._by_name is not None:
             running = self._client.in_use
-            return "" if running is None or self._misfit(running) else self._misfit(info)
+            return (
+                ""
+                if running is None or self._incompatibility(running)
+                else self._incompatibility(info)
+            )
         if self.follower.active is None and not self._has_noted:
             return ""
-        return self._misfit(info)
+        return self._incompatibility(info)
 
-    def _misfit(self, info: ModelInfo) -> str:
+    def _incompatibility(self, info: ModelInfo) -> str:
         """Return why the features cannot fill the inputs of a model now; empty if they can."""
         try:
             if self._by_name is not None:
@@ -392,11 +411,11 @@ class OwnModel:
     def _inputs(self, tensors: Sequence[TensorInfo]) -> Mapping[str, Any]:
         """Return the inputs for a model."""
         assert self._by_name is not None
-        if self._fits is not None:
-            self._fits.fit(tensors)
+        if self._fitting_features is not None:
+            self._fitting_features.fit(tensors)
         return self._by_name.inputs()
 
-    def _fill_named(self, noted: _Noted, into: NamedInputs) -> Filled:
+    def _fill_named(self, noted: _AcceptedObservation, into: NamedInputs) -> Filled:
         try:
             if self.paths:
                 self._features.note(noted.observation, self._world.snapshot())
@@ -407,10 +426,10 @@ class OwnModel:
             raise
         except Exception as error:
             raise InputRefused(reason_of(error)) from error
-        oldest = self._fits.oldest if self._fits is not None else ""
+        oldest = self._fitting_features.oldest if self._fitting_features is not None else ""
         return Filled(noted.observation.captured_ns, age_ns, oldest)
 
-    def _fill(self, noted: _Noted, into: FloatArray) -> Filled:
+    def _fill(self, noted: _AcceptedObservation, into: FloatArray) -> Filled:
         info = self._client.in_use
         if info is not None and info.takes_text:
             raise InputRefused(NEEDS_NAMES)
@@ -427,12 +446,12 @@ class OwnModel:
             if each is not None:
                 each.keep_input(given)
 
-    def _describe(self, filled: tuple[_Noted, Filled]) -> InputOrigin:
+    def _describe(self, filled: tuple[_AcceptedObservation, Filled]) -> InputOrigin:
         noted, ages = filled
         second, horizon_s = _second(noted.observation), self._features.horizon_s
         return InputOrigin(ages.captured_ns, ages.state_age_ns, second, horizon_s)
 
-    def _on_decision(self, decision: Decision[_Noted]) -> None:
+    def _on_decision(self, decision: Decision[_AcceptedObservation]) -> None:
         self._forecast = published_outputs(decision.output)
         observation, outcome = decision.reading
         tick_s = _second(observation)
@@ -443,8 +462,8 @@ class OwnModel:
         version = self.follower.version_of(decision.model.sha256)
         if version is None:
             return
-        answered = decision.provenance
-        if answered is not None and answered.published:
+        provenance = decision.provenance
+        if provenance is not None and provenance.published:
             return
         may_tell = self.learner is None or self.learner.may_tell(label)
         outputs, left_out = named_outputs(decision.outputs, decision.model.outputs)
@@ -457,24 +476,26 @@ class OwnModel:
             )
         message = Inference(
             name=self._name,
-            version=version if answered is None else answered.version,
+            version=version if provenance is None else provenance.version,
             tick_s=tick_s,
             horizon_s=self._features.horizon_s,
             forecast=self._forecast,
             latency_ms=decision.latency_ns / 1e6,
             state_age_ms=decision.state_age_ns / 1e6,
             at_ms=self._here.now_ms(),
-            by=answered.device if answered is not None and answered.device != self._device else "",
-            kind=answered.kind if answered is not None else "full",
+            by=provenance.device
+            if provenance is not None and provenance.device != self._device
+            else "",
+            kind=provenance.kind if provenance is not None else "full",
             outputs=outputs,
             label=label if may_tell else "",
         )
         if label and not may_tell:
             self._world.own_labels[self._name] = message.at_ms, label
-        self._here.publish(self._results, message)
+        self._here.publish(self._results_topic, message)
 
-    def _add_forecast(self, decision: Decision[_Noted], now: Sequence[float]) -> None:
-        """Keep a forecast until it can be compared with what is measured then; `now`: what was measured now."""
+    def _add_forecast(self, decision: Decision[_AcceptedObservation], now: Sequence[float]) -> None:
+        """Store a forecast so that it can be scored later. `now` holds the values measured at forecast time."""
         if len(now) != decision.output.size:
             problem = f"outcome() gives {len(now)} values, but the model {decision.output.size}"
             if problem != self._features_problem:
@@ -493,7 +514,7 @@ class OwnModel:
 
 
 def _second(observation: Observation) -> float:
-    """Return the second of an observation: the reading's own `tick_s`, or that of this device's monotonic clock."""
+    """Return an observation's time in seconds: the reading's `tick_s`, or else its monotonic capture time."""
     tick_s: float | None = getattr(observation.reading, "tick_s", None)
     return observation.captured_ns / 1e9 if tick_s is None else tick_s
 

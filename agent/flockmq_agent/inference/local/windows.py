@@ -1,11 +1,11 @@
-"""Keeps the last readings of some values, for models that look at a window of time.
+"""Sliding windows of readings, for time-series models.
 
-Decides: which readings are in a window. `LastReadings` has the last ones as they came. `SpacedReadings` has one row for
-each step of time, with the newest values at that moment; where nothing new has come, it repeats the last ones, and
-their age tells whether they may still be used.
+`LastReadings` holds the most recent readings as they arrived. `ResampledReadings` holds one row per time step, with the
+latest values at that moment (sample and hold). If no new value has arrived, it repeats the previous value, whose age
+decides whether the window may still be used.
 
-Nothing is made up: a reading without one of the values is left out. A window is not stored, so it begins again when the
-device restarts. On failure: `InputRefused`, one sentence with the remedy.
+Values are never imputed: a reading that lacks one of the values is skipped. Windows are not persisted, so they start
+empty after a restart. Failures raise `InputRefused`, with one sentence that includes the remedy.
 """
 
 from __future__ import annotations
@@ -38,34 +38,34 @@ __all__ = [
 ]
 
 VALUES_MAX: Final = 65_536
-"""Values that all windows of a device keep: 5 MB of numbers (measured), or 20 MB of the longest texts. Four minutes of
-three values at 100 Hz fit; sensors that measure faster send arrays anyway. Guess."""
+"""Maximum number of values in all windows of a device: 5 MB of numbers (measured), or 20 MB of the longest strings.
+That holds four minutes of three values at 100 Hz; faster sensors send arrays anyway. An estimate."""
 TEXT_CHARACTERS_MAX: Final = 64
-"""Of a text in a window. Categories are shorter. Guess."""
+"""Maximum length of a string in a window. Category names are shorter. An estimate."""
 TOPICS: Final = "flock/v1/+/"
-"""Stands before the names of messages, with any site."""
+"""Topic prefix up to and including the site, which is a wildcard."""
 
 
 class _Row(NamedTuple):
     values: tuple[Any, ...]
     held_ns: int
-    """How much older than a step of time its oldest value was; 0 if readings are taken as they come."""
+    """How much the age of the row's oldest value exceeded one time step; 0 without resampling."""
 
 
 class Window:
-    """The last readings of some values.
+    """Base class of sliding windows over one or more value paths.
 
     Args:
-        place: Names the setting in messages.
-        paths: The values, in the order in which a row has them.
-        last: How many readings it has.
-        values_max: How many values it may keep.
-        names: Texts that stand for false and true; empty if there are none.
+        setting: Name of the setting, for error messages.
+        paths: The value paths, in column order.
+        last: Number of rows in the window.
+        values_max: Maximum number of values that the window may hold.
+        names: Strings that replace false and true; empty to keep the booleans.
     """
 
     def __init__(
         self,
-        place: str,
+        setting: str,
         paths: Sequence[ValuePath],
         last: int,
         values_max: int = VALUES_MAX,
@@ -73,100 +73,104 @@ class Window:
     ) -> None:
         self.paths = paths
         self.last = last
-        self._place = place
+        self._setting = setting
         self._values_max = values_max
         self._names = names
-        self._message = message_of(paths[0])
-        """Has all values, if readings are taken as they come."""
+        self._topic = message_of(paths[0])
+        """Topic, without the site prefix, that carries all values. Only used without resampling."""
         self._rows: deque[_Row] = deque(maxlen=last)
         self._problem = ""
-        """Why the newest reading was left out; empty if it was not."""
-        self._heard_ns = 0
+        """Why the newest reading was skipped; empty if it was added."""
+        self._added_ns = 0
         """When the newest row was added."""
         self._every_ns = 0
-        """A step of time; 0 if readings are taken as they come."""
+        """The time step; 0 without resampling."""
 
-    def hear(self, name: str, payload: bytes, now_ns: int) -> bool:
-        """Take in a message. Return whether the model should run."""
+    def add_message(self, name: str, payload: bytes, now_ns: int) -> bool:
+        """Process one message. Return whether the model should run."""
         del name, payload, now_ns
         return False
 
-    def look(self, world: Snapshot, now_ns: int) -> bool:
-        """Take in the world after messages with values. Return whether the model should run."""
+    def sample(self, world: Snapshot, now_ns: int) -> bool:
+        """Sample the world after a batch of messages. Return whether the model should run."""
         del world, now_ns
         return False
 
     def values(self, tensor: TensorInfo | None, *, alone: bool) -> Any:
-        """Return the values for a model.
+        """Return the window's values as a model input.
 
         Args:
             tensor: The model's input, if it is known.
-            alone: Whether the input has nothing but this window.
+            alone: Whether this window is the input's only source.
 
         Raises:
             InputIncomplete: There are too few readings.
-            InputRefused: The newest reading was left out, or the window does not fit the model.
+            InputRefused: The newest reading was skipped, or the window does not fit the model.
         """
         if self._problem:
             raise InputRefused(self._problem)
         width = len(self._rows[0].values) if self._rows else len(self.paths)
-        if tensor is not None and alone:  # first, since the right number may already be there
-            arranged(self._place, np.empty((self.last, width), bool), tensor)
+        if (
+            tensor is not None and alone
+        ):  # check the shape first: waiting would not fix a wrong `last`
+            arranged(self._setting, np.empty((self.last, width), bool), tensor)
         if len(self._rows) < self.last:
             raise InputIncomplete(
-                f"{self._place}: {len(self._rows)} of {self.last} readings are there; the model waits for the others"
+                f"{self._setting}: {len(self._rows)} of {self.last} readings are there; the model waits for the others"
             )
         is_text = tensor is not None and tensor.is_text
         rows = np.array([row.values for row in self._rows], object if is_text else None)
         if is_text or rows.dtype.kind not in "biuf":
-            self._fit(is_text=is_text)
+            self._coerce(is_text=is_text)
             rows = np.array([row.values for row in self._rows], object if is_text else None)
-        return arranged(self._place, rows, tensor) if tensor is not None and alone else rows.ravel()
+        return (
+            arranged(self._setting, rows, tensor) if tensor is not None and alone else rows.ravel()
+        )
 
     def age_ns(self, now_ns: int) -> int:
-        """Return by how much a value was late when its row was made, or the newest row is now, whichever is more."""
+        """Return the staleness: the most that any row's value was overdue, or that the next row is overdue now."""
         held_ns = max((row.held_ns for row in self._rows), default=0)
-        return max(held_ns, now_ns - self._heard_ns - self._every_ns if self._rows else 0)
+        return max(held_ns, now_ns - self._added_ns - self._every_ns if self._rows else 0)
 
-    def _fit(self, *, is_text: bool) -> None:
-        """Give values the model's type. Remove readings without it, so that one does not stop a whole window."""
-        unfit, fitting = None, []
+    def _coerce(self, *, is_text: bool) -> None:
+        """Coerce values to the model's type. Drop rows that fail, so that one bad reading does not block the window."""
+        invalid, valid = None, []
         for row in self._rows:
             paths = self.paths if len(row.values) == len(self.paths) else repeat(self.paths[0])
             try:
                 values = tuple(
-                    checked(self._place, path, value, is_text=is_text)
+                    checked(self._setting, path, value, is_text=is_text)
                     for path, value in zip(paths, row.values, strict=False)
                 )
-                fitting.append(row._replace(values=values))
+                valid.append(row._replace(values=values))
             except InputRefused as problem:
-                unfit = problem
-        self._rows = deque(fitting, maxlen=self.last)
-        if unfit is not None:
-            raise unfit
+                invalid = problem
+        self._rows = deque(valid, maxlen=self.last)
+        if invalid is not None:
+            raise invalid
 
     def _add(self, values: Iterable[Any], held_ns: int, now_ns: int) -> None:
         """Add a reading. Raises InputRefused if it is too large."""
         row = tuple(values)
         if len(row) * self.last > self._values_max:
             raise InputRefused(
-                f"{self._place}: {self.last} readings of {len(row)} values are too many, since {self._values_max} "
+                f"{self._setting}: {self.last} readings of {len(row)} values are too many, since {self._values_max} "
                 "values are kept; write a lower last"
             )
         if self._rows and len(self._rows[0].values) != len(row):
-            self._rows.clear()  # an array of another length
+            self._rows.clear()  # the array length has changed
         self._rows.append(_Row(row, held_ns))
-        self._heard_ns = now_ns
+        self._added_ns = now_ns
         self._problem = ""
 
-    def _flat(self, found: Iterable[Any]) -> list[Any]:
+    def _flatten_row(self, found: Iterable[Any]) -> list[Any]:
         """Return the values of a row. Raises InputRefused."""
         row: list[Any] = []
         for path, value in zip(self.paths, found, strict=True):
-            for each in flat(self._place, path, value, self._names):
+            for each in flat(self._setting, path, value, self._names):
                 if isinstance(each, str) and len(each) > TEXT_CHARACTERS_MAX:
                     raise InputRefused(
-                        f"{self._place}: {path} is a text of {len(each)} characters, and a window takes "
+                        f"{self._setting}: {path} is a text of {len(each)} characters, and a window takes "
                         f"{TEXT_CHARACTERS_MAX}; name another field"
                     )
                 row.append(each)
@@ -174,40 +178,42 @@ class Window:
 
 
 class LastReadings(Window):
-    """The last readings as they came. All values are in one message."""
+    """Window of the most recent readings as they arrived. All paths must refer to the same topic."""
 
-    def hear(self, name: str, payload: bytes, now_ns: int) -> bool:
-        """See `Window.hear`."""
-        if name != self._message:
+    def add_message(self, name: str, payload: bytes, now_ns: int) -> bool:
+        """See `Window.add_message`."""
+        if name != self._topic:
             return False
         try:
             fields = read_fields(payload)
         except PayloadInvalid:
             fields = None
         if fields is None:
-            return False  # counted by the world
+            return False  # the world counts invalid payloads
         try:
-            self._add(self._flat(value_at(fields, path.field) for path in self.paths), 0, now_ns)
+            self._add(
+                self._flatten_row(value_at(fields, path.field) for path in self.paths), 0, now_ns
+            )
         except InputRefused as problem:
             self._problem = problem.reason
         return True
 
 
 class SpacedReadings(Window):
-    """The newest values at each step of time, also of sensors that report at different rates.
+    """Window with the latest values at fixed time steps, for sensors that may report at different rates.
 
     Args:
-        place: As for `Window`.
-        paths: The same.
-        last: The same.
-        values_max: The same.
-        names: The same.
-        every_ns: A step of time.
+        setting: Name of the setting, for error messages.
+        paths: The value paths, in column order.
+        last: Number of rows in the window.
+        values_max: Maximum number of values that the window may hold.
+        names: Strings that replace false and true; empty to keep the booleans.
+        every_ns: The time step.
     """
 
     def __init__(
         self,
-        place: str,
+        setting: str,
         paths: Sequence[ValuePath],
         last: int,
         values_max: int = VALUES_MAX,
@@ -215,26 +221,26 @@ class SpacedReadings(Window):
         *,
         every_ns: int,
     ) -> None:
-        super().__init__(place, paths, last, values_max, names)
+        super().__init__(setting, paths, last, values_max, names)
         self._every_ns = every_ns
         self._begun_ns: int | None = None
         self._step = 0
-        """That of the newest row."""
+        """Index of the newest row's time step."""
         self._held: list[Any] = []
-        self._heard: list[int | None] = []
-        """When each of the held values arrived; None if it holds until it is replaced."""
+        self._arrived_ns: list[int | None] = []
+        """Arrival time of each held value; None for a value that does not age."""
 
-    def look(self, world: Snapshot, now_ns: int) -> bool:
-        """See `Window.look`.
+    def sample(self, world: Snapshot, now_ns: int) -> bool:
+        """See `Window.sample`.
 
-        Steps begin half a step before the first reading and its successors are due. So a sensor with the same pace
-        gives one reading in each, although none arrives at the exact time.
+        The time steps are centred on the first reading and its expected successors. A sensor with the same period
+        therefore contributes one reading to each step, despite jitter.
         """
         found = [next(path.find(world, now_ns), None) for path in self.paths]
         begun_ns = now_ns if self._begun_ns is None else self._begun_ns
         step = (now_ns - begun_ns + self._every_ns // 2) // self._every_ns
         try:
-            values = self._flat(None if each is None else each.value for each in found)
+            values = self._flatten_row(None if each is None else each.value for each in found)
             if self._begun_ns is not None and step == self._step:
                 self._hold(values, found, now_ns)
                 had, self._problem = self._problem, ""
@@ -250,26 +256,28 @@ class SpacedReadings(Window):
 
     def _hold(self, values: list[Any], found: Sequence[Any], now_ns: int) -> None:
         self._held = values
-        self._heard = [None if each.age_ns is None else now_ns - each.age_ns for each in found]
+        self._arrived_ns = [None if each.age_ns is None else now_ns - each.age_ns for each in found]
 
     def _repeat(self, at_ns: int) -> None:
         """Add a row with the held values."""
         ages = [
-            at_ns - heard_ns - self._every_ns for heard_ns in self._heard if heard_ns is not None
+            at_ns - arrived_ns - self._every_ns
+            for arrived_ns in self._arrived_ns
+            if arrived_ns is not None
         ]
         self._add(self._held, max([0, *ages]), at_ns)
 
 
 def message_of(path: ValuePath) -> str:
-    """Return which message has a value: its topic after the site."""
+    """Return the topic that carries a path's value, without the site prefix."""
     return path.topic_filter("+").removeprefix(TOPICS)
 
 
-def arranged(place: str, rows: Array, tensor: TensorInfo) -> Array:
-    """Return a window in the model's shape: times before values or after them, in one row, or each reading as a row.
+def arranged(setting: str, rows: Array, tensor: TensorInfo) -> Array:
+    """Reshape a window to the model's input: time-major, channel-major, flat, or one batch row per reading.
 
     Raises:
-        InputRefused: It does not fit.
+        InputRefused: No supported layout matches the input's shape.
     """
     times, values = rows.shape
     free = tensor.open
@@ -280,7 +288,7 @@ def arranged(place: str, rows: Array, tensor: TensorInfo) -> Array:
             for at, (length, wanted) in enumerate(zip(shape, tensor.shape, strict=True))
         )
 
-    ways = [
+    layouts = [
         (rows, (1, times, values)),
         (rows, (1, times * values)),
         (rows, (times * values,)),
@@ -293,12 +301,13 @@ def arranged(place: str, rows: Array, tensor: TensorInfo) -> Array:
         (rows, (times, values)),
         (rows.T, (values, times)),
     ]
-    for array, shape in ways:
+    for array, shape in layouts:
         if fits(shape):
             return array.reshape(shape)
     wanted = ", ".join(
         "any" if at in free else str(length) for at, length in enumerate(tensor.shape)
     )
     raise InputRefused(
-        f"{place}: {times} readings of {values} values do not fit the model, which takes ({wanted}); change last or of"
+        f"{setting}: {times} readings of {values} values do not fit the model, which takes ({wanted}); "
+        "change last or of"
     )

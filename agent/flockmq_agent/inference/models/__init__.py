@@ -1,1 +1,1 @@
-"""Model files, and following the fleet's model version."""
+"""Model distribution: packaging, storing and transferring model files, and rolling out versions."""

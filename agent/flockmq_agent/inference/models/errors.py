@@ -1,15 +1,16 @@
 """Errors while a model is stored, fetched or tried. A device survives all of them.
 
     TransferError
-    ├── TooLarge          larger than this device can store; known before anything is fetched
-    ├── StoreFull         the protected files leave no room in the store
-    ├── DiskFailed        the disk is full, or cannot be read or written
-    ├── ContentMissing    the bytes are not on this device
-    ├── ContentDamaged    the bytes do not match their digest
-    └── DeltaRefused      a delta is damaged, or belongs to another base
+    ├── ContentTooLargeError    larger than this device can store; known before anything is fetched
+    ├── ContentStoreFullError   the protected files leave too little space in the store
+    ├── DiskFailed              the disk is full, or cannot be read or written
+    ├── ContentMissingError     the bytes are not on this device
+    ├── ContentDamagedError     the bytes do not match their digest
+    └── DeltaRefusedError       a delta is damaged, or belongs to another base
 
-`reason` is the word under which an error is counted and published on `model-status/`; the text is one line for people.
-`RetryLater` is separate: it ends a step whose problem was already reported, and gives the delay before a retry.
+`reason` is the category under which an error is counted and published on `model-status/`; the message is one
+human-readable line. `RetryLaterError` is separate: it aborts a step whose problem was already reported, and gives the
+delay before a retry.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class TooLarge(TransferError):
 
 
 class StoreFull(TransferError):
-    """The protected files leave no room in the store."""
+    """The protected files leave too little space in the store."""
 
     reason = "store-full"
 

@@ -1,6 +1,6 @@
-"""Follows the models that one device runs. They share a store, the transfers between devices, and the manifest history.
+"""Tracks the models that one device runs. They share a store, the file transfers and the manifest history.
 
-A device follows the model of `[model]` and those of `[share]`. It follows a stage of a model like a model of its own,
+A device tracks the model of `[model]` and the models of `[share]`. It tracks a stage of a model like a separate model,
 which is called `{model}-{stage}` on `model-status/`.
 """
 
@@ -60,13 +60,13 @@ def find_holders(
 ) -> list[str]:
     """Return the devices that may have a file.
 
-    These are the devices that run it. If there are none, they are those that run a version with this file, since an
-    operator uploads stages and variants that nobody runs yet to one of them. If there are none either, they are those
-    where this version failed, since it may run elsewhere.
+    These are the devices that run the file. Failing that, they are the devices that run a version that includes the
+    file, because an operator uploads stages and variants that nobody runs yet to one of them. Failing that too, they
+    are the devices where this version failed, because it may still run on others.
 
     Args:
         sha256: The file's digest.
-        statuses: What each device reports about its models.
+        statuses: Each device's model statuses.
         published: The published manifests.
     """
     running = [
@@ -96,13 +96,13 @@ class DeviceModels:
 
     Args:
         here: This device.
-        calls: Its calls.
-        world: Its world.
-        store: Its store for the files of models.
-        packages: Its folder of packages.
-        documents: The manifests that it has accepted.
-        accepts: Returns the rules for the manifests of a model, or of one of its stages.
-        tell: Passes events on to other parts.
+        calls: The device's call service.
+        world: The device's world.
+        store: The store for model files.
+        packages: The folder of model packages.
+        documents: The manifests that the device has accepted.
+        accepts: Returns the validator for the manifests of a model, or of one of its stages.
+        tell: Emits an event to the other parts.
     """
 
     def __init__(
@@ -125,13 +125,13 @@ class DeviceModels:
         self.library = ModelLibrary(packages, store, transfers)
         self._uploads = UploadReceiver(calls, here.device, self.library, self._check)
         self._followers: dict[str, list[ModelFollower]] = {}
-        """By topic of the manifest."""
+        """The followers, by the topic of their manifest."""
         self.status_names: set[str] = set()
-        """The names on `model-status/` of what this device follows."""
+        """The names on `model-status/` of the models and stages that this device tracks."""
         self._checks: dict[str, Acceptance] = {}
-        """By model: the rules for uploads."""
+        """By model: the validator for uploads."""
         self._protected: dict[str, tuple[str, ...]] = {}
-        """By name on `model-status/`: the files of models and stages that are not the one in `[model]`."""
+        """By name on `model-status/`: the protected files of all models and stages except the model of `[model]`."""
 
     def follow(
         self,
@@ -179,7 +179,7 @@ class DeviceModels:
         return follower
 
     def on_manifest(self, topic: str) -> None:
-        """Follow the manifest that is now retained on a topic."""
+        """Pass the manifest that is now retained on a topic to its followers."""
         followers = self._followers.get(topic)
         payload = self._here.node.retained_value(topic) if followers else None
         if followers and payload:
@@ -187,7 +187,10 @@ class DeviceModels:
                 follower.on_manifest(payload)
 
     def expiring(self) -> Iterator[Found]:
-        """Yield the running versions that a new device, or one that has lost its disk, will soon refuse."""
+        """Yield a problem for each running version that expires soon.
+
+        A new device, or one that has lost its disk, would then refuse that version.
+        """
         now_ms = self._here.now_ms()
         for topic, followers in self._followers.items():
             active = followers[0].active
@@ -208,10 +211,10 @@ class DeviceModels:
         await self.library.close()
 
     def _check(self, payload: bytes) -> AcceptedManifest:
-        """Check the manifest of an upload.
+        """Validate the manifest of an upload.
 
         Raises:
-            ManifestRefused: This device follows no such model, or would not accept the manifest.
+            ManifestRefusedError: This device tracks no such model, or would not accept the manifest.
         """
         refused = ManifestRefused("another model's", "this device follows no model")
         for check in self._checks.values():
@@ -223,7 +226,10 @@ class DeviceModels:
         raise refused
 
     def _holders(self, sha256: str) -> list[str]:
-        """Return the devices that may have this content. One that is off would be avoided for long after its return."""
+        """Return the live devices that may have a file.
+
+        Offline devices are left out: querying them would get them avoided for long after their return.
+        """
         snapshot, node = self._world.snapshot(), self._here.node
         alive = frozenset(snapshot.alive(time.monotonic_ns()))
         statuses = [

@@ -1,19 +1,21 @@
 """The manifest: an operator's description of one model version. It is signed and retained on `model/{name}`.
 
-A version may also list its **stages**: the same model cut into a row of files, which devices can share. Devices of
-release 0.1.0 ignore them and run the whole model.
+A version may also list its **stages**: the same model cut into a pipeline of files, which can run on different devices.
+Devices of release 0.1.0 ignore the stages and run the whole model.
 
 A model whose outputs are features may have a file of **labels**, by which devices recognise what the features show.
-Releases 0.1.0 and 0.2.0 ignore it. The field is left out if there is none, so other manifests stay as they were.
+Releases 0.1.0 and 0.2.0 ignore this file. The field is omitted if there is none, so the encoding of other manifests
+does not change.
 
-A model that is not **plain** has several inputs or outputs, other numbers than float32 and 8 bits, or text. Its
-`inputs` and `outputs` are empty, and `tensors` has them. So releases 0.1.0 and 0.2.0, which cannot run it, refuse the
-manifest as unreadable, and keep what they run. If they failed to load it, they would stop a rollout.
+A **plain** model has one input and one output, of float32 or 8-bit values. For other models (several inputs or outputs,
+other number types, or text), `inputs` and `outputs` are empty, and `tensors` describes them. So releases 0.1.0 and
+0.2.0, which cannot run such a model, refuse the manifest as unreadable and keep their current version. If they failed
+to load the model instead, they would stop the rollout.
 
 Contradictions are refused: two variants of a kind, a sample whose input does not fit the model, a delta for a file that
-no variant has, or a stage that does not take what the one before it gives. Every field has a limit, so a reader knows
-the cost before it fetches a file. `flockmq_broker/security/signing/model_signature.py` decides who may sign a manifest,
-`rollout/acceptance.py` whether a device accepts it.
+no variant has, or a stage whose input differs from the preceding stage's output. Every field has a limit, so a reader
+knows the cost before it fetches a file. `flockmq_broker/security/signing/model_signature.py` decides who may sign a
+manifest, `rollout/acceptance.py` whether a device accepts it.
 
 Source: TUF for counter and expiry; SUIT for a manifest that is signed separately from its files.
 """
@@ -67,27 +69,31 @@ __all__ = [
 ]
 
 MANIFEST_BYTES_MAX: Final = 224 * 1024
-"""With signature, keys and certificate it stays below the mesh's limit of 256 KiB a message. Three variants of 64 MiB,
-the largest size that is loaded, need 50 KB for the digests of their chunks; the largest sample needs 45 KB."""
+"""Maximum size of a manifest. With signature, keys and certificate it stays below the mesh's limit of 256 KiB per
+message. Three variants of 64 MiB, the largest size that is loaded, need 50 KB for the digests of their chunks; the
+largest sample needs 45 KB."""
 VALUES_MAX: Final = 4 * 1024 * 1024
-"""Values in all inputs together, or in all outputs: 16 MiB as float32, as in `agent.infer.limits`."""
+"""Maximum number of values in all inputs together, or in all outputs: 16 MiB as float32, as in `agent.infer.limits`."""
 INPUT_BYTES_MAX: Final = 16 * 1024
 """Maximum size of a sample's input in the manifest. A larger one is generated from a seed."""
 EXPECTED_MAX: Final = 1_024
-"""Output values that are compared: enough to tell two models apart, at about 20 bytes each."""
+"""Maximum number of output values that a sample compares: enough to tell two models apart, at about 20 bytes each."""
 ID_MAX: Final = 32
-"""Characters in an id, also in that of a stage on `model-status/`."""
+"""Maximum length of an id, including the combined name of a stage on `model-status/`."""
 TENSOR_NAME_MAX: Final = 128
-"""Characters. Names of exported models have up to 60. Guess."""
+"""Maximum length of a tensor name. Names in exported models have up to 60 characters. The value is an estimate, not
+measured."""
 TENSOR_NAMES_MAX: Final = 4
-"""TFLite files name a tensor twice: by itself, and in a signature, of which there is usually one."""
+"""Maximum number of name pairs for input and output. TFLite files name a tensor twice: directly, and in a signature, of
+which there is usually one."""
 LABELS_MAX: Final = 1_500
-"""LVIS has 1,203 classes. Their names take 20 KB."""
+"""Maximum number of class names. LVIS has 1,203 classes, whose names take 20 KB."""
 STAGES_MAX: Final = 8
-"""Each boundary costs a message between devices: 1 ms where an inference takes 0.2 ms to some ten. Guess."""
+"""Maximum number of stages. Each boundary costs a message between devices, about 1 ms, while an inference takes from
+0.2 ms to tens of milliseconds. The value is an estimate, not measured."""
 EXPIRY_DAYS_MAX: Final = 400
-"""A year and a month, enough for an operator who publishes once a year. This limits how long a stolen key with an
-expired certificate can still be used."""
+"""Maximum lifetime of a manifest: a year and a month, enough for an operator who publishes once a year. This limits how
+long a stolen key with an expired certificate can still be used."""
 
 Share: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
 Value: TypeAlias = Annotated[float, Meta(ge=-1e30, le=1e30)]
@@ -97,7 +103,7 @@ Dimension: TypeAlias = Annotated[int, Meta(ge=1, le=VALUES_MAX)]
 
 
 NOT_SHARED: Final = "devices share only models with one input and one output of float32 or 8 bits"
-"""Why a model that is not plain only runs on the device that follows it."""
+"""The reason why a model that is not plain cannot be offloaded to other devices."""
 
 
 class ManifestInvalid(ValueError):
@@ -120,7 +126,7 @@ class Tensor(msgspec.Struct, frozen=True, kw_only=True):
         return math.prod(self.shape)
 
     def fits(self, other: "Tensor") -> bool:
-        """Return whether both have the same values. Their names may differ."""
+        """Return whether both tensors have the same shape, type and quantisation. Their names may differ."""
         return msgspec.structs.replace(self, name=other.name) == other
 
 
@@ -129,11 +135,11 @@ class TensorForm(msgspec.Struct, frozen=True, kw_only=True):
 
     name: Annotated[str, Meta(min_length=1, max_length=TENSOR_NAME_MAX)]
     shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)]
-    """Open dimensions as in the sample."""
+    """The shape; dynamic dimensions have the length that the sample uses."""
     dtype: Annotated[str, Meta(pattern=r"^(bool|u?int(8|16|32|64)|float(16|32|64)|str)\Z")]
     """The type that callers see, as numpy calls it."""
     open: Annotated[tuple[Annotated[int, Meta(ge=0, le=7)], ...], Meta(max_length=8)] = ()
-    """The dimensions that may have any length."""
+    """Indices of the dynamic dimensions, which may have any length."""
 
     @property
     def values(self) -> int:
@@ -190,16 +196,17 @@ class Rollout(msgspec.Struct, frozen=True, kw_only=True):
     """How a version is rolled out."""
 
     canary_share: Share = 0.0
-    """Share of the devices alive that go first; 0 means all at once."""
+    """Share of the live devices that go first as canaries; 0 means all at once."""
     health_window_s: Annotated[float, Meta(ge=0, le=86_400)] = 0.0
     """How long a device watches a new version before it counts as healthy."""
     error_share_max: Share = 0.0
     """Share of inferences within that window that may fail before the version is rolled back."""
     latency_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 3.0
-    """How many times the previous time an inference may take, plus 10 ms; 0 allows any time. A version of twice the
-    size passes. One that lost its accelerated operators, and is ten times as slow or more, does not. Guess."""
+    """Maximum inference latency as a multiple of the previous version's, plus 10 ms; 0 allows any latency. A version of
+    twice the size passes. A version that lost its accelerated operators, and is ten times as slow or more, does not.
+    The value is an estimate, not measured."""
     error_factor_max: Annotated[float, Meta(ge=0, le=1e6)] = 1.1
-    """How many times the previous version's error its forecasts may have within that window; 0 allows any."""
+    """Maximum forecast error within the health window, as a multiple of the previous version's; 0 allows any."""
 
     @property
     def is_watched(self) -> bool:
@@ -218,23 +225,23 @@ class Delta(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Needs(msgspec.Struct, frozen=True, kw_only=True):
-    """What a device must have to run a stage."""
+    """The requirements that a device must meet to run a stage."""
 
     accelerator: Literal["", "edgetpu", "gpu"] = ""
     memory_mb: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
-    """Free memory."""
+    """The required free memory."""
     sensor: bool = False
-    """Only the device with the sensor runs it, so raw data does not leave that device."""
+    """Whether only the device with the sensor may run the stage, so that raw data does not leave that device."""
 
 
 class Stage(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of the model that runs by itself. It takes the output of the stage before it."""
+    """A separately runnable part of the model. Its input is the output of the preceding stage."""
 
     name: Id
     input: Tensor
     output: Tensor
     variants: Annotated[tuple[Variant, ...], Meta(min_length=1, max_length=3)]
-    """One of each kind."""
+    """At most one variant of each kind."""
     sample: Sample
     needs: Needs = Needs()
 
@@ -245,7 +252,7 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def id(self) -> str:
-        """The name under which devices ask each other for it: the digest of its first file."""
+        """The id under which devices request the stage from each other: the digest of its first file."""
         return self.variants[0].content.sha256
 
     def variant(self, kind: Kind) -> Variant | None:
@@ -254,14 +261,14 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Detection(msgspec.Struct, frozen=True, kw_only=True):
-    """What cameras need to know of a detection model."""
+    """The metadata that cameras need for a detection model."""
 
     format: Annotated[str, Meta(max_length=16)] = ""
-    """What its pictures and outputs are like, as `format` of a camera; empty: its user says it."""
+    """The layout of the model's images and outputs, as in a camera's `format`; if empty, the user must configure it."""
     labels: Annotated[
         tuple[Annotated[str, Meta(max_length=32)], ...], Meta(max_length=LABELS_MAX)
     ] = ()
-    """The names of its classes, in order; empty ones are unknown."""
+    """The class names, in order; an empty name means an unknown class."""
 
 
 class Draft(msgspec.Struct, frozen=True, kw_only=True):
@@ -270,7 +277,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     name: Id
     """Name of the model, as in its topic."""
     version: Version
-    """Version name, for people."""
+    """The human-readable version name."""
     task: Annotated[str, Meta(min_length=1, max_length=64)]
     """Purpose, in the operator's words."""
     inputs: Annotated[tuple[Tensor, ...], Meta(max_length=8)]
@@ -278,16 +285,16 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
     outputs: Annotated[tuple[Tensor, ...], Meta(max_length=8)]
     """The output of a plain model; empty for others."""
     variants: Annotated[tuple[Variant, ...], Meta(min_length=1, max_length=3)]
-    """One of each kind."""
+    """At most one variant of each kind."""
     sample: Sample
     rollout: Rollout = Rollout()
     deltas: Annotated[tuple[Delta, ...], Meta(max_length=DELTAS_MAX)] = ()
     stages: Annotated[tuple[Stage, ...], Meta(max_length=STAGES_MAX)] = ()
-    """The model in parts, in the order in which they run; empty if it was not cut."""
+    """The stages in execution order; empty if the model was not cut."""
     tensor_names: Annotated[
         tuple[tuple[TensorName, TensorName], ...], Meta(max_length=TENSOR_NAMES_MAX)
     ] = ()
-    """What the file itself calls input and output; several pairs if it has several names. Programs may use them."""
+    """The file's own (input, output) names; several pairs if the file has several. Programs may use these names."""
     detection: Detection = Detection()
     """For detection models."""
     tensors: Tensors | None = None
@@ -312,7 +319,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def plain(self) -> bool:
-        """Whether the model has one input and one output of float32 or 8 bits. Devices share only such models."""
+        """Whether the model has one input and one output of float32 or 8 bits, as offloading requires."""
         return self.tensors is None
 
     @property
@@ -322,7 +329,7 @@ class Draft(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def contents(self) -> tuple[Content, ...]:
-        """The files of the deltas, then those of the variants, those of the stages, and the labels."""
+        """All files of the version, in this order: deltas, variants, stages, labels."""
         return (
             *(delta.content for delta in self.deltas),
             *(variant.content for variant in self.variants),
@@ -343,15 +350,17 @@ class Manifest(Draft, frozen=True, kw_only=True):
     """The published description of one model version."""
 
     site: Id
-    """The site where it is valid, as in its topic."""
+    """The site in which the manifest is valid, as in its topic."""
     counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
     """Increases with every publish. A device never accepts a lower counter than it has seen."""
     made_ms: AtMs
-    """Time of signing, since 1970. The operator's certificate must be valid at that time."""
+    """Time of signing, in milliseconds since 1970. The operator's certificate must be valid at that time."""
     expires_ms: AtMs
-    """Expiry time, since 1970. No device accepts it afterwards; a device that already runs it continues."""
+    """Expiry time, in milliseconds since 1970. No device accepts the manifest afterwards; a device that already runs
+    the version continues."""
     replaces: Annotated[str, Meta(pattern=r"^([0-9a-f]{64})?\Z")] = ""
-    """SHA-256 of the manifest that was current when this one was signed; empty: none, or an earlier release signed."""
+    """SHA-256 of the manifest that was current when this one was signed. Empty if there was none, or if an earlier
+    release signed this manifest."""
 
     def __post_init__(self) -> None:
         """Refuse contradictions."""
@@ -372,7 +381,7 @@ AnyDraft = TypeVar("AnyDraft", bound=Draft)
 
 
 def manifest_of_stage(manifest: AnyDraft, stage: Stage) -> AnyDraft:
-    """Return the manifest, or the draft, of a stage as a model of its own, with this one stage."""
+    """Return a manifest or draft that describes a single stage as a model of its own."""
     return msgspec.structs.replace(
         manifest,
         inputs=(stage.input,),
@@ -387,7 +396,7 @@ def manifest_of_stage(manifest: AnyDraft, stage: Stage) -> AnyDraft:
 
 
 def needs_of(manifest: Manifest) -> Needs:
-    """Return what a device must have to run a manifest: nothing, unless it is that of a stage."""
+    """Return the requirements of a manifest. Only the manifest of a stage has any."""
     for stage in manifest.stages:
         if stage.variants == manifest.variants:
             return stage.needs
@@ -400,7 +409,7 @@ def manifest_from_draft(
     """Return the manifest for a draft.
 
     Raises:
-        ValueError: It expires too late, or before it was signed.
+        ValueError: The expiry is too late, or not after the time of signing.
     """
     fields = {name: getattr(draft, name) for name in Draft.__struct_fields__}
     return Manifest(
@@ -433,7 +442,7 @@ def _check_sample(
 
 
 def _check_stages(draft: Draft) -> None:
-    """Refuse stages that are not a row from the model's input to its output."""
+    """Check that the stages form a pipeline from the model's input to its output."""
     names = [stage.name for stage in draft.stages]
     if len(set(names)) != len(names):
         raise ValueError("two stages of one name")
@@ -469,7 +478,7 @@ def read_manifest(data: bytes) -> Manifest:
     """Decode and check a manifest from JSON.
 
     Raises:
-        ManifestInvalid: The bytes are not a valid manifest.
+        InvalidManifestError: The bytes are not a valid manifest.
     """
     if len(data) > MANIFEST_BYTES_MAX:
         raise ManifestInvalid(f"{len(data)} bytes; the limit is {MANIFEST_BYTES_MAX}")
@@ -484,7 +493,7 @@ def encode_manifest(manifest: Manifest) -> bytes:
     """Return the bytes to sign. They are published unchanged.
 
     Raises:
-        ManifestInvalid: They are too many, or a field is outside its limits.
+        InvalidManifestError: The manifest is too large, or a field is outside its limits.
     """
     data = msgspec.json.encode(manifest)
     read_manifest(data)

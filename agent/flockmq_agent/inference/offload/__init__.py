@@ -1,1 +1,1 @@
-"""Inference that devices share: one asks whichever can answer soonest, and answers itself if nobody can."""
+"""Inference offloading: a device sends requests to the fastest remote worker, and falls back to its own model."""

@@ -1,4 +1,4 @@
-"""Runs a device's model here or on other devices. The inference loop uses it like `FailoverClient`."""
+"""Inference client that offloads the device's model. The inference loop uses it like `FailoverClient`."""
 
 from __future__ import annotations
 
@@ -32,15 +32,15 @@ M = TypeVar("M")
 
 
 class SharedClient:
-    """Answers with a plan, which uses other devices and this device's own model.
+    """Answers inferences with an offloading plan, which combines remote workers and the device's own model.
 
     Args:
         own: Runs this device's own model.
-        manifest: Returns the manifest of its version; None if none runs.
-        plan: Answers questions.
+        manifest: Returns the manifest of the running version; None if no version runs.
+        plan: The offloading plan.
         deadline_ms: How long an answer may take.
-        origin: Returns where an input comes from, by the result of `fill`.
-        decide_at: The device that runs the last stage and publishes the decision; None if this one does.
+        origin: Returns the capture time and age of an input, given the result of `fill`.
+        decide_at: The device that runs the last stage and publishes the decision; None for this device.
     """
 
     def __init__(
@@ -59,12 +59,12 @@ class SharedClient:
         self._origin = origin
         self._decide_at = decide_at
         self._usual = UsualTime()
-        self._trial: asyncio.Future[InferenceResult] | None = None
-        """The last run that only shows how long the own model takes now."""
+        self._probe: asyncio.Future[InferenceResult] | None = None
+        """The last probe: a run of the local model that only measures its current latency."""
 
     @property
     def own_ms(self) -> float:
-        """How long this device's own model usually takes."""
+        """Typical run time of the device's own model."""
         return self._usual.ms(time.monotonic())
 
     async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
@@ -86,7 +86,7 @@ class SharedClient:
                 state_age_ms=origin.state_age_ns / 1e6,
             )
         now_s = time.monotonic()
-        question = Question(
+        query = Question(
             manifest,
             info,
             values,
@@ -96,14 +96,14 @@ class SharedClient:
             now_s + self._deadline_s,
             purpose,
         )
-        too_slow = question.own_ms > self._deadline_s * 1000
-        trying = self._trial is not None and not self._trial.done()
-        if too_slow and self._usual.is_old(now_s) and not trying:
-            self._trial = question.own()  # it hardly runs otherwise, and may be quick again
-        return filled, await self._plan.answer(question)
+        too_slow = query.own_ms > self._deadline_s * 1000
+        probing = self._probe is not None and not self._probe.done()
+        if too_slow and self._usual.is_old(now_s) and not probing:
+            self._probe = query.own()  # a slow model rarely runs otherwise, and may have recovered
+        return filled, await self._plan.answer(query)
 
     async def infer_named(self, fill: Callable[[dict[str, Any]], M]) -> tuple[M, InferenceResult]:
-        """See `InferenceClient.infer_named`. Other devices get one row at a time."""
+        """See `InferenceClient.infer_named`. Batches cannot be offloaded."""
         info = self._own.in_use
         if self._manifest() is None or info is None:
             return await self._own.infer_named(fill)
@@ -125,7 +125,7 @@ class SharedClient:
         """Run this device's own model."""
 
         def fill(into: InputArray) -> None:
-            if into.shape != values.shape:  # the version has changed since
+            if into.shape != values.shape:  # the version has changed since the input was filled
                 raise InputRefused(f"the model now takes {into.shape}, not {values.shape}")
             np.copyto(into, values)
 

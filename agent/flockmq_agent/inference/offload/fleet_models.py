@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Answered", "SharedModels"]
 
-HEARD_S: Final = 10.0
-"""So long after its start a device knows what the others share. They say so every 5 s, and a link takes a moment."""
+DISCOVERY_S: Final = 10.0
+"""Time after start-up by which a device has received all offers. They are published every 5 s, and links take a moment
+to connect."""
 POLL_S: Final = 0.05
 
 
@@ -35,23 +36,23 @@ class Answered(NamedTuple):
 
     output: FloatArray
     device: str
-    """The device that ran it."""
+    """The device that ran the model."""
 
 
 class SharedModels:
-    """The models that this device and others share.
+    """The models that this device and other devices share.
 
     Args:
-        published: Knows their current versions.
-        runner: Asks for answers.
+        published: Provides the models' current versions.
+        runner: Runs the jobs.
     """
 
     def __init__(self, published: PublishedModels, runner: Runner) -> None:
         self._published = published
         self._runner = runner
-        self._made_s = time.monotonic()
+        self._started_s = time.monotonic()
         self.asked: dict[str, None] = {}
-        """The names of models that were asked for."""
+        """The names of the models that were requested, as an ordered set."""
 
     def manifest(self, name: str) -> Manifest | None:
         """Return the manifest of a model's current version; None if there is none."""
@@ -61,12 +62,12 @@ class SharedModels:
         """Run a model on the device that answers soonest.
 
         Args:
-            name: Its name.
-            values: The input: numbers, or the integers that the model's file takes.
+            name: The model's name.
+            values: The input: real numbers, or the quantised integers that the model file expects.
             deadline_ms: How long the answer may take.
 
         Raises:
-            NoAnswer: Nobody answers in time, or the input does not fit.
+            NoAnswer: No device answers in time, or the input does not fit the model.
         """
         due_s = time.monotonic() + deadline_ms / 1000
         await self._wait_for(name, due_s)
@@ -101,21 +102,23 @@ class SharedModels:
         return Answered(output, result.steps[-1].device)
 
     async def _wait_for(self, name: str, due_s: float) -> None:
-        """If this device has just started, wait until one is known that runs a model.
+        """Shortly after start-up, wait until this device knows whether any device runs the model.
 
         Raises:
-            NoAnswer: None is known in time.
+            NoAnswer: The deadline passed first.
         """
-        while time.monotonic() < self._made_s + HEARD_S and not self._is_clear(name):
+        while time.monotonic() < self._started_s + DISCOVERY_S and not self._availability_known(
+            name
+        ):
             if time.monotonic() >= due_s:
                 raise NoAnswer(
                     f"this device has just started, and knows none yet that runs {name}; ask again, or allow "
-                    f"{HEARD_S:.0f} s"
+                    f"{DISCOVERY_S:.0f} s"
                 )
             await asyncio.sleep(POLL_S)
 
-    def _is_clear(self, name: str) -> bool:
-        """Return whether it is known that a model runs somewhere, or that nobody can answer."""
+    def _availability_known(self, name: str) -> bool:
+        """Return whether waiting can end: some device runs the model, or it is clear that none can answer."""
         manifest, served = self._published.manifest(name), self._runner.served(name)
         if manifest is None:
             return not self._published.joining

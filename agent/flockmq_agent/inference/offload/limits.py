@@ -1,49 +1,50 @@
-"""Limits of shared inference, each with its reason. "Guess" means that the number has not been measured."""
+"""Limits of inference offloading, each with its reason. Values marked as estimates were not measured."""
 
 from typing import Final
 
 STAGES_MAX: Final = 8
-"""Stages in one request; a manifest has as many."""
+"""Maximum number of stages in one request; a manifest has the same limit."""
 HEAD_BYTES_MAX: Final = 8 * 1024
-"""The description in front of a tensor: 1 KB with eight stages and their times."""
+"""Maximum size of the JSON header before a tensor. With eight stages and their timings it needs 1 KB."""
 
-# Choosing a device
+# Selecting a remote worker
 HELPERS_MAX: Final = 256
-"""Devices whose times are remembered. A device asks those that answer soonest, which are few."""
+"""Maximum number of remote workers whose statistics are kept. A device uses only the few fastest."""
 REFRESH_S: Final = 0.5
-"""How often the offers of the other devices are read. They are published every 5 s."""
+"""Interval at which the offers of other devices are read. They are published every 5 s."""
 FIRST_OVERHEAD_MS: Final = 2.0
-"""Time of a request without queue and inference, besides the round trip, until one was measured: 1 to 1.5 ms."""
+"""Assumed overhead of a request, without round trip, queueing and inference, until it is measured. Typical values are 1
+to 1.5 ms."""
 FIRST_BYTES_PER_MS: Final = 10_000
-"""Speed of transfer until one was measured: a slow Wi-Fi network."""
+"""Assumed transfer rate until the overhead is measured: that of a slow Wi-Fi network."""
 SECOND_BEST_MAX: Final = 2.0
-"""The second best device is considered if it takes at most so many times as long as the best."""
+"""The second-best worker is considered only if its expected latency is at most this multiple of the best worker's."""
 SLOW_S_MAX: Final = 60.0
-"""How long a device or model that was slow counts as slow without a new request. Guess."""
+"""Time without a new sample after which a slow device or model is no longer assumed to be slow. An estimate."""
 BAN_FIRST_S: Final = 10.0
-"""How long a device that failed is not asked, doubled each time. Petals begins with 15 s."""
+"""Initial suspension of a worker that failed, doubled with each failure. Petals begins with 15 s."""
 BAN_MAX_S: Final = 600.0
-"""Longest pause; a device that was repaired is asked again after ten minutes."""
+"""Maximum suspension after failures, so that a repaired device is used again within ten minutes."""
 SUSPECT_FIRST_S: Final = 60.0
-"""The same after a wrong answer, which is worse than none."""
+"""Initial suspension after a wrong answer, which is worse than no answer. It doubles with each wrong answer."""
 SUSPECT_MAX_S: Final = 86_400.0
-"""The same: a day."""
+"""Maximum suspension after wrong answers: one day."""
 
-# Answering in time
+# Deadlines
 MARGIN_MS: Final = 5.0
-"""How long before the deadline the device's own model begins, besides the time that it takes. Guess: a pause of the
-event loop."""
+"""Safety margin: the local fallback starts this long, plus its typical run time, before the deadline. The value is an
+estimate of an event loop stall."""
 
 OWN_WAITING_MAX: Final = 1_024
-"""Requests of this device's programs that wait for one model: as many as its calls that wait for answers."""
+"""Maximum number of local requests queued for one model. It equals the limit on a device's pending calls."""
 
-# Answers that are kept
+# Answer cache
 CACHE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Answers of one model, with about 200 bytes of objects each."""
+"""Cache size for one model. Each entry also counts about 200 bytes of object overhead."""
 CACHE_TRIAL: Final = 200
-"""Requests after which a cache turns itself off if fewer than CACHE_SHARE_MIN were repeated."""
+"""Number of requests after which the cache disables itself if its hit rate is below CACHE_SHARE_MIN."""
 CACHE_SHARE_MIN: Final = 0.05
-"""A digest of 11 KB takes 9 to 19 us, and an inference of the smallest models 200 us: below one hit in twenty, looking
-costs more than it saves."""
+"""Minimum hit rate. Hashing 11 KB takes 9 to 19 us, and an inference of the smallest models 200 us, so below one hit in
+twenty, lookups cost more than they save."""
 CACHE_REST: Final = 5_000
-"""Requests after which a cache that turned itself off tries again."""
+"""Number of requests after which a disabled cache is enabled again."""

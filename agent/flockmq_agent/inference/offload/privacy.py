@@ -1,11 +1,14 @@
-"""Adds noise to tensors that leave a device, so that they do not show small differences in what its sensor saw.
+"""Differential privacy for offloading: adds noise to tensors that leave the device.
 
-The guarantee is differential privacy of each request: for two tensors that differ by `hides` steps in total, the chance
-of any noisy tensor differs by a factor of at most e^epsilon. For larger differences the factor grows accordingly. Each
-request spends its epsilon from a budget for the day, which is stored before it is used. When it is spent, the device
-infers alone until midnight UTC. So it does if the file and its copy are damaged: then nobody knows what was spent.
+The noise hides small differences in what the sensor saw. The guarantee holds per request: for two tensors that differ
+by `hides` quantisation steps in total, the probability of any noisy tensor differs by a factor of at most e^epsilon.
+For larger differences the factor grows accordingly.
 
-Only the integers of quantised models get noise (`flockmq_agent/core/privacy_noise.py`).
+Each request spends its epsilon from a daily budget, and the spending is persisted before the tensor is sent. Once the
+budget is exhausted, the device stops offloading until midnight UTC. The same happens if both the budget file and its
+copy are corrupt, because the amount spent is then unknown.
+
+Only the integers of quantised models can get noise (`flockmq_agent/core/privacy_noise.py`).
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ FILE: Final = "privacy.json"
 FLOATS: Final = "[ask.privacy] needs a model with 8-bit tensors"
 SPENT: Final = "today's privacy budget is spent"
 BLOCKS: Final = 100
-"""The budget is stored as spent in parts of a hundredth, so few requests wait for the disk. A restart loses one."""
+"""The budget is reserved on disk in this many blocks, so few requests wait for a write. A restart loses one block."""
 
 
 class _Spent(msgspec.Struct):
@@ -47,12 +50,12 @@ class _Spent(msgspec.Struct):
 
 
 class Budget:
-    """The epsilon that a device may still spend today.
+    """The persistent daily privacy budget (epsilon) of a device.
 
     Args:
-        path: Its file.
-        per_day: How much there is for a day.
-        now_ms: Returns the time since 1970. Days never go back, whatever the clock does.
+        path: The budget file.
+        per_day: The epsilon available per day.
+        now_ms: Returns the Unix time. The budget's day never goes back, even if the clock does.
     """
 
     def __init__(self, path: Path, per_day: float, now_ms: Callable[[], int]) -> None:
@@ -60,9 +63,9 @@ class Budget:
         self._per_day = per_day
         self._now_ms = now_ms
         self.unknown = ""
-        """Why today's budget counts as spent although perhaps it is not; empty if the file says what was spent."""
+        """Why the amount spent today is unknown, so that the budget is treated as exhausted; empty if it is known."""
         self.problem = ""
-        """Why what is spent could not be stored last time, so that nothing was sent; empty: it could."""
+        """Why the last write of the budget failed, which blocked the request; empty if it succeeded."""
         stored, problem = _read(path)
         if stored is None:
             stored = _Spent(now_ms() // DAY_MS, per_day)
@@ -72,7 +75,7 @@ class Budget:
             )
             logger.warning("%s", self.unknown)
             try:
-                _write(path, stored)  # for a start tomorrow
+                _write(path, stored)  # so that a restart tomorrow finds a valid file
             except SecretUnusable as error:
                 logger.error("the privacy budget cannot be stored: %s", error)
         self._stored = stored
@@ -81,12 +84,12 @@ class Budget:
 
     @property
     def left(self) -> float:
-        """What is left of today's budget."""
+        """The epsilon that remains for today."""
         new_day = self._now_ms() // DAY_MS > self._stored.day
         return self._per_day if new_day else max(0.0, self._per_day - self._spent)
 
     async def spend(self, epsilon: float) -> bool:
-        """Spend a part of the budget. Return False if too little is left, or if it cannot be stored."""
+        """Spend `epsilon`. Return False if too little remains, or if the spending cannot be persisted."""
         async with self._storing:
             day = max(self._stored.day, self._now_ms() // DAY_MS)
             spent = self._spent if day == self._stored.day else 0.0
@@ -108,11 +111,11 @@ class Budget:
 
 
 class Privacy:
-    """Protects the tensors that one device sends.
+    """Adds noise to the tensors that one device sends, and charges them to its budget.
 
     Args:
-        config: `[ask.privacy]`.
-        budget: What may still be spent.
+        config: `[ask.privacy]` of device.toml.
+        budget: The daily privacy budget.
     """
 
     def __init__(self, config: PrivacyConfig, budget: Budget) -> None:
@@ -125,7 +128,7 @@ class Privacy:
             self._warn(self._problem)
 
     def why_not(self, dtype: str) -> str:
-        """Return why no tensor of this type may leave the device now; empty if one may."""
+        """Return why a tensor of this type must not leave the device now; empty if it may."""
         if self._problem:
             return self._problem
         if dtype == "float32":
@@ -138,14 +141,14 @@ class Privacy:
         """Return a tensor with noise.
 
         Raises:
-            Refusal: Today's budget is spent, or the tensor has no integers.
+            JobRefusedError: Today's budget is exhausted, or the tensor is not quantised.
         """
         why_not = self.why_not(packed.form.dtype)
         if why_not == FLOATS and not self._warned:
             self._warn(why_not)
         if why_not or not await self.budget.spend(self._epsilon):
             raise Refusal("failed", why_not or self.budget.problem or SPENT)
-        # In a thread, since a picture of 300 x 300 pixels takes 60 ms.
+        # Use a thread, since an image of 300 x 300 pixels takes 60 ms.
         return await asyncio.to_thread(_with_noise, packed, self._scale)
 
     def _warn(self, why_not: str) -> None:
@@ -166,13 +169,13 @@ def _copy_of(path: Path) -> Path:
 
 
 def _write(path: Path, spent: _Spent) -> None:
-    """Store what was spent, twice, so that one lost file gives no new budget. Raises SecretUnusable."""
+    """Write the amount spent to two files, so that losing one does not reset the budget. Raises SecretUnusable."""
     for each in (_copy_of(path), path):
         write_file(each, msgspec.json.encode(spent), secret=True)
 
 
 def _read(path: Path) -> tuple[_Spent | None, str]:
-    """Return what was spent: nothing, if there is no file yet. None and the reason if nobody knows."""
+    """Return the amount spent, which is 0 if there is no file yet; or None and the reason if it is unknown."""
     found, problem = [], ""
     for each in (path, _copy_of(path)):
         try:

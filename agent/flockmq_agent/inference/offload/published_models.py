@@ -1,4 +1,4 @@
-"""Reads which version of each model the fleet has, from the manifests that operators published."""
+"""Looks up the fleet's current version of each model in the manifests that operators have published."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ __all__ = ["PublishedModels"]
 
 
 class PublishedModels:
-    """The published manifests, whether this device follows them or not.
+    """The published manifests, including those of models that this device does not run.
 
     Args:
         here: This device.
@@ -33,7 +33,7 @@ class PublishedModels:
         self._node = here.node
         self._site = here.site
         self._manifests: dict[str, tuple[bytes, Manifest]] = {}
-        """By model: the manifest, and the payload that it was read from."""
+        """Cache of (payload, parsed manifest), by model name."""
 
     def __iter__(self) -> Iterator[str]:
         """Yield the names of all models."""
@@ -42,7 +42,7 @@ class PublishedModels:
 
     @property
     def joining(self) -> bool:
-        """Whether this device does not know yet what the others have."""
+        """Whether this device is still joining the mesh, so that manifests may be missing."""
         return self._node.joining
 
     def manifest(self, name: str) -> Manifest | None:

@@ -1,10 +1,10 @@
-"""Runs requests to infer: each stage where it is done soonest, and the rest from there.
+"""Routes inference jobs: runs each stage locally or on the remote worker with the lowest expected latency.
 
-A device that gets a request runs the first stage itself, and then decides about the next one as if it were its own. So
-a chain of stages needs no plan and no session, and the answer comes back the way it went. A device that refuses or does
-not answer is replaced by the next best while there is time.
+A device that receives a request runs the first stage itself, and then routes the next stage as if the request were its
+own. A chain of stages therefore needs no global schedule and no session, and the answer returns along the same path. If
+a worker refuses or does not answer, the next best worker is tried while time remains.
 
-All stages are named by the digests in one manifest, so an answer never mixes two versions.
+All stages are identified by digests from one manifest, so an answer never mixes two versions.
 """
 
 from __future__ import annotations
@@ -44,17 +44,17 @@ __all__ = ["Job", "Result", "Runner"]
 
 LATE_MS: Final = 20.0
 LATE_FACTOR: Final = 3.0
-"""A device that has not answered after so long, and so many times the expected time, when the answer is no longer
-needed, counts as failed. Guess."""
+"""When a request is abandoned, the worker counts as failed if it has been silent for longer than both LATE_MS and
+LATE_FACTOR times its expected latency. Both values are estimates."""
 UNKNOWN_MS: Final = 1_000.0
-"""How long an inference may take of which the device does not know it yet. A larger model needs some time, and the
-device is also left alone with its other models. Guess."""
+"""Assumed latency of a worker that has no measurements yet. The estimate is generous, because a larger model needs
+time, and a suspension also affects the worker's other models."""
 TRIES_MAX: Final = 3
-"""Devices that are asked for one stage. By then most deadlines have passed."""
+"""Maximum number of workers that are tried for one stage. By then most deadlines have passed."""
 
 
 class Job(NamedTuple):
-    """A request, as the device sees it that has it now."""
+    """An inference request, as seen by the device that currently handles it."""
 
     packed: Packed
     due_s: float
@@ -65,25 +65,25 @@ class Job(NamedTuple):
     """The ids of the stages that are still to run; empty for the current version of `model`."""
     model: str = ""
     own: bool = True
-    """Whether it comes before the requests of others."""
+    """Whether the job is this device's own, and so has priority over requests from other devices."""
     relayed: bool = False
-    """Whether another device has sent it, and has protected it if it wanted."""
+    """Whether another device sent the job. That device has already added any privacy noise that it wants."""
     caller: str = ""
-    """The device that has sent it; empty if it was this one. Earlier answers are only for the same caller."""
+    """The device that sent the job; empty for this device. Cached answers are reused only for the same caller."""
     here: int = 0
-    """How many of the next stages must run on this device."""
+    """Number of upcoming stages that must run on this device."""
     purpose: Purpose | None = None
     output_shape: tuple[int, ...] | None = None
     """The shape of the answer, if `stages` fix it."""
 
     @property
     def wanted(self) -> str:
-        """What is to run next: an id, or the name of a model."""
+        """The id of the next stage, or the name of the model."""
         return self.stages[0] if self.stages else self.model
 
 
 class Result(NamedTuple):
-    """An answer with its tensor."""
+    """The result of a job: the output tensor, and a report on each stage."""
 
     packed: Packed
     steps: tuple[Step, ...]
@@ -93,7 +93,7 @@ class Result(NamedTuple):
         """Return the tensor's values as float32.
 
         Raises:
-            Refusal: The tensor does not have the given shape.
+            JobRefusedError: The tensor does not have the given shape.
         """
         if shape not in {None, self.packed.form.shape}:
             shapes = f"{self.packed.form.shape}, not {shape}"
@@ -104,15 +104,15 @@ class Result(NamedTuple):
 
 
 class Runner:
-    """Runs the requests of one device, and those that it gets.
+    """Runs this device's jobs, and serves the requests of other devices.
 
     Args:
         here: This device.
-        calls: Its calls.
-        world: Its world, for the offers of the other devices.
-        helpers: Knows them.
-        served: What this device runs itself.
-        privacy: Protects what this device sends; None to send it as it is.
+        calls: The device's RPC layer.
+        world: The device's world, which has the offers of other devices.
+        selector: Ranks the remote workers.
+        served: The models and stages that this device runs.
+        privacy: Adds noise to outgoing tensors; None to send them unchanged.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class Runner:
         here: LocalDevice,
         calls: Calls,
         world: World,
-        helpers: Helpers,
+        selector: Helpers,
         served: Sequence[ServedModel],
         privacy: Privacy | None = None,
     ) -> None:
@@ -128,26 +128,26 @@ class Runner:
         self._device = here.device
         self._calls = calls
         self._world = world
-        self._helpers = helpers
+        self._selector = selector
         self._served = served
         self._privacy = privacy
         self.helped: dict[str, int] = {}
-        """Requests that were answered, by the device that asked."""
+        """Number of requests answered, by requesting device."""
         self._refreshed_s = 0.0
         self._round_trips_ms: dict[str, float] = {}
         calls.serve(SERVICE, self._serve, binary=True)
 
     @property
     def shared(self) -> list[ServedModel]:
-        """What this device runs for others."""
+        """The models and stages that this device runs for other devices."""
         return [served for served in self._served if served.shared]
 
     def served(self, wanted: str, *, own: bool = True) -> ServedModel | None:
-        """Return what this device runs under an id or a name, or None.
+        """Return the local model or stage with an id or name, or None.
 
         Args:
             wanted: The id or the name.
-            own: Whether it is for the device itself; others get only what it shares.
+            own: Whether the request is this device's own. Other callers get only what the device shares.
         """
         for each in self._served:
             if wanted in {each.id, each.name}:
@@ -155,29 +155,29 @@ class Runner:
         return None
 
     def ranked(self, wanted: str, size_bytes: int, without: Sequence[str] = ()) -> list[Helper]:
-        """Return the other devices that offer an id or a name, soonest answer first."""
+        """Return the remote workers that offer an id or a name, lowest expected latency first."""
         now_s = time.monotonic()
         self._refresh(now_s)
-        return self._helpers.ranked(
+        return self._selector.ranked(
             wanted, size_bytes, now_s, round_trips_ms=self._round_trips_ms, without=without
         )
 
     async def run(self, job: Job) -> Result:
-        """Run all stages of a request, here or elsewhere.
+        """Run all stages of a job, locally or remotely.
 
         Raises:
-            Refusal: There is no answer.
+            JobRefusedError: No device produced an answer.
         """
         steps: tuple[Step, ...] = ()
         kind: AnswerKind = "full"
         while True:
             served = self.served(job.wanted, own=job.own)
             if not job.here:
-                if served is not None and not served.id:  # it runs no version yet
+                if served is not None and not served.id:  # no version is loaded yet
                     served = None
-                found = await self._ask_others(job, served)
-                if found is not None:
-                    return found._replace(steps=steps + found.steps)
+                remote = await self._try_remote_workers(job, served)
+                if remote is not None:
+                    return remote._replace(steps=steps + remote.steps)
             if served is None:
                 where = f"{self._device} does not run" if job.here else "no device answers for"
                 raise Refusal("unknown", f"{where} {job.wanted[:32]}")
@@ -186,12 +186,12 @@ class Runner:
                     job.packed, job.due_s, own=job.own, caller=job.caller
                 )
             except Refusal as refusal:
-                found = None
+                remote = None
                 if refusal.failure == "busy" and not job.here:
-                    found = await self._ask_others(job, None)
-                if found is None:
+                    remote = await self._try_remote_workers(job, None)
+                if remote is None:
                     raise
-                return found._replace(steps=steps + found.steps)
+                return remote._replace(steps=steps + remote.steps)
             steps += (step,)
             kind = "cached" if cached else kind
             if len(job.stages) < 2:
@@ -202,41 +202,41 @@ class Runner:
             job = job._replace(packed=packed, stages=job.stages[1:], here=here)
 
     async def run_elsewhere(self, job: Job) -> Result:
-        """Run a request on other devices only.
+        """Run a job on remote workers only.
 
         Raises:
-            Refusal: None of them answers.
+            JobRefusedError: No remote worker answers.
         """
-        found = await self._ask_others(job, None)
-        if found is None:
+        remote = await self._try_remote_workers(job, None)
+        if remote is None:
             raise Refusal("unknown", f"no other device runs {job.wanted[:32]}")
-        return found
+        return remote
 
-    async def ask(self, helper: Helper, job: Job, *, alone: bool = True) -> Result:
-        """Ask another device to run a request.
+    async def ask(self, worker: Helper, job: Job, *, alone: bool = True) -> Result:
+        """Send a job to one remote worker.
 
         Args:
-            helper: The device.
-            job: The request.
-            alone: Whether no other one can be asked if this one is lost.
+            worker: The remote worker.
+            job: The job.
+            alone: Whether there is no alternative worker. If the link breaks, the call is then rerouted, not failed.
 
         Raises:
-            Refusal: It refuses, or does not answer in time.
+            JobRefusedError: The worker refuses, or does not answer in time.
         """
         if self._privacy is not None and not job.relayed:
-            _left_ms(job)  # a late request spends no budget
+            _left_ms(job)  # raises if the deadline has passed, before any budget is spent
             job = job._replace(packed=await self._privacy.protect(job.packed))
-        device, asked_s, left_ms = helper.device, time.monotonic(), _left_ms(job)
+        device, sent_s, left_ms = worker.device, time.monotonic(), _left_ms(job)
         request = InferenceRequest(
             tensor=job.packed.form,
             left_ms=left_ms,
             stages=job.stages,
             model=job.model,
-            age_ms=max(0.0, (asked_s - job.captured_s) * 1000),
+            age_ms=max(0.0, (sent_s - job.captured_s) * 1000),
             purpose=job.purpose,
         )
         body = join(request, job.packed.data)
-        self._helpers.on_asked(device)
+        self._selector.on_asked(device)
         try:
             reply = await self._calls.call(
                 device,
@@ -250,59 +250,61 @@ class Runner:
             )
             answer, data = split(reply, Answer)
         except Refused as error:
-            self._helpers.on_cancelled(device)
+            self._selector.on_cancelled(device)
             raise Refusal("busy", str(error)) from None
         except CallTimeout:
-            self._give_up(helper, asked_s)
+            self._give_up(worker, sent_s)
             raise Refusal("late", f"{device}: no answer within {left_ms:.0f} ms") from None
         except (CallError, TensorInvalid) as error:
             if isinstance(error, CallFailed) and error.kind == "busy":
-                self._helpers.on_refusal(device, 0, time.monotonic())
+                self._selector.on_refusal(device, 0, time.monotonic())
                 raise Refusal("busy", str(error)) from None
-            self._helpers.on_failure(device, str(error), time.monotonic())
+            self._selector.on_failure(device, str(error), time.monotonic())
             raise Refusal("unreachable", f"{device}: {error}") from None
         except asyncio.CancelledError:
-            self._give_up(helper, asked_s)
+            self._give_up(worker, sent_s)
             raise
-        return self._take(helper, job, answer, data, time.monotonic() - asked_s)
+        return self._accept_answer(worker, job, answer, data, time.monotonic() - sent_s)
 
-    def _give_up(self, helper: Helper, asked_s: float) -> None:
-        """Wait no longer for an answer. The device has failed if it had enough time, whatever the deadline was."""
+    def _give_up(self, worker: Helper, sent_s: float) -> None:
+        """Abandon a request. The worker counts as failed only if it had enough time, whatever the deadline was."""
         now_s = time.monotonic()
-        took_ms = (now_s - asked_s) * 1000
-        expected_ms = helper.expected_ms if helper.is_timed else UNKNOWN_MS
+        took_ms = (now_s - sent_s) * 1000
+        expected_ms = worker.expected_ms if worker.is_timed else UNKNOWN_MS
         if took_ms > max(LATE_MS, LATE_FACTOR * expected_ms):
-            self._helpers.on_failure(helper.device, f"no answer within {took_ms:.0f} ms", now_s)
+            self._selector.on_failure(worker.device, f"no answer within {took_ms:.0f} ms", now_s)
         else:
-            self._helpers.on_cancelled(helper.device)
+            self._selector.on_cancelled(worker.device)
 
-    def _take(self, helper: Helper, job: Job, answer: Answer, data: bytes, took_s: float) -> Result:
-        """Return the result in an answer, and learn from it.
+    def _accept_answer(
+        self, worker: Helper, job: Job, answer: Answer, data: bytes, took_s: float
+    ) -> Result:
+        """Validate an answer, update the worker's statistics, and return the result.
 
         Raises:
-            Refusal: It is none.
+            JobRefusedError: The answer reports a failure or is invalid.
         """
-        device, now_s = helper.device, time.monotonic()
+        device, now_s = worker.device, time.monotonic()
         if answer.tensor is None or not answer.steps:
             if answer.failure in {"busy", "late", "unknown", "unreachable"}:
-                self._helpers.on_refusal(device, answer.waiting, now_s)
+                self._selector.on_refusal(device, answer.waiting, now_s)
             elif answer.failure == "invalid":
-                self._helpers.on_cancelled(device)
+                self._selector.on_cancelled(device)
             else:
-                self._helpers.on_failure(device, answer.reason or "it sent no answer", now_s)
+                self._selector.on_failure(device, answer.reason or "it sent no answer", now_s)
             raise Refusal(answer.failure or "failed", f"{device}: {answer.reason}")
         try:
             packed = _checked(Packed(answer.tensor, data), job.output_shape)
         except TensorInvalid as error:
-            self._helpers.on_failure(device, str(error), now_s)
+            self._selector.on_failure(device, str(error), now_s)
             raise Refusal("failed", f"{device}: {error}") from None
         first = answer.steps[0]
         overhead_ms = max(0.0, took_s * 1000 - first.waited_ms - first.ran_ms)
-        self._helpers.on_answer(device, helper.offer.name, overhead_ms, answer.waiting, now_s)
+        self._selector.on_answer(device, worker.offer.name, overhead_ms, answer.waiting, now_s)
         return Result(packed, answer.steps, answer.kind)
 
-    async def _ask_others(self, job: Job, served: ServedModel | None) -> Result | None:
-        """Ask the device that answers soonest, then the next. Return None if this one should run the stage."""
+    async def _try_remote_workers(self, job: Job, served: ServedModel | None) -> Result | None:
+        """Try remote workers in order of expected latency. Return None if the stage should run locally."""
         tried: list[str] = []
         refusal: Refusal | None = None
         at = job.purpose.at if job.purpose is not None and len(job.stages) < 2 else ""
@@ -311,37 +313,39 @@ class Runner:
         for _ in range(TRIES_MAX):
             ranked = self.ranked(job.wanted, job.packed.size_bytes, tried)
             if at:
-                ranked = [helper for helper in ranked if helper.device == at]
-            helper = self._helpers.choose(ranked)
-            if helper is None:
+                ranked = [worker for worker in ranked if worker.device == at]
+            worker = self._selector.choose(ranked)
+            if worker is None:
                 break
-            if served is not None and not at and served.expected_ms <= helper.expected_ms:
+            if served is not None and not at and served.expected_ms <= worker.expected_ms:
                 return None
-            tried.append(helper.device)
+            tried.append(worker.device)
             others = served is not None or len(ranked) > 1
             try:
-                # After others were busy, the request fails at once if this one is lost: the caller may try them again.
+                # If earlier workers were busy, losing this worker fails the job at once, so that the caller can retry
+                # them.
                 alone = bool(at) or (not others and len(tried) == 1)
-                reserving = _with_reserve(job, helper) if others else job
-                return await self.ask(helper, reserving, alone=alone)
+                reserving = _with_reserve(job, worker) if others else job
+                return await self.ask(worker, reserving, alone=alone)
             except Refusal as error:
                 refusal = error
                 if error.failure == "invalid":
                     break
         if served is None and refusal is not None:
-            if refusal.failure == "failed":  # there, not here, as the sender would think
+            # "failed" would make the requester blame this device instead of the next worker.
+            if refusal.failure == "failed":
                 raise Refusal("unreachable", refusal.reason)
             raise refusal
         return None
 
     def _refresh(self, now_s: float) -> None:
-        """Read what the other devices offer, and how far they are, if that was long ago."""
+        """Reload the offers and round-trip times from the world, at most once per REFRESH_S."""
         if now_s - self._refreshed_s < REFRESH_S:
             return
         self._refreshed_s = now_s
         world = self._world.snapshot()
         alive = set(world.alive(time.monotonic_ns()))
-        self._helpers.update(
+        self._selector.update(
             (device, received.message)
             for device, received in world.resources.items()
             if received.message.serves and device in alive
@@ -355,13 +359,13 @@ class Runner:
     # Requests of other devices.
 
     async def _serve(self, call: Request) -> bytes:
-        """Answer a request of another device. A failure is an answer, too."""
+        """Serve a request from another device. Failures are returned as answers, not raised."""
         now_s = time.monotonic()
         try:
             request, data = split(call.payload, InferenceRequest)
         except TensorInvalid as error:
             return join(Refusal("invalid", str(error)).answer())
-        if request.purpose is not None:  # its latency is published
+        if request.purpose is not None:  # the published latency needs current round-trip times
             self._refresh(now_s)
         age_s = (request.age_ms + self._round_trips_ms.get(call.sender, 0.0) / 2) / 1000
         job = Job(
@@ -391,7 +395,7 @@ class Runner:
         return join(answer, result.packed.data)
 
     def _publish(self, job: Job, purpose: Purpose, name: str, packed: Packed, step: Step) -> None:
-        """Publish the decision, as the device that runs the last stage and needs it."""
+        """Publish a delegated decision for which this device has run the last stage."""
         message = Inference(
             name=name,
             version=step.version,
@@ -407,10 +411,10 @@ class Runner:
 
 
 def _checked(packed: Packed, shape: tuple[int, ...] | None) -> Packed:
-    """Return the tensor of another device's answer.
+    """Validate and return the tensor of a remote answer.
 
     Raises:
-        TensorInvalid: It cannot be read, or does not have the given shape.
+        InvalidTensorError: The tensor cannot be decoded, or does not have the given shape.
     """
     if shape not in {None, packed.form.shape}:
         raise TensorInvalid(f"a tensor of shape {packed.form.shape}, not {shape}")
@@ -418,19 +422,19 @@ def _checked(packed: Packed, shape: tuple[int, ...] | None) -> Packed:
     return packed
 
 
-def _with_reserve(job: Job, helper: Helper) -> Job:
-    """Return a request with an earlier deadline, so that another device can answer if this one is silent."""
+def _with_reserve(job: Job, worker: Helper) -> Job:
+    """Return the job with an earlier deadline, leaving time to try another device if this worker is silent."""
     now_s = time.monotonic()
-    enough_s = (LATE_MS + LATE_FACTOR * helper.expected_ms) / 1000
+    enough_s = (LATE_MS + LATE_FACTOR * worker.expected_ms) / 1000
     due_s = now_s + max((job.due_s - now_s) / 2, enough_s)
     return job._replace(due_s=min(due_s, job.due_s))
 
 
 def _left_ms(job: Job) -> float:
-    """Return the time until a request's deadline, or the longest that a call may take.
+    """Return the time until a job's deadline, capped at the maximum lifetime of a call.
 
     Raises:
-        Refusal: It has passed.
+        JobRefusedError: The deadline has passed.
     """
     left_ms = (job.due_s - time.monotonic()) * 1000
     if left_ms < 1:

@@ -1,7 +1,8 @@
-"""Shares inference between this device and others, as `[share]` and `[ask]` of device.toml say.
+"""Sets up inference offloading in both directions, as configured by `[share]` and `[ask]` of device.toml.
 
-Each model or stage that this device runs for others has a worker of its own, behind this device's own processes. It is
-followed like the model of `[model]`: fetched, tried, watched and rolled back.
+Each model or stage that this device serves to others has its own worker process, with a lower CPU priority than the
+device's other processes. Its versions are rolled out like those of `[model]`: fetched, tested, monitored and, if
+necessary, rolled back.
 """
 
 from __future__ import annotations
@@ -61,23 +62,23 @@ __all__ = ["SharedInference"]
 logger = get_logger(__name__)
 
 NICE: Final = 5
-"""Of the workers for others: they get a third of the processor time of this device's own, if both want all."""
+"""Niceness of workers that serve other devices. Under contention they get a third of the CPU time of a local worker."""
 ACCELERATORS: Final = {"Edge TPU": "edgetpu", "GPU": GPU}
-"""Name to what the names of runtimes that use one contain."""
-START_AGAIN_S: Final = 30.0
-"""A worker that does not start may lack memory or a runtime, which can change while the device runs."""
+"""Maps each accelerator's name to a substring of the names of the runtimes that use it."""
+START_RETRY_S: Final = 30.0
+"""Delay before retrying a worker that failed to start. Missing memory or a missing runtime may become available."""
 
 
 class SharedInference:
-    """Shared inference of one device.
+    """Owns the served models, the job runner and the offloading client of one device.
 
     Args:
         config: The device's configuration.
         here: This device.
-        calls: Its calls.
-        world: Its world.
-        models: Follows models.
-        main: Follows the model of `[model]`; None if there is none.
+        calls: The device's RPC layer.
+        world: The device's world.
+        models: Tracks and rolls out model versions.
+        main: The follower of the model in `[model]`; None if there is no such model.
     """
 
     def __init__(
@@ -95,10 +96,11 @@ class SharedInference:
         self._main_name = config.model.name if config.model is not None else ""
         self._ask = config.ask
         self._client: SharedClient | None = None
-        """Runs this device's own model, or asks others."""
+        """The offloading client of the device's own model."""
         self._clients: list[FailoverClient] = []
         self.runs: dict[str, Callable[[], Awaitable[None]]] = {}
-        """By served model: starts its worker, and runs what belongs to it. Cancel them before `stop`."""
+        """For each served model, the task that starts its worker and tracks its versions. Cancel these before `stop`.
+        """
         self._served: list[ServedModel] = []
         if config.share is not None:
             self._serve_others(config.share)
@@ -115,19 +117,19 @@ class SharedInference:
         self.helpers = Helpers(penalties)
         self.runner = Runner(here, calls, world, self.helpers, self._served, privacy)
         self.models = SharedModels(PublishedModels(here), self.runner)
-        """For sensors and programs of this device."""
+        """The interface through which this device's sensors and programs run models by name."""
 
     async def stop(self) -> None:
         """Stop the workers."""
         await asyncio.gather(*(client.stop() for client in self._clients))
 
     def offered(self) -> frozenset[str]:
-        """Return the ids of what this device offers to others."""
+        """Return the ids of the models and stages that this device offers to other devices."""
         return frozenset(served.id for served in self._served if served.offer() is not None)
 
     @property
     def shares(self) -> list[str]:
-        """The names of the models that it follows for others."""
+        """The names of the models that this device serves."""
         return list(dict.fromkeys(served.model for served in self._served))
 
     def client(
@@ -137,13 +139,13 @@ class SharedInference:
         origin: Callable[[Any], InputOrigin],
         features: Features,
     ) -> SharedClient:
-        """Return a client that answers as `[ask]` says.
+        """Create the offloading client, with the plan that `[ask]` selects.
 
         Args:
-            ask: `[ask]`.
+            ask: `[ask]` of device.toml.
             own: Runs the device's own model.
-            origin: Returns where an input comes from, by the result of its `fill`.
-            features: May know how unsure an answer is.
+            origin: Returns the capture time and age of an input, given the result of `fill`.
+            features: The model's features, which may provide an uncertainty measure.
         """
         plan: Plan
         if ask.stages:
@@ -164,7 +166,7 @@ class SharedInference:
         return self._client
 
     def add_offers(self, resources: Resources) -> Resources:
-        """Return the device's resources with what it offers to others."""
+        """Return the device's resource report with its offers added."""
         offers = tuple(offer for served in self._served if (offer := served.offer()) is not None)
         if not offers:
             return resources
@@ -180,7 +182,7 @@ class SharedInference:
         )
 
     def report(self) -> TogetherStatus:
-        """Return who helps whom, and why not."""
+        """Return the offloading status: served models, requested models, remote workers and privacy budget."""
         own_ms = self._client.own_ms if self._client is not None else 0.0
         wanted = [Wanted(name, name, dtype=self._dtype(name)) for name in self.models.asked]
         if self._ask is not None:
@@ -208,7 +210,7 @@ class SharedInference:
     # Internal.
 
     def _manifest(self) -> Manifest | None:
-        """Return the manifest of the version that `[model]` runs; None if none does, or others cannot run it."""
+        """Return the manifest of the version that `[model]` runs; None if none runs or it cannot be offloaded."""
         active = self._active(self._main)
         return active.manifest if active is not None and active.manifest.plain else None
 
@@ -218,7 +220,7 @@ class SharedInference:
         return manifest.inputs[0].dtype if manifest is not None and manifest.plain else ""
 
     def _describe(self, wanted: Wanted) -> WantedStatus:
-        """Return who could help with something, and why nobody does."""
+        """Return the remote workers for a target, and the reason if it is not offloaded."""
         why_not = self._privacy.why_not(wanted.dtype) if self._privacy is not None else ""
         return (
             WantedStatus(devices={}, why_not=why_not) if why_not else describe(wanted, self._ranked)
@@ -234,7 +236,7 @@ class SharedInference:
             self._serve(model, stage, share.threads, edge_tpu, share.waiting_max, shared=True)
 
     def _serve_itself(self, ask: AskConfig) -> None:
-        """Run the stages and the gate that `[ask]` needs here."""
+        """Load the stages and the gate that `[ask]` needs on this device."""
         wanted = [(self._main_name, stage) for stage in ask.stages]
         if ask.gate is not None:
             wanted.append((ask.gate, ""))
@@ -260,7 +262,11 @@ class SharedInference:
             running, run = (lambda: second.running), second.run
         else:
             client = FailoverClient(
-                InferenceLimits(), num_threads=threads, edge_tpu=edge_tpu, nice=nice, guests=shared
+                InferenceLimits(),
+                num_threads=threads,
+                edge_tpu=edge_tpu,
+                nice=nice,
+                foreign_inputs=shared,
             )
             follower = self._models.follow(client, model, stage)
             running, run = (lambda: self._active(follower)), follower.run
@@ -276,16 +282,16 @@ class SharedInference:
         return follower.active if follower is not None else None
 
     async def _run(self, client: FailoverClient, run: Callable[[], Awaitable[None]]) -> None:
-        """Start a worker, again and again if necessary, and then what runs beside it."""
+        """Start a worker, retrying until it starts, and then run the task that tracks its versions."""
         while True:
             try:
                 await client.start()
                 break
             except (InferenceError, OSError) as error:
                 logger.error("%s shares no inference for now: %s", self._device, error)
-                await asyncio.sleep(START_AGAIN_S)
+                await asyncio.sleep(START_RETRY_S)
         try:
             await run()
         except Exception:
-            await client.stop()  # it begins anew
+            await client.stop()  # the supervisor restarts this task, which starts the client again
             raise

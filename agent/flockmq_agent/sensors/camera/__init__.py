@@ -1,1 +1,1 @@
-"""What a camera sees: pictures for detection models, their outputs as boxes, and the zones and lines in a picture."""
+"""Computer vision for cameras: preprocessing images, decoding detectors' outputs into boxes, zones and lines."""

@@ -1,7 +1,7 @@
-"""Chooses the best picture of each object that a camera sees.
+"""Chooses the best image of each object that a camera sees.
 
-A picture is better if the model is surer and the object larger: score times area. One that is cut off by the edge of
-the picture counts a tenth. Parts that the owner has masked are black.
+An image's quality is the detection's score times its area. An object that is cut off by the edge of the frame counts a
+tenth. Regions that the owner has masked are black.
 """
 
 from __future__ import annotations
@@ -23,60 +23,62 @@ if TYPE_CHECKING:
 
 __all__ = ["CameraPictures"]
 
-BETTER: Final = 1.1
-"""A picture must be better by so much, since each costs 10 ms to encode."""
+IMPROVEMENT_MIN: Final = 1.1
+"""Factor by which an image must beat the previous best, since each costs 10 ms to encode."""
 GAP_NS: Final = 200_000_000
-"""Frames in between are not looked at, so that few wait in memory, at 3 MB each."""
+"""Minimum interval between candidate frames, so that few frames wait in memory, at 3 MB each."""
 EDGE: Final = 0.01
 CUT_OFF: Final = 0.1
 
 
 class CameraPictures:
-    """The pictures of one camera; see `agent.interfaces.pictures.Pictures`.
+    """The images of one camera; see `agent.interfaces.pictures.SensorImages`.
 
     Args:
-        access: Where they may go.
-        masks: Polygons that are black.
+        access: Who may see the images.
+        masks: Polygons to black out.
     """
 
     def __init__(self, access: PictureAccess, masks: Sequence[Points]) -> None:
         self.access = access
         self._masks = Masks(masks)
         self._newest: Frame | None = None
-        self._worth: dict[str, float] = {}
-        """Of the best picture of each object in sight."""
-        self._better: dict[str, tuple[str, Frame]] = {}
-        """Kind and frame of those that are new."""
-        self._looked_ns = 0
+        self._quality: dict[str, float] = {}
+        """The quality of the best image of each object in sight."""
+        self._improved: dict[str, tuple[str, Frame]] = {}
+        """Kind and frame of each object whose best image has improved since the last `take`."""
+        self._checked_ns = 0
 
     def see(self, frame: Frame, detections: Sequence[Detection], tracks: Sequence[Track]) -> None:
-        """Take a frame with what was detected there, and the objects that are in sight."""
+        """Process a frame, given its detections and the objects that are in sight."""
         self._newest = frame
-        self._worth = {track.id: self._worth.get(track.id, 0.0) for track in tracks}
-        if frame.captured_ns - self._looked_ns < GAP_NS:
+        self._quality = {track.id: self._quality.get(track.id, 0.0) for track in tracks}
+        if frame.captured_ns - self._checked_ns < GAP_NS:
             return
-        self._looked_ns = frame.captured_ns
+        self._checked_ns = frame.captured_ns
         scores = {detection.box: detection.score for detection in detections}
         for track in tracks:
             if track.seen_ns != frame.captured_ns:
                 continue
-            worth = scores.get(track.box, 0.0) * _visible(track.box)
-            if worth > BETTER * self._worth[track.id]:
-                self._worth[track.id] = worth
-                self._better[track.id] = track.kind, frame
+            quality = scores.get(track.box, 0.0) * _visible_area(track.box)
+            if quality > IMPROVEMENT_MIN * self._quality[track.id]:
+                self._quality[track.id] = quality
+                self._improved[track.id] = track.kind, frame
 
     def newest(self) -> Picture | None:
-        """See `Pictures.newest`."""
-        return None if self._newest is None else self._shown(self._newest)
+        """See `SensorImages.newest`."""
+        return None if self._newest is None else self._for_display(self._newest)
 
     def take(self) -> tuple[Sequence[Shot], frozenset[str]]:
-        """See `Pictures.take`."""
-        better, self._better = self._better, {}
-        shots = [Shot(name, kind, self._shown(frame)) for name, (kind, frame) in better.items()]
-        return shots, frozenset(self._worth)
+        """See `SensorImages.take`."""
+        improved, self._improved = self._improved, {}
+        shots = [
+            Shot(name, kind, self._for_display(frame)) for name, (kind, frame) in improved.items()
+        ]
+        return shots, frozenset(self._quality)
 
-    def _shown(self, frame: Frame) -> Picture:
-        """Return what people may see: the camera's own picture if there is one, else the model's, undistorted."""
+    def _for_display(self, frame: Frame) -> Picture:
+        """Return the masked image for display: the full frame if available, else the model's input, undistorted."""
         picture = frame.whole
         if picture is None:
             height = frame.picture.shape[0]
@@ -84,8 +86,8 @@ class CameraPictures:
         return np.ascontiguousarray(self._masks.apply(picture))
 
 
-def _visible(box: Box) -> float:
-    """Return the area of an object as a share of the picture; less if it is cut off."""
+def _visible_area(box: Box) -> float:
+    """Return an object's area as a fraction of the frame, reduced if the object is cut off."""
     top, left, bottom, right = box
     is_whole = min(box) > EDGE and max(box) < 1 - EDGE
     return (bottom - top) * (right - left) * (1 if is_whole else CUT_OFF)

@@ -23,9 +23,9 @@ Side = Annotated[int, Meta(ge=32, le=4096)]
 Points = tuple[tuple[float, float], ...]
 
 OBSTACLES: Final = "obstacles"
-"""A counter that all devices have."""
+"""The name of a counter that every device has, so no line may use it."""
 REGIONS_MAX: Final = 32
-"""Zones, lines or masks of a camera. Each costs some microseconds per object and frame. Guess."""
+"""Maximum zones, lines or masks of a camera. Each costs some microseconds per object and frame. An estimate."""
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -47,42 +47,43 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         "rtdetr-yolo",
         "dfine",
     ] = "ssd"
-    """What pictures `model` takes, and what it returns. All but `ssd`, which is for TFLite, are for ONNX files."""
+    """The input and output layout of `model`. `ssd` is for TFLite files, and all others are for ONNX files."""
     size: tuple[Side, Side] | None = None
-    """Width and height of the model's pictures, if its file leaves them open."""
+    """Width and height of the model's input images, if its file leaves them open."""
     detector: Annotated[str, Meta(pattern=ID_PATTERN)] | None = None
-    """Name of a detection model that other devices share. `model` answers if none of them does."""
+    """Name of a detection model that other devices share. `model` is the fallback if no device answers."""
     edge_tpu_model: str = ""
     """The same model compiled for an Edge TPU; empty: none is used."""
     labels: str = ""
-    """Path of the file with the names of the classes; empty: those in `model`, or else `class-0` and so on."""
+    """Path of the file with the class names; empty: the names in `model`, or else `class-0` and so on."""
     kinds: tuple[str, ...] = ()
     """Names of the objects that are obstacles; empty: all that the model knows."""
     score_min: Part = 0.5
-    """The lowest score that counts."""
+    """Minimum score of a detection."""
     overlap_min: Annotated[float, Meta(gt=0, le=1)] = 0.3
-    """The least overlap of an object with its next detection. As in SORT."""
+    """Minimum overlap (IoU) of an object with its next detection, as in SORT."""
     frames_min: Annotated[int, Meta(ge=1, le=100)] = 3
-    """Frames in a row until an object counts. As in SORT."""
+    """Consecutive frames with a detection before an object is reported, as in SORT."""
     gone_ms: Annotated[int, Meta(ge=0, le=600_000)] = 2_000
     """Time without a detection until an object is gone."""
     frames_per_s: Annotated[float, Meta(gt=0, le=240)] = 5.0
-    """The most frames per second that the model processes."""
+    """Maximum frames per second that the model processes."""
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 1_000
-    """Frames that are older when the model could run are skipped."""
+    """Maximum age of a frame when the model becomes free; older frames are skipped."""
     approaches: Annotated[
         tuple[Annotated[str, Meta(min_length=1, max_length=8)], ...],
         Meta(min_length=1, max_length=8),
     ] = ("left", "ahead", "right")
-    """Names of the picture's vertical strips, from left to right."""
+    """Names of the image's vertical strips, from left to right."""
     zones: dict[str, Points] = {}
-    """Name to polygon, in shares of the picture: x and y from the top left. Readings count the objects in each."""
+    """Polygons by name, as fractions of the image: x and y from the top left. Readings count the objects in each."""
     lines: dict[str, Points] = {}
-    """Name to points. Who crosses a line from the left of the way along it to the right comes in."""
+    """Polylines by name. Looking along a line, an object that crosses it from left to right counts as coming in."""
     masks: tuple[Points, ...] = ()
-    """Polygons that are black for the model and in pictures."""
+    """Polygons that are blacked out, both for the model and in saved images."""
     pictures: Literal["off", "device", "fleet"] = "off"
-    """Whether the best picture of each object is kept. `device`: no picture leaves the device; `fleet`: they may."""
+    """Whether the best image of each object is kept. `device`: no image leaves the device; `fleet`: images may leave
+    it."""
     view_deg: Annotated[float, Meta(gt=0, lt=180)] = 40.0
     """Vertical angle of view, for distances."""
     heights_m: dict[str, Annotated[float, Meta(gt=0, le=100)]] = {}
@@ -98,10 +99,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
 
 
 def read_camera_options(options: Mapping[str, Any]) -> Options:
-    """Return the options of a camera.
+    """Parse and validate the options of a camera.
 
     Raises:
-        SensorError: One is invalid.
+        SensorError: An option is invalid.
     """
     chosen = read_options(options, Options, "docs/camera.md")
     if not chosen.model and chosen.detector is None:
@@ -126,7 +127,9 @@ def _check_regions(option: str, regions: Mapping[str, Points]) -> None:
                 f'{option} in [sensor]: the name "{name}" must be {ID_WORDS}; rename it'
             )
         if option == "lines" and name == OBSTACLES:
-            raise SensorError(f'lines in [sensor]: "{name}" counts something else; rename it')
+            raise SensorError(
+                f'lines in [sensor]: "{name}" is the name of a built-in counter; rename it'
+            )
         flaw = flaw_of(points, is_line=option == "lines")
         if flaw:
             raise SensorError(f"{option}.{name} in [sensor] {flaw}; see docs/camera.md")

@@ -1,6 +1,6 @@
-"""Tries a camera's settings on a photo: what its model finds, and in which zones. Needs OpenCV.
+"""Tests a camera's settings on a photo: which objects its model finds, and in which zones. Needs OpenCV.
 
-The model runs in a worker, with the same preparation of pictures as on a device.
+The model runs in a worker, with the same preprocessing as on a device.
 """
 
 from __future__ import annotations
@@ -35,31 +35,31 @@ if TYPE_CHECKING:
 __all__ = ["Found", "draw", "find_objects", "read_photo", "write_photo"]
 
 PHOTO_BYTES_MAX: Final = 64 * 1024 * 1024
-"""More than any camera's JPEG."""
-LOOK_AGAIN_S: Final = 0.2
-"""Interval for looking why a model does not start."""
+"""Maximum size of a photo: more than any camera's JPEG."""
+POLL_S: Final = 0.2
+"""Interval for checking whether the model has failed to start."""
 OBJECT, ZONE, LINE, WHITE = (0, 130, 0), (190, 100, 0), (0, 0, 210), (255, 255, 255)
-"""Colours, blue first, on which white text is readable."""
+"""BGR colours on which white text is readable."""
 FONT: Final = cv2.FONT_HERSHEY_SIMPLEX
 
 
 class Found(NamedTuple):
-    """What a camera's settings find in a photo."""
+    """The result of running a camera's model on a photo."""
 
     objects: list[tuple[Detection, tuple[str, ...]]]
-    """With the zones that each is in."""
+    """Each detection, with the zones that contain it."""
     width: int
     height: int
-    """Size of the model's pictures."""
+    """Size of the model's input."""
     ms: float
-    """Time of the inference."""
+    """Duration of the inference."""
 
 
 def read_photo(path: Path) -> Picture:
-    """Return a photo, blue first.
+    """Read a photo as BGR.
 
     Raises:
-        SensorError: It cannot be read, or is no picture.
+        SensorError: The file cannot be read, or is not an image.
     """
     try:
         with path.open("rb") as file:
@@ -85,8 +85,8 @@ async def find_objects(options: Options, photo: Picture) -> Found:
     starting = asyncio.create_task(detector.start())
     try:
         while not starting.done():
-            await asyncio.wait({starting}, timeout=LOOK_AGAIN_S)
-            if detector.problem:  # a device would try again
+            await asyncio.wait({starting}, timeout=POLL_S)
+            if detector.problem:  # a device would retry instead
                 raise SensorError(f"the model {options.model} does not run: {detector.problem}")
         size = starting.result()
         picture = Masks(options.masks).apply(prepared(photo, size, detector.model.placing))
@@ -113,7 +113,7 @@ async def find_objects(options: Options, photo: Picture) -> Found:
 
 
 def draw(photo: Picture, options: Options, found: Found) -> Picture:
-    """Return a photo with masks, zones, lines and objects."""
+    """Return a copy of the photo, annotated with masks, zones, lines and objects."""
     drawn = np.ascontiguousarray(Masks(options.masks).apply(photo))
     height, width = drawn.shape[:2]
     pen = _Pen(drawn, max(1, round(max(height, width) / 500)))
@@ -131,10 +131,10 @@ def draw(photo: Picture, options: Options, found: Found) -> Picture:
 
 
 def write_photo(photo: Picture, path: Path) -> None:
-    """Write a picture in the format of the path's ending.
+    """Write an image in the format that the path's suffix names.
 
     Raises:
-        SensorError: That is impossible.
+        SensorError: The format is not supported, or the file cannot be written.
     """
     try:
         done, data = cv2.imencode(path.suffix or ".jpg", photo)
@@ -149,7 +149,7 @@ def write_photo(photo: Picture, path: Path) -> None:
 
 
 class _Pen:
-    """Draws on a picture at places in shares of it."""
+    """Draws on an image, with coordinates given as fractions of its size."""
 
     def __init__(self, picture: Picture, width: int) -> None:
         self._picture = picture
@@ -159,20 +159,20 @@ class _Pen:
         self, points: Iterable[Point], colour: Sequence[int], *, is_closed: bool = True
     ) -> None:
         """Draw the sides of a polygon, or a line."""
-        places = np.array([self._place(point) for point in points], np.int32)
-        cv2.polylines(self._picture, [places], is_closed, colour, self._width, cv2.LINE_AA)
+        pixels = np.array([self._to_pixels(point) for point in points], np.int32)
+        cv2.polylines(self._picture, [pixels], is_closed, colour, self._width, cv2.LINE_AA)
 
     def arrow_to_the_right(self, line: Sequence[Point], colour: Sequence[int]) -> None:
-        """Draw an arrow from the middle of a line's first part to its right."""
-        (x1, y1), (x2, y2) = map(self._place, line[:2])
+        """Draw an arrow that points to the right from the middle of a line's first segment."""
+        (x1, y1), (x2, y2) = map(self._to_pixels, line[:2])
         middle = (x1 + x2) // 2, (y1 + y2) // 2
         length = 25 * self._width / max(1.0, float(np.hypot(x2 - x1, y2 - y1)))
         end = round(middle[0] - (y2 - y1) * length), round(middle[1] + (x2 - x1) * length)
         cv2.arrowedLine(self._picture, middle, end, colour, self._width, cv2.LINE_AA, tipLength=0.4)
 
     def write(self, text: str, point: Point, colour: Sequence[int]) -> None:
-        """Write white text on a colour, above a place, or below it at the upper edge."""
-        x, y = self._place(point)
+        """Write white text on a coloured background above a point, or below it at the upper edge."""
+        x, y = self._to_pixels(point)
         scale, edge = 0.5 * self._width, 2 * self._width
         (wide, high), low = cv2.getTextSize(text, FONT, scale, self._width)
         high += low + 2 * edge
@@ -183,6 +183,6 @@ class _Pen:
         start = x + edge, top + high - edge - low
         cv2.putText(self._picture, text, start, FONT, scale, WHITE, self._width, cv2.LINE_AA)
 
-    def _place(self, point: Point) -> tuple[int, int]:
+    def _to_pixels(self, point: Point) -> tuple[int, int]:
         height, width = self._picture.shape[:2]
         return round(point[0] * (width - 1)), round(point[1] * (height - 1))

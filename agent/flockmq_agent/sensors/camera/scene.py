@@ -1,9 +1,9 @@
-"""Turns what a camera's model detects in a frame into observations.
+"""Turns the detections in a camera's frame into observations.
 
-Detections become objects with an id (`tracking/tracker.py`), and those become sightings with a direction, a distance
-(`tracking/lens.py`) and zones (`tracking/regions.py`). One reading has the number of objects of each kind, in each
-zone, and of those that crossed each line since the start. Another one counts per approach, as sensors of road junctions
-do.
+Detections become tracked objects with an id (`tracking/tracker.py`), and these become sightings with a direction, a
+distance (`tracking/lens.py`) and zones (`tracking/regions.py`). One reading counts the objects of each kind, in total
+and in each zone, and the crossings of each line since the start. A second reading counts per approach, as the sensors
+of road junctions do.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
 __all__ = ["Scene"]
 
 OBJECTS_NAME: Final = "objects"
-"""The name of the reading that counts kinds, of a camera without a name."""
+"""The name of the reading that counts kinds, for an unnamed camera."""
 APPROACHES_NAME: Final = "approaches"
-"""The same for the reading that counts per approach, of a camera with a name."""
+"""The name of the reading that counts per approach, for a named camera."""
 KINDS_MAX: Final = 100
-"""Kinds that a reading counts. COCO has 80. Of models with more, those that are seen no more make room."""
+"""Maximum kinds that a reading counts; COCO has 80. With more classes, kinds that are no longer seen are evicted."""
 
 
 class Scene:
@@ -54,28 +54,30 @@ class Scene:
         self._regions = Regions(options.zones, options.lines)
         self._speeds = SpeedMeter()
         self._crossed: Counter[tuple[str, int]] = Counter()
-        """Line and direction to the number since the start."""
+        """The number of crossings since the start, by (line, direction)."""
         self._wanted: tuple[str, ...] = ()
         """Kinds that readings always count."""
         self._kinds: Regulars = Regulars(KINDS_MAX)
-        """Kinds that readings count, those seen before included."""
+        """The kinds that readings count, including kinds that were seen earlier."""
         self._began_ns = time.monotonic_ns()
         self._frames = 0
         self.objects: list[Track] = []
-        """Those in sight that count."""
+        """The confirmed objects in sight."""
         self.name = ""
         """The name of the sensor in device.toml; empty if it has none."""
 
     def see(
         self, detections: Sequence[Detection], lens: Lens, captured_ns: int, aspect: float
     ) -> list[Observation]:
-        """Return the observations of a frame; none in the first ones while objects are in sight that do not count yet.
+        """Return the observations of a frame.
+
+        The first frames yield none if they have detections, since objects cannot be confirmed yet.
 
         Args:
-            detections: What the model has detected, the best first.
+            detections: The model's detections, the best first.
             lens: The camera's geometry.
             captured_ns: When the frame was captured.
-            aspect: Width of the camera's picture as a share of its height.
+            aspect: Aspect ratio (width / height) of the camera's frames.
         """
         tracks = self.objects = self._tracker.see(detections, captured_ns)
         crossed = self._regions.see(self._tracker.tracks, captured_ns)
@@ -111,7 +113,7 @@ class Scene:
 
     @property
     def _counts_kinds(self) -> bool:
-        """Whether there is a reading with kinds. Settings of earlier releases publish what they did."""
+        """Whether to publish the reading that counts kinds. Settings from earlier releases do not gain it."""
         options = self._options
         return bool(self.name or options.zones or options.lines or options.format != "ssd")
 

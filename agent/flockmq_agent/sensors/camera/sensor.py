@@ -1,11 +1,11 @@
-"""A camera with a detection model as a sensor: what the model detects becomes obstacles and counts.
+"""The camera sensor: runs a detection model on frames, and reports the detections as obstacles and counts.
 
-Frames (`capture/reader.py`) go through the model in its own worker process: always the newest, and none older than
-`deadline_ms` (`agent.infer.loop`). Its outputs become detections (`detection/model.py`), and those observations
-(`scene.py`).
+Frames (`capture/reader.py`) go through the model in its own worker process: always the newest frame, and none older
+than `deadline_ms` (`agent.infer.loop`). The model's outputs become detections (`detection/model.py`), and detections
+become observations (`scene.py`).
 
-While a camera or a runtime is away, the sensor waits and yields nothing, so other devices forget its obstacles after
-`ttl_ms`. Frames alone are no sign of health: without decisions of the model it is `away`, too.
+While the camera or the runtime is unavailable, the sensor waits and yields nothing, so other devices forget its
+obstacles after `ttl_ms`. Frames alone do not prove health: the state is also `away` if the model produces no results.
 """
 
 from __future__ import annotations
@@ -47,7 +47,8 @@ if TYPE_CHECKING:
 __all__ = ["CameraSensor", "Options", "make"]
 
 BLIND_S: Final = 30.0
-"""So long may it take until a model has decided about a frame: one that starts or changes needs some seconds. Guess."""
+"""Time without a model result after which the camera counts as `away`. A model that starts or changes needs some
+seconds. An estimate."""
 
 
 def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
@@ -60,12 +61,12 @@ def make(device: str, options: Mapping[str, Any]) -> CameraSensor:
     chosen = read_camera_options(options)
     pi_camera = source_of(chosen.source).kind is SourceKind.PI_CAMERA
     if chosen.pictures != "off":
-        _opener(OPENCV)  # which also encodes them
+        _opener(OPENCV)  # OpenCV also encodes the images
     return CameraSensor(chosen, _opener(PICAMERA2 if pi_camera else OPENCV))
 
 
 class _Library(NamedTuple):
-    """What opens some kinds of source. Only imported if it is used, since it takes tens of MB."""
+    """A library that opens some kinds of source. It is imported only if needed, since it takes tens of MB."""
 
     name: str
     module: str
@@ -91,14 +92,14 @@ PICAMERA2: Final = _Library(
 
 
 def _opener(library: _Library) -> Open:
-    """Raises SensorError."""
+    """Import a library and return its function that opens a source. Raises SensorError."""
     try:
         return cast("Open", getattr(importlib.import_module(library.module), library.opener))
     except ModuleNotFoundError as error:
         raise SensorError(
             f"this camera needs {library.name}, which is not installed ({error}); {library.if_missing}"
         ) from None
-    except (ImportError, ValueError) as error:  # ValueError: it was built for another numpy
+    except (ImportError, ValueError) as error:  # ValueError: built for another numpy
         raise SensorError(
             f"{library.name} is installed but cannot be loaded ({error}); {library.if_broken}"
         ) from None
@@ -109,7 +110,7 @@ class CameraSensor:
 
     Args:
         options: The keys of `[sensor]`.
-        open_source: Opens a source, for pictures of a width and a height.
+        open_source: Opens a source, given the width and height of the frames to deliver.
 
     Raises:
         SensorError: A file does not exist.
@@ -134,11 +135,12 @@ class CameraSensor:
         )
         self._capture: Capture | None = None
         self._newest: list[Observation] = []
-        """What was observed in the newest frame."""
+        """The observations from the newest frame."""
         self._counted: Counter[tuple[str, int]] = Counter()
-        """Line and direction to the number of crossings, also in earlier frames, since the last observation."""
+        """The number of crossings by (line, direction), accumulated over all frames since the last yielded observation.
+        """
         self._decided_s = time.monotonic()
-        """When the model decided last."""
+        """When the model last produced a result."""
         self._decided_or_ended = asyncio.Event()
         _CAMERAS.add(self)
 
@@ -170,7 +172,7 @@ class CameraSensor:
         self._scene.keep_field(reading, field)
 
     def use(self, models: SharedModels) -> None:
-        """Let other devices run the model, if the options say so."""
+        """Offload the model to other devices, if the options ask for that."""
         if isinstance(self._detector, SharedDetector):
             self._detector.models = models
 
@@ -192,12 +194,12 @@ class CameraSensor:
                 "hung": capture.hung,
             }
         if state in {"starting", "delivering"} and time.monotonic() - self._decided_s >= BLIND_S:
-            state, problem = "away", problem or "its model has decided about no frame"
+            state, problem = "away", problem or "its model has produced no result for any frame"
         return SensorReport(self._source.shown, state, problem, counters, self._detector.runs_on())
 
     @asynccontextmanager
     async def _running(self) -> AsyncIterator[asyncio.Task[None]]:
-        """Run worker, loop and thread within the context."""
+        """Run the worker, the inference loop and the capture thread for the duration of the context."""
         deciding: asyncio.Task[None] | None = None
         try:
             height, width = await self._detector.start()
@@ -252,7 +254,7 @@ _CAMERAS: Final[WeakSet[CameraSensor]] = WeakSet()
 
 
 def make_detector(options: Options) -> Detector:
-    """Return what detects objects in pictures. Raises SensorError."""
+    """Return the local or offloading detector that the options select. Raises SensorError."""
     own = OwnDetector(options) if options.model else None
     if options.detector is not None:
         return SharedDetector(options.detector, options, own)

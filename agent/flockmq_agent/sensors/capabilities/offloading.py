@@ -1,4 +1,4 @@
-"""Sensors that use models of the fleet."""
+"""The protocol for sensors that offload inference to other devices."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["AsksOthers"]
 
 @runtime_checkable
 class AsksOthers(Protocol):
-    """A sensor that uses models of the fleet. Optional."""
+    """A sensor that uses the fleet's shared models. Optional."""
 
     def use(self, models: SharedModels) -> None:
-        """Take what runs them. Called once before `observations`, if device.toml has [ask] or [share]."""
+        """Receive the shared models' client. Called once before `observations`, if device.toml has [ask] or [share]."""

@@ -1,4 +1,4 @@
-"""Sensors whose readings only have a field once there was something to count."""
+"""The protocol for sensors whose readings gain a field only once there has been something to count."""
 
 from typing import Protocol, runtime_checkable
 
@@ -7,7 +7,7 @@ __all__ = ["ForgetsFields"]
 
 @runtime_checkable
 class ForgetsFields(Protocol):
-    """A sensor whose readings lack fields after a restart, so that an alert about one would never end. Optional."""
+    """A sensor whose readings lack some fields after a restart, so that alerts on them would never end. Optional."""
 
     def keep_field(self, reading: str, field: str) -> None:
-        """Give a field from now on, if it may be one of this sensor. Called for each alert about a number."""
+        """Report a field from now on, if it may belong to this sensor. Called for each active alert about a number."""

@@ -1,7 +1,7 @@
-"""The pictures of a device's cameras. None is kept or shown unless `pictures` of the sensor allows that.
+"""Images from a device's cameras. No image is kept or shown unless the sensor's `pictures` option allows it.
 
-device_pictures  keeps the best picture of each object, and shows the newest one
+device_pictures  keeps the best image of each object, and shows the newest frame
 album            the files, within `pictures_mb` and `days`
-jpeg             encodes pictures; needs OpenCV
+jpeg             encodes images; needs OpenCV
 limits           limits, with the reason for each number
 """

@@ -1,4 +1,4 @@
-"""Encodes pictures as JPEG. Imported only if a camera has pictures, since OpenCV takes 40 MB."""
+"""Encodes images as JPEG. Imported only if a camera offers images, since OpenCV takes 40 MB."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 __all__ = ["jpeg_of"]
 
 QUALITIES: Final = (85, 70, 50, 30)
-"""Tried in turn until the picture is small enough; then it is halved."""
+"""JPEG qualities, tried in order until the file is small enough. If none suffices, the image's sides are halved."""
 
 
 def jpeg_of(picture: npt.NDArray[np.uint8], side_max: int, bytes_max: int) -> bytes:
-    """Return a picture, RGB, as JPEG with at most `side_max` pixels on a side and `bytes_max` bytes."""
+    """Encode an RGB image as JPEG with at most `side_max` pixels on a side and `bytes_max` bytes."""
     longest = max(picture.shape[:2])
     side = min(side_max, longest)
     pixels = cv2.cvtColor(picture, cv2.COLOR_RGB2BGR)

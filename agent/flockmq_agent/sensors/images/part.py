@@ -1,9 +1,9 @@
-"""Keeps the best picture of each object that a device's cameras see, and shows their newest ones.
+"""The part that stores the best image of each object that a device's cameras see, and serves their newest frames.
 
-Once a second the device asks each sensor for better pictures. They are encoded and written in a thread. A camera with
-`pictures = "fleet"` also publishes a small picture every ten seconds; one with "device" never does.
+Once a second the part polls each sensor for improved images, which are encoded and written in a thread. A camera with
+`pictures = "fleet"` also publishes a small image every ten seconds; a camera with "device" never does.
 
-On failure: the picture is missing, and `flockmq status` shows why.
+If encoding or writing fails, the image is lost, and `flockmq status` shows why.
 """
 
 # ruff: noqa: D102 - `Part` describes them
@@ -52,14 +52,14 @@ __all__ = ["DevicePictures"]
 logger = get_logger(__name__)
 
 FOLDER: Final = "pictures"
-"""In the state folder."""
-LOOK_S: Final = 1.0
-"""How often sensors are asked. Each improvement of a picture costs about 10 ms of a thread."""
+"""The name of the images' folder within the state folder."""
+POLL_S: Final = 1.0
+"""Interval for polling the sensors. Each improved image costs about 10 ms in a thread."""
 
 
 @dataclass(slots=True)
-class _Held:
-    """The best picture of an object, which is not written yet."""
+class _PendingImage:
+    """The best image of an object, waiting to be written."""
 
     at_ms: int
     kind: str
@@ -68,7 +68,7 @@ class _Held:
 
 
 class DevicePictures(Part):
-    """The pictures of a device with a sensor that has any."""
+    """The images of a device that has at least one sensor with images."""
 
     def __init__(self, home: Home) -> None:
         self.sensors = pictures_of(home.sensors)
@@ -79,15 +79,15 @@ class DevicePictures(Part):
         self._wall_ms = home.here.now_ms
         self._thread = ThreadPoolExecutor(1, "pictures")
         self._first_ms: dict[tuple[str, str], int] = {}
-        """When objects in sight were first kept, by sensor and id."""
-        self._held: dict[tuple[str, str], _Held] = {}
+        """By sensor and id: when the first image of each object in sight was taken."""
+        self._pending: dict[tuple[str, str], _PendingImage] = {}
         self._problem = ""
 
     def runs(self) -> Runs:
         return {"pictures": self._run}
 
     async def stop(self) -> None:
-        self._thread.submit(self._write, list(self._held))
+        self._thread.submit(self._write, list(self._pending))
         self._thread.shutdown(wait=False)
 
     def report(self, report: dict[str, Any]) -> None:
@@ -100,12 +100,12 @@ class DevicePictures(Part):
             yield Found("pictures", "pictures are missing", self._problem, do, NOTE)
 
     async def _run(self) -> None:
-        """Keep and publish pictures until cancelled."""
+        """Store and publish images until cancelled."""
         send_at = aged_at = time.monotonic()
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
             for name, pictures in self.sensors.items():
-                await self._look(name, pictures)
+                await self._poll_sensor(name, pictures)
             now_s = time.monotonic()
             if now_s >= send_at:
                 send_at = now_s + SEND_S
@@ -115,22 +115,22 @@ class DevicePictures(Part):
                 await self._in_thread(self._album.forget_aged, self._wall_ms())
 
     async def newest(self, sensor: str) -> bytes | None:
-        """Return the newest picture of a sensor as JPEG; None if there is none."""
+        """Return the newest frame of a sensor as JPEG; None if there is none."""
         pictures = self.sensors.get(sensor)
         return await self._encode(pictures.newest(), SIDE_MAX, BYTES_MAX) if pictures else None
 
     async def kept(self) -> list[Kept]:
-        """Return the newest pictures of objects."""
-        found = await self._in_thread(self._album.kept)
-        return (found or [])[:LISTED_MAX]
+        """List the newest stored images of objects."""
+        result = await self._in_thread(self._album.kept)
+        return (result or [])[:LISTED_MAX]
 
     async def read(self, name: str) -> bytes | None:
-        """Return a kept picture; None if there is none with this name."""
-        found: bytes | None = await self._in_thread(self._album.read, name)
-        return found
+        """Return a stored image; None if there is none with this name."""
+        result: bytes | None = await self._in_thread(self._album.read, name)
+        return result
 
-    async def _look(self, name: str, pictures: Pictures) -> None:
-        """Take better pictures of a sensor, and write those that have waited for long enough."""
+    async def _poll_sensor(self, name: str, pictures: Pictures) -> None:
+        """Collect a sensor's improved images, and write the images that have waited for long enough."""
         shots, in_sight = pictures.take()
         now_s = time.monotonic()
         for shot in shots:
@@ -139,13 +139,15 @@ class DevicePictures(Part):
                 continue
             key = name, shot.id
             at_ms = self._first_ms.setdefault(key, self._wall_ms())
-            since_s = self._held[key].since_s if key in self._held else now_s
-            self._held[key] = _Held(at_ms, shot.kind, jpeg, since_s)
+            since_s = self._pending[key].since_s if key in self._pending else now_s
+            self._pending[key] = _PendingImage(at_ms, shot.kind, jpeg, since_s)
         gone = {key for key in self._first_ms if key[0] == name and key[1] not in in_sight}
         ready = [
             key
-            for at, (key, held) in enumerate(self._held.items())
-            if key in gone or now_s - held.since_s >= HOLD_S or at < len(self._held) - HELD_MAX
+            for at, (key, pending) in enumerate(self._pending.items())
+            if key in gone
+            or now_s - pending.since_s >= HOLD_S
+            or at < len(self._pending) - HELD_MAX
         ]
         if ready:
             await self._in_thread(self._write, ready)
@@ -153,7 +155,7 @@ class DevicePictures(Part):
             del self._first_ms[key]
 
     async def _send(self) -> None:
-        """Publish the newest pictures that may leave the device."""
+        """Publish the newest frame of each camera whose images may leave the device."""
         site, device = self._here.site, self._here.device
         for name, pictures in self.sensors.items():
             if pictures.access != "fleet":
@@ -170,17 +172,19 @@ class DevicePictures(Part):
             return None
         from flockmq_agent.sensors.images.jpeg import jpeg_of  # noqa: PLC0415 - OpenCV: 40 MB
 
-        found: bytes | None = await self._in_thread(jpeg_of, picture, side_max, bytes_max)
-        return found
+        result: bytes | None = await self._in_thread(jpeg_of, picture, side_max, bytes_max)
+        return result
 
     async def _in_thread(self, work: Callable[..., Any], *arguments: Any) -> Any:
-        """Return the result of some work; None if it fails."""
+        """Run a function in the image thread and return its result; None if it fails."""
         try:
-            found = await asyncio.get_running_loop().run_in_executor(self._thread, work, *arguments)
+            result = await asyncio.get_running_loop().run_in_executor(
+                self._thread, work, *arguments
+            )
         except (
             OSError,
             RuntimeError,
-        ) as error:  # OpenCV's errors are RuntimeErrors, as that of a closed thread
+        ) as error:  # OpenCV and a closed executor both raise RuntimeError
             problem = str(error)
             if isinstance(error, OSError) and error.filename:
                 problem = f"{error.filename} cannot be used: {error.strerror}"
@@ -188,11 +192,11 @@ class DevicePictures(Part):
                 logger.warning("a picture is missing: %s", problem)
             self._problem = problem
             return None
-        return found
+        return result
 
     def _write(self, keys: list[tuple[str, str]]) -> None:
-        """Write pictures that wait. One that the disk does not take is lost."""
+        """Write pending images. An image that cannot be written is lost."""
         for key in keys:
-            held = self._held.pop(key)
-            self._album.keep(held.at_ms, key[0], held.kind, key[1], held.jpeg)
+            pending = self._pending.pop(key)
+            self._album.keep(pending.at_ms, key[0], pending.kind, key[1], pending.jpeg)
         self._problem = ""

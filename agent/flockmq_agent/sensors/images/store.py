@@ -1,7 +1,7 @@
-"""The files with pictures of objects, in a folder of their own.
+"""Stores the images of detected objects as JPEG files in a folder of their own.
 
-A file's name has all that is known of it: `{ms since 1970}_{sensor}_{kind}_{id}.jpg`. The folder itself is the list, so
-no file can be forgotten. The oldest are deleted when there is no room. On failure: `OSError`.
+A file's name holds all its metadata: `{ms since 1970}_{sensor}_{kind}_{id}.jpg`. The folder itself is the index, so no
+file can be orphaned. The oldest files are deleted when the quota is reached. Failures raise `OSError`.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ __all__ = ["NAME", "Album", "Kept"]
 
 NAME: Final = r"\d{13}_[a-z0-9-]{1,32}_[a-z0-9-]{1,32}_[a-z0-9-]{1,32}\.jpg"
 _BLOCK: Final = 4096
-"""Files take whole blocks of the disk."""
+"""The disk's block size; a file occupies whole blocks."""
 
 
 class Kept(NamedTuple):
-    """A kept picture."""
+    """The metadata of a stored image."""
 
     name: str
-    """Of its file."""
+    """The file's name."""
     at_ms: int
     """When the object was first seen, in milliseconds since 1970."""
     sensor: str
@@ -36,12 +36,12 @@ class Kept(NamedTuple):
 
 
 class Album:
-    """The pictures of one device.
+    """The stored images of one device.
 
     Args:
-        folder: The folder; created with the first picture.
-        bytes_max: The room for all files.
-        days: For how long they are kept.
+        folder: The folder; created with the first image.
+        bytes_max: The disk quota for all files.
+        days: For how many days images are kept.
     """
 
     def __init__(self, folder: Path, bytes_max: int, days: int) -> None:
@@ -50,10 +50,10 @@ class Album:
         self._days = days
 
     def keep(self, at_ms: int, sensor: str, kind: str, number: str, jpeg: bytes) -> None:
-        """Write a picture, or replace an earlier one of the same object."""
+        """Write an image, replacing any earlier image of the same object."""
         path = self._folder / f"{at_ms:013d}_{sensor}_{as_id(kind) or 'object'}_{number}.jpg"
         self._folder.mkdir(mode=0o700, exist_ok=True)
-        self._make_room(len(jpeg))
+        self._evict_for(len(jpeg))
         unfinished = self._folder / "unfinished"
         try:
             unfinished.write_bytes(jpeg)
@@ -64,7 +64,7 @@ class Album:
             raise
 
     def read(self, name: str) -> bytes | None:
-        """Return a picture; None if there is none with this name."""
+        """Return an image's JPEG data; None if there is no image with this name."""
         if not re.fullmatch(NAME, name):
             return None
         try:
@@ -73,7 +73,7 @@ class Album:
             return None
 
     def kept(self) -> list[Kept]:
-        """Return all pictures, the newest first."""
+        """List all stored images, the newest first."""
         found = []
         for path in self._files():
             at_ms, sensor, kind, _ = path.stem.split("_")
@@ -81,7 +81,7 @@ class Album:
         return found[::-1]
 
     def forget_aged(self, now_ms: int) -> None:
-        """Delete some of the pictures that are too old."""
+        """Delete up to `AGED_MAX` images that are too old."""
         until_ms = now_ms - self._days * DAY_MS
         for path in self._files()[:AGED_MAX]:
             if int(path.stem.partition("_")[0]) < until_ms:
@@ -95,15 +95,15 @@ class Album:
             return []
         return sorted(found)
 
-    def _make_room(self, more_bytes: int) -> None:
-        files = [(path, _room_of(path.stat().st_size)) for path in self._files()]
-        used = sum(room for _, room in files) + _room_of(more_bytes)
-        for path, room in files:
+    def _evict_for(self, more_bytes: int) -> None:
+        files = [(path, _disk_usage(path.stat().st_size)) for path in self._files()]
+        used = sum(usage for _, usage in files) + _disk_usage(more_bytes)
+        for path, usage in files:
             if used <= self._bytes_max:
                 break
             path.unlink(missing_ok=True)
-            used -= room
+            used -= usage
 
 
-def _room_of(size: int) -> int:
+def _disk_usage(size: int) -> int:
     return -(-size // _BLOCK) * _BLOCK

@@ -1,8 +1,8 @@
-"""Passes what this device's own MQTT clients and bridges publish to sensors that want it.
+"""Passes messages from this device's own MQTT clients and bridges to the sensors that subscribe to them.
 
-Messages of other devices are left out, or each device would publish the same readings. So are old values: those from
-before a restart, and those that a bridge finds at its broker. Nobody knows how old they are, and a reading is as old as
-its message.
+Messages of other devices are skipped, or each device would publish the same readings. Old values are skipped too, both
+from before a restart and the retained values that a bridge finds at its broker: their age is unknown, and a reading
+must be as old as its message.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 __all__ = ["ClientMessages", "HearsClients"]
 
 OWN_PREFIXES: Final = ("flock/", "local/flockmq/")
-"""Of topics on which the device itself publishes."""
+"""Prefixes of the topics on which the device itself publishes."""
 
 
 @runtime_checkable
@@ -29,10 +29,10 @@ class HearsClients(Protocol):
     """A sensor that reads messages of this device's clients. Optional."""
 
     client_filters: Sequence[str]
-    """Topic filters of what it reads."""
+    """The topic filters that the sensor subscribes to."""
 
     def hear_client(self, number: int, topic: str, payload: bytes) -> None:
-        """Take in a message that matches the filter with this index; called once for each that does."""
+        """Process a message that matches the filter with index `number`. Called once for each matching filter."""
 
 
 class ClientMessages:
@@ -40,7 +40,7 @@ class ClientMessages:
 
     Args:
         node: The device's node.
-        sensors: Those that want messages, each with what is called if it fails: `SensorRunner.reject`.
+        sensors: The subscribing sensors, each with its error callback, `SensorRunner.reject`.
     """
 
     def __init__(
@@ -49,14 +49,14 @@ class ClientMessages:
         self._node = node
         self._sensors = list(sensors)
         self._filters: Trie[tuple[int, int]] = Trie()
-        for place, (sensor, _) in enumerate(self._sensors):
+        for sensor_index, (sensor, _) in enumerate(self._sensors):
             for number, topic_filter in enumerate(sensor.client_filters):
-                self._filters.add(topic_filter, (place, number), 0)
-        firsts = {
+                self._filters.add(topic_filter, (sensor_index, number), 0)
+        first_levels = {
             each.partition("/")[0] for sensor, _ in self._sensors for each in sensor.client_filters
         }
-        self._firsts = firsts if firsts.isdisjoint({"+", "#"}) else None
-        """First levels of the topics that may match, which spares the others a lookup; None: any may."""
+        self._first_levels = first_levels if first_levels.isdisjoint({"+", "#"}) else None
+        """The first topic levels that can match, which spares other topics a lookup; None if any level can match."""
         self._old: set[int] = set()
         node.old_values = self._old
         node.subscribe(self._on_delivered)
@@ -66,21 +66,21 @@ class ClientMessages:
         return bool(self._filters.match(topic)[0]) and not topic.startswith(OWN_PREFIXES)
 
     def _on_delivered(self, batch: list[Delivered]) -> None:
-        first = batch[0]  # all messages of a batch have these in common
+        first = batch[0]  # a batch has one origin and one rebuild flag
         if first.origin != self._node.device or first.rebuild:
             return
-        match, firsts = self._filters.match, self._firsts
+        match, first_levels = self._filters.match, self._first_levels
         for message in batch:
-            if firsts is not None and message.topic.partition("/")[0] not in firsts:
+            if first_levels is not None and message.topic.partition("/")[0] not in first_levels:
                 continue
-            found, _ = match(message.topic)
+            matches, _ = match(message.topic)
             if (
-                found
+                matches
                 and not message.topic.startswith(OWN_PREFIXES)
                 and message.clock not in self._old
             ):
-                for (place, number), *_ in found:
-                    sensor, reject = self._sensors[place]
+                for (sensor_index, number), *_ in matches:
+                    sensor, reject = self._sensors[sensor_index]
                     try:
                         sensor.hear_client(number, message.topic, message.payload)
                     except Exception as error:  # noqa: BLE001 - a user's sensor may raise anything

@@ -1,9 +1,10 @@
-"""Reads the payloads of other makers' programs and boards: JSON, or one plain value.
+"""Parses MQTT payloads from third-party programs and boards: JSON, or one plain value.
 
-`text/written_values.py` decides what a text means. A number in JSON is one, but with more than 64 bits it is an id, and
-stays as it was written. null, NaN and infinity are no values, and are left out.
+`text/written_values.py` decides what a text means. A JSON number stays a number, except that one with more than 64 bits
+is an id and is kept as text. null, NaN and infinity are missing values, and are omitted.
 
-On failure: `PayloadUnclear`, with what is wrong and what to do. Does no I/O.
+A payload that yields no reading raises `ForeignPayloadError`, which says what is wrong and what to do. This module does
+no I/O.
 """
 
 from __future__ import annotations
@@ -41,45 +42,46 @@ __all__ = [
 ]
 
 VALUE: Final = "value"
-"""The field of a plain value whose mapping does not name one."""
+"""The default field name for a plain value."""
 TEXT_CHARACTERS_MAX: Final = 256
-"""Of a plain text. Longer ones are files or logs. Guess."""
+"""Maximum length of a plain text. Longer texts are files or logs. An estimate."""
 NOTATIONS_MAX: Final = 4_096
-"""Fields whose notation is remembered: 16 of each reading. Those that were not sent for the longest time go. Guess."""
+"""Maximum fields whose notation is cached: 16 per reading; LRU eviction. An estimate."""
 PLACE_CHARACTERS_MAX: Final = 512
-"""Of a topic and field together. The notation of longer ones is not remembered, so all take at most 4 MB. Guess."""
+"""Maximum length of a topic plus field whose notation is cached, so that the cache takes at most 4 MB. An estimate."""
 SHOWN_MAX: Final = 6
-"""Names that a message lists."""
+"""Maximum field names listed in an error message."""
 SHOWN_CHARACTERS_MAX: Final = 40
-"""Of a payload, in a message."""
+"""Maximum characters of a payload quoted in an error message."""
 
 _NOTHING: Final = object()
 
 
 class PayloadUnclear(ValueError):
-    """A payload gives no reading. The text says why, and what to do."""
+    """A payload yields no reading. The message says why, and what to do."""
 
 
 class FieldNotations:
-    """How the fields of a sensor's readings are written, so that each value means the same as others of its field.
+    """The number format of each field of a sensor's readings, so that a field's values are parsed consistently.
 
-    If that does not tell what a comma means, another field of the topic may: nobody writes 230,1 beside 1,250 for 1250.
+    If a field's own values do not show what a comma means, another field of the same topic may: nobody writes 230,1
+    beside 1,250 for 1250.
     """
 
     def __init__(self) -> None:
         self._notations: dict[tuple[str, str], Notation] = {}
-        """By topic and field: those that have shown something. The one that was sent last is at the end."""
+        """By topic and field: the notations for which there is evidence, least recently used first."""
         self._topics: dict[str, Notation] = {}
-        """Those with a decimal comma in one of their fields, in the same order."""
+        """By topic: the notation of a field with a decimal comma, if there is one; least recently used first."""
         self._doubt = ""
 
     def value_of(self, topic: str, decimal: str, place: str, text: str) -> Any:
-        """Return what a text means; None if it stands for no value.
+        """Parse the text of a field; None if it stands for a missing value.
 
         Args:
-            topic: That of the payload.
-            decimal: The decimal mark; `none` if texts are no numbers, and empty if nobody has said it.
-            place: The field, with dots between levels.
+            topic: The payload's topic.
+            decimal: The configured decimal mark; `none` if texts are never numbers, and empty if it is not configured.
+            place: The field's dotted path.
             text: The text.
         """
         if decimal == "none":
@@ -88,11 +90,11 @@ class FieldNotations:
             return None if value_of(text) is None else text
         known = self._notations.get((topic, place))
         notation = known or Notation(decimal)
-        has_shown = notation.note(text) or known is not None
-        if has_shown and len(topic) + len(place) <= PLACE_CHARACTERS_MAX:
-            _keep(self._notations, (topic, place), notation)
+        has_evidence = notation.note(text) or known is not None
+        if has_evidence and len(topic) + len(place) <= PLACE_CHARACTERS_MAX:
+            _touch(self._notations, (topic, place), notation)
             if notation.decimal == ",":
-                _keep(self._topics, topic, notation)
+                _touch(self._topics, topic, notation)
         if doubt := notation.doubt(text):
             notation = self._topics.get(topic, notation)
             if notation.doubt(text):
@@ -101,19 +103,19 @@ class FieldNotations:
         value = value_of(text, notation)
         if notation.has_numbers and isinstance(value, str) and not says_nothing(text):
             self._doubt = (
-                f"{place} was a number before, but {_shown(text)} is none, and stays text; if it has ids, write "
+                f"{place} was a number before, but {_shown(text)} is not, and stays text; if it has ids, write "
                 'decimal = "none"'
             )
         return value
 
     def take_doubt(self) -> str:
-        """Return which text since the last call stays one in doubt, and what to write; empty if none does."""
+        """Return and clear the warning about a value that stayed text because it is ambiguous; empty if none did."""
         doubt, self._doubt = self._doubt, ""
         return doubt
 
 
-def _keep(notations: dict[Any, Notation], key: Any, notation: Notation) -> None:
-    """Put a notation at the end. If there are too many, the first one goes."""
+def _touch(notations: dict[Any, Notation], key: Any, notation: Notation) -> None:
+    """Store a notation as the most recently used, and evict the least recently used if there are too many."""
     notations.pop(key, None)
     notations[key] = notation
     if len(notations) > NOTATIONS_MAX:
@@ -121,7 +123,7 @@ def _keep(notations: dict[Any, Notation], key: Any, notation: Notation) -> None:
 
 
 def _read_alone(place: str, text: str) -> Any:
-    """Return what a text means without the others of its field."""
+    """Parse a text without evidence from the other values of its field."""
     del place
     return value_of(text)
 
@@ -130,39 +132,39 @@ def values_of(payload: bytes, fields: Mapping[str, str], field: str = "") -> dic
     """Return the fields of a reading.
 
     Args:
-        payload: As published.
-        fields: By name in the reading: where the value is in the payload, as in `ENERGY.Power`. Empty: all are taken.
-        field: The name of a plain value, or the only one that is taken.
+        payload: The payload as published.
+        fields: Maps names in the reading to paths in the payload, such as `ENERGY.Power`. Empty: take all fields.
+        field: The name for a plain value, or the only field to take from an object.
 
     Raises:
-        PayloadUnclear: There is no value in it.
+        ForeignPayloadError: The payload contains no value.
     """
     return values_in(parsed(payload, has_name=bool(field)), fields, field)
 
 
 def values_in(
-    found: Any,
+    content: Any,
     fields: Mapping[str, str],
     field: str = "",
     read: Callable[[str, str], Any] = _read_alone,
 ) -> dict[str, Any]:
-    """Return the fields of a reading from a parsed payload; see `values_of`. `read` gets each field and its text."""
-    if not isinstance(found, dict):
+    """Return the fields of a reading from a parsed payload; see `values_of`. `read` parses each field's text."""
+    if not isinstance(content, dict):
         if fields:
             raise PayloadUnclear(
-                f"{_shown(found)} is no JSON object; write field instead of fields"
+                f"{_shown(content)} is no JSON object; write field instead of fields"
             )
-        found = {field or VALUE: found}
+        content = {field or VALUE: content}
     elif fields or field:
-        found = _selected(found, fields or {field: field})
-    values: dict[str, Any] = _clean(found, READING_LEVELS_MAX, "", read)
+        content = _selected(content, fields or {field: field})
+    values: dict[str, Any] = _clean(content, READING_LEVELS_MAX, "", read)
     if not values:
         raise PayloadUnclear("it has no value (null or NaN); check the sensor behind it")
     return values
 
 
 def parsed(payload: bytes, *, has_name: bool) -> Any:
-    """Return the JSON value, or the plain text if that has a name. Raises PayloadUnclear."""
+    """Return the JSON value, or the plain text if it is a number or `has_name`. Raises ForeignPayloadError."""
     if len(payload) > PAYLOAD_BYTES_MAX:
         raise PayloadUnclear(
             f"it has {len(payload):,} bytes, and a reading at most {PAYLOAD_BYTES_MAX:,}; choose another topic"
@@ -170,7 +172,7 @@ def parsed(payload: bytes, *, has_name: bool) -> Any:
     try:
         text = (
             payload.removeprefix(BOM_UTF8).decode().strip(" \t\r\n\0")
-        )  # some boards send C's last zero
+        )  # some boards send C's terminating zero
     except UnicodeDecodeError:
         raise PayloadUnclear(
             "it is no text in UTF-8; send it in that encoding, or choose another topic"
@@ -193,7 +195,7 @@ def parsed(payload: bytes, *, has_name: bool) -> Any:
 
 
 def _parsed_json(text: str) -> Any:
-    """Return an object or array, also with NaN in it, as Python and some boards write it. Raises PayloadUnclear."""
+    """Parse an object or array, tolerating NaN as Python and some boards write it. Raises ForeignPayloadError."""
     try:
         return read_json(text)
     except (ValueError, RecursionError) as error:
@@ -210,21 +212,23 @@ def _parsed_json(text: str) -> Any:
         ) from None
 
 
-def _selected(found: dict[str, Any], fields: Mapping[str, str]) -> dict[str, Any]:
-    """Return the values at these places. Raises PayloadUnclear if there is none."""
+def _selected(content: dict[str, Any], fields: Mapping[str, str]) -> dict[str, Any]:
+    """Return the values at the paths in `fields`. Raises ForeignPayloadError if none exists."""
     values = {}
     for name, place in fields.items():
-        value = value_at(found, place, _NOTHING)
+        value = value_at(content, place, _NOTHING)
         if value is not _NOTHING:
             values[name] = value
     if not values:
         places = " or ".join(list(fields.values())[:SHOWN_MAX])
-        raise PayloadUnclear(f"it has no {places}; correct fields, since it has {fields_in(found)}")
+        raise PayloadUnclear(
+            f"it has no {places}; correct fields, since it has {fields_in(content)}"
+        )
     return values
 
 
 def _clean(value: Any, levels: int, place: str, read: Callable[[str, str], Any]) -> Any:
-    """Return a value as this module defines it; None if there is none. Raises PayloadUnclear."""
+    """Recursively parse texts and drop missing values; None if `value` is missing. Raises ForeignPayloadError."""
     if isinstance(value, str):
         return read(place, value)
     if isinstance(value, float):

@@ -1,13 +1,15 @@
-"""A sensor that turns what MQTT clients publish into readings: ESP32 boards, Tasmota, zigbee2mqtt, Frigate and others.
+"""A sensor that turns MQTT messages into readings: from ESP32 boards, Tasmota, zigbee2mqtt, Frigate and others.
 
 The device passes on what its own clients and bridges publish (`client_messages.py`). Each message that matches an entry
-of `readings` gives one reading. Its name comes from the topic, and from the payload if several devices share a topic;
-its fields from the payload (`payloads.py`).
+of `readings` produces one reading. The reading's name comes from the topic, and also from the payload if several
+devices share a topic; its fields come from the payload (`payloads.py`).
 
-Two topics may not give one name, since they would replace each other's values. The first entry of `readings` counts,
-then the first topic in the alphabet, so it is the same one after each start. A topic that is used no more, as that of a
-replaced board, passes its name on. The first problem of each topic is logged, and `flockmq status` shows the last one
-of all. Other messages are not affected.
+Two topics must not map to one name, since they would overwrite each other's values. The earlier entry of `readings`
+wins, then the alphabetically first topic, so the winner is the same after each start. A topic that has fallen silent,
+such as that of a replaced board, gives up its name.
+
+The first problem of each topic is logged, and `flockmq status` shows the most recent problem. Other messages are not
+affected.
 """
 
 from __future__ import annotations
@@ -46,50 +48,51 @@ __all__ = ["Mapped", "MqttSensor", "Options", "make"]
 logger = get_logger(__name__)
 
 MAPPINGS_MAX: Final = 100
-"""A filter with wildcards covers all devices of a kind. Guess."""
+"""Maximum entries in `readings`. One filter with wildcards covers all devices of a kind. An estimate."""
 READINGS_MAX: Final = 256
-"""What other devices remember of one device. Beyond it, those that are used no more make room."""
+"""Maximum reading names: as many as other devices keep per device. Beyond this, unused names are evicted."""
 REPLACED_NS: Final = 3_600 * 1_000_000_000
-"""A topic that is silent for an hour passes its name on to another one, until it comes again. Guess."""
+"""Silence (one hour) after which a topic yields its reading name to another topic, until it publishes again. An
+estimate."""
 WAITING_MAX: Final = 1_024
-"""Readings that wait to be published: four of each. The oldest go."""
+"""Maximum readings queued for publishing: four per name. The oldest are dropped."""
 SLICE: Final = 16
-"""Readings in one turn of the event loop, about a millisecond."""
+"""Readings yielded per turn of the event loop, which take about a millisecond."""
 LOGGED_MAX: Final = 256
-"""Topics of which a problem is logged, once each: as many as give readings."""
+"""Maximum topics for which a problem is logged, once each; equal to the limit on readings."""
 OWN_TOPICS: Final = ("flock", "mesh")
 """First levels of flockmq's own topics, whose values are readings already."""
 
 IDS: Final = ("id", "mac", "address", "device_id")
-"""Fields by which programs tell devices apart that share a topic, such as rtl_433."""
+"""Payload fields that identify the sender when several devices share a topic, as with rtl_433."""
 IDS_MAX: Final = 16
-"""Ids of one reading that are remembered. More thermometers rarely report in strict turns."""
+"""Recent ids remembered per reading. A larger number of thermometers rarely report in strict rotation."""
 
 _PLACEHOLDER: Final = re.compile(r"\{([^{}]*)\}")
 _FIELD: Final = re.compile(r"\{\D")
-"""Begins a placeholder for a field of the payload."""
+"""Matches the start of a placeholder for a payload field."""
 
 
 class Mapped(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One entry of `readings`: which messages give which reading."""
+    """One entry of `readings`: maps the messages on a topic to a reading."""
 
     topic: Annotated[str, Meta(min_length=1)]
     """A topic, or a filter with `+` and `#`."""
     name: Annotated[str, Meta(min_length=1)]
     """The reading's name; `{1}` is what the first wildcard matches, and `{id}` the value of `id` in the payload."""
     field: str = ""
-    """Names a payload that is one value, such as 21.5; of a JSON object, takes the value with this name only."""
+    """The field name for a payload that is a single value, such as 21.5. For a JSON object, selects only this field."""
     fields: dict[str, str] = {}
-    """Takes these values of a JSON object only: names in the reading, and places such as `ENERGY.Power`."""
+    """Selects only these values of a JSON object: maps names in the reading to paths such as `ENERGY.Power`."""
     decimal: Literal["", ".", ",", "none"] = ""
-    """The decimal mark of numbers that come as text; `none` if no text is a number. Empty: the texts show it."""
+    """The decimal mark of numbers that come as text; `none` if no text is a number. Empty: infer it from the texts."""
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The keys in `[sensor]` of this sensor."""
 
     readings: Annotated[tuple[Mapped, ...], Meta(min_length=1, max_length=MAPPINGS_MAX)]
-    """What becomes a reading."""
+    """The mappings from topics to readings."""
 
 
 def make(device: str, options: Mapping[str, Any]) -> MqttSensor:
@@ -125,80 +128,80 @@ def _problem(mapped: Mapped) -> str:
         is_field = placeholder and not placeholder.isdecimal()
         if not is_field and not 1 <= int(placeholder or 0) <= wildcards:
             known = "write {1} for what the first + matches" if wildcards else "topic has no +"
-            return f"name {mapped.name}: nothing is known as {{{placeholder}}}; {known}"
+            return f"name {mapped.name}: unknown placeholder {{{placeholder}}}; {known}"
     return ""
 
 
 class MqttSensor:
-    """Gives a reading for each message that matches a mapping.
+    """Produces a reading for each message that matches a mapping.
 
     Args:
         readings: The mappings.
     """
 
     ttl_ms = 60_000
-    """It sees no obstacles."""
+    """Required by `Sensor`, but this sensor reports no obstacles."""
 
     def __init__(self, readings: tuple[Mapped, ...]) -> None:
         self._mappings = readings
         self.client_filters: Sequence[str] = [mapped.topic for mapped in readings]
         self._sources: dict[str, tuple[int, str]] = {}
         """By reading: the index of its mapping, and the topic that it comes from."""
-        self._places: Regulars = Regulars(READINGS_MAX)
+        self._eviction: Regulars = Regulars(READINGS_MAX)
         self._ids: dict[str, deque[str]] = {}
-        """By reading: the last ids in its payloads, if they differ."""
+        """By reading: the most recent ids in its payloads, without consecutive repeats."""
         self._waiting: deque[Observation] = deque(maxlen=WAITING_MAX)
         self._arrived = asyncio.Event()
-        self._counted: Counter[str] = Counter()
+        self._counters: Counter[str] = Counter()
         self._name_characters = ID_CHARACTERS_MAX
         self._logged: set[str] = set()
-        """Topics of which a problem was logged."""
+        """The topics for which a problem has been logged."""
         self._last_problem = ""
         self._notations = FieldNotations()
 
     def take_name(self, name: str) -> None:
-        """Leave room for the sensor's name, with which the names of its readings begin; see `KnowsName`."""
+        """Reserve space for the sensor's name, which prefixes the names of its readings; see `KnowsName`."""
         self._name_characters = ID_CHARACTERS_MAX - len(f"{name}-" if name else "")
 
     async def observations(self) -> AsyncIterator[Observation]:
         """Yield a reading for each message, without end."""
-        given = 0
+        yielded = 0
         while True:
             await self._arrived.wait()
             self._arrived.clear()
             while self._waiting:
-                given += 1
+                yielded += 1
                 yield self._waiting.popleft()
-                if not given % SLICE:
+                if not yielded % SLICE:
                     await asyncio.sleep(0)
 
     def hear_client(self, number: int, topic: str, payload: bytes) -> None:
-        """Take in a message that matches a filter; see `HearsClients.hear_client`."""
+        """Process a message that matches a filter; see `ClientSubscriber.on_client_message`."""
         if not payload:
             return  # a retained value was deleted
-        self._counted["messages"] += 1
+        self._counters["messages"] += 1
         mapped = self._mappings[number]
         try:
-            found = parsed(payload, has_name=bool(mapped.field))
+            content = parsed(payload, has_name=bool(mapped.field))
             read = partial(self._notations.value_of, topic, mapped.decimal)
-            values = values_in(found, mapped.fields, mapped.field, read)
-            if self._notations.take_doubt():  # a later field may have shown it
-                values = values_in(found, mapped.fields, mapped.field, read)
-            name = self._name(number, topic, found)
+            values = values_in(content, mapped.fields, mapped.field, read)
+            if self._notations.take_doubt():  # a later field may have resolved the ambiguity
+                values = values_in(content, mapped.fields, mapped.field, read)
+            name = self._name(number, topic, content)
         except PayloadUnclear as error:
             self._refuse(topic, str(error))
             return
         if doubt := self._notations.take_doubt():
             self._note_problem(topic, f"{doubt} in entry {number + 1} of readings")
         if len(self._waiting) == WAITING_MAX:
-            self._counted["dropped"] += 1
+            self._counters["dropped"] += 1
         self._waiting.append(Observation(time.monotonic_ns(), values, name=name))
         self._arrived.set()
 
     def report(self) -> SensorReport:
-        """Return what was counted, and the last problem."""
+        """Return the counters and the last problem."""
         problem = self._last_problem
-        if not self._counted:
+        if not self._counters:
             filters = " or ".join(self.client_filters[:3])
             problem = f"no client of this device has published on {filters} since the start"
         source = (
@@ -206,39 +209,42 @@ class MqttSensor:
             if len(self._mappings) > 1
             else self.client_filters[0]
         )
-        counted = {"readings": len(self._sources), **self._counted}
+        counted = {"readings": len(self._sources), **self._counters}
         state = "delivering" if self._sources else "starting"
         return SensorReport(source, state, problem, counted)
 
-    def _name(self, number: int, topic: str, found: Any) -> str:
-        """Return the reading's name, and remember where it comes from. Raises PayloadUnclear."""
+    def _name(self, number: int, topic: str, content: Any) -> str:
+        """Return the reading's name, and record its source topic. Raises ForeignPayloadError."""
         mapped, source = self._mappings[number], (number, topic)
-        name = as_id(_text_of_name(mapped, topic, found), self._name_characters)
+        name = as_id(_text_of_name(mapped, topic, content), self._name_characters)
         if not name:
             raise PayloadUnclear(f"name {mapped.name} has no letter or digit here; write another")
         known = self._sources.get(name, source)
         now_ns = time.monotonic_ns()
-        if known < source and now_ns - self._places.last_used(name) < REPLACED_NS:
-            raise PayloadUnclear(_taken(name, known, source))
+        if known < source and now_ns - self._eviction.last_used(name) < REPLACED_NS:
+            raise PayloadUnclear(_name_clash_text(name, known, source))
         if known > source:
-            self._note_problem(known[1], _taken(name, source, known))
+            self._note_problem(known[1], _name_clash_text(name, source, known))
         self._sources[name] = source
-        gone = self._places.use(name, now_ns)
-        if gone is not None:
-            del self._sources[gone]
-            self._ids.pop(gone, None)
-        if isinstance(found, dict) and not _FIELD.search(mapped.name):
-            self._look_for_several(name, mapped, topic, found)
+        evicted = self._eviction.use(name, now_ns)
+        if evicted is not None:
+            del self._sources[evicted]
+            self._ids.pop(evicted, None)
+        if isinstance(content, dict) and not _FIELD.search(mapped.name):
+            self._check_mixed_ids(name, mapped, topic, content)
         return name
 
-    def _look_for_several(
-        self, name: str, mapped: Mapped, topic: str, found: dict[str, Any]
+    def _check_mixed_ids(
+        self, name: str, mapped: Mapped, topic: str, content: dict[str, Any]
     ) -> None:
-        """Warn if a reading jumps between devices: an id returns after another one. Numbers of messages only rise."""
-        field = next((each for each in IDS if each in found), None)
+        """Warn if a reading mixes several devices, which shows as an id that returns after another id.
+
+        An id that is really a message counter only rises, so it causes no warning.
+        """
+        field = next((each for each in IDS if each in content), None)
         if field is None:
             return
-        ids, now = self._ids.setdefault(name, deque(maxlen=IDS_MAX)), str(found[field])
+        ids, now = self._ids.setdefault(name, deque(maxlen=IDS_MAX)), str(content[field])
         if ids and ids[-1] == now:
             return
         if now in ids:
@@ -250,7 +256,7 @@ class MqttSensor:
         ids.append(now)
 
     def _refuse(self, topic: str, reason: str) -> None:
-        self._counted["refused"] += 1
+        self._counters["refused"] += 1
         self._note_problem(topic, reason)
 
     def _note_problem(self, topic: str, reason: str) -> None:
@@ -260,16 +266,16 @@ class MqttSensor:
             logger.warning("problem with %s", self._last_problem)
 
 
-def _taken(name: str, first: tuple[int, str], other: tuple[int, str]) -> str:
+def _name_clash_text(name: str, first: tuple[int, str], other: tuple[int, str]) -> str:
     entry = "" if first[0] == other[0] else f", by entry {first[0] + 1} of readings,"
     return f"the reading {name} comes from {first[1]}{entry} already; give one of them another name"
 
 
-def _text_of_name(mapped: Mapped, topic: str, found: Any) -> str:
-    """Return what `name` says about a topic that matches, and its parsed payload.
+def _text_of_name(mapped: Mapped, topic: str, content: Any) -> str:
+    """Fill in the placeholders of a mapping's `name` from a matching topic and its parsed payload.
 
     Raises:
-        PayloadUnclear: The payload lacks a field that the name needs.
+        ForeignPayloadError: The payload lacks a field that the name needs.
     """
     wanted, levels = mapped.topic.split("/"), topic.split("/")
     matched = [levels[at] for at, level in enumerate(wanted) if level == "+"]
@@ -280,10 +286,10 @@ def _text_of_name(mapped: Mapped, topic: str, found: Any) -> str:
         place = placeholder[1]
         if place.isdecimal():
             return matched[int(place) - 1]
-        value = value_at(found, place)
+        value = value_at(content, place)
         if value is None or isinstance(value, dict | list):
             raise PayloadUnclear(
-                f"it has no {place} for name {mapped.name}; correct name, since it has {fields_in(found)}"
+                f"it has no {place} for name {mapped.name}; correct name, since it has {fields_in(content)}"
             )
         return str(value)
 

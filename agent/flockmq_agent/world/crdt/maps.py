@@ -1,8 +1,8 @@
-"""Maps of replicated values: the newest register of each key, or the join of its writers' replicas.
+"""CRDT maps: `NewestMap` keeps the newest register of each key, `JoinMap` the join of its writers' replicas.
 
-A full `NewestMap` keeps the entries with the greatest weight. Weights only grow, so an entry that was pushed out by
+A full `NewestMap` keeps the entries with the greatest weight. Weights only grow, so an entry that was evicted by
 `entries_max` heavier ones could never return, in whatever order they arrive. That keeps the bounded map a valid join.
-A register always brings the same weight. Removed keys are returned to the caller.
+The same register must always be given the same weight. Removed keys are returned to the caller.
 """
 
 from collections.abc import Iterable, Iterator
@@ -18,19 +18,19 @@ __all__ = ["JoinMap", "NewestMap", "Weight", "WeightedEntry"]
 ValueT = TypeVar("ValueT")
 
 SPARE_ITEMS = 256
-"""Items of removed keys that a small map may have."""
+"""Stale heap items, left by removed keys, that even a small map tolerates before it rebuilds its heap."""
 
 Weight = tuple[int, int, str]
-"""Decides which entries stay in a full map: the greater ones. Equal weights are ordered by key."""
+"""Eviction priority: a full map keeps the entries with greater weights. Equal weights are ordered by key."""
 
 
 class WeightedEntry(msgspec.Struct, Generic[ValueT], frozen=True, gc=False):
     """A key's register and weight in a `NewestMap`."""
 
     register: Register[ValueT]
-    """The newest so far."""
+    """The newest register so far."""
     weight: Weight
-    """The greatest so far, including those of older registers."""
+    """The greatest weight so far, including the weights of older registers."""
 
 
 class NewestMap(Generic[ValueT]):
@@ -45,8 +45,8 @@ class NewestMap(Generic[ValueT]):
     def __init__(self, entries_max: int) -> None:
         self.entries_max = entries_max
         self._entries: dict[str, WeightedEntry[ValueT]] = {}
-        # An item for each key. Updates do not change it: a greater weight is corrected when the item is popped. Removed
-        # keys may still have theirs.
+        # A lazy min-heap with an item for each key. Updates do not touch it: an outdated weight is corrected when its
+        # item reaches the top. Removed keys may still have items.
         self._by_weight: list[tuple[Weight, str]] = []
 
     def __len__(self) -> int:
@@ -89,7 +89,7 @@ class NewestMap(Generic[ValueT]):
             yield self._pop()
 
     def pop_until(self, first: int) -> Iterator[str]:
-        """Remove the entries whose weight starts with `first` or less, and yield their keys."""
+        """Remove the entries whose weight has a first element of at most `first`, and yield their keys."""
         while self._entries and self._least()[0] <= first:
             yield self._pop()
 
@@ -123,7 +123,7 @@ class NewestMap(Generic[ValueT]):
         )
 
     def _least(self) -> Weight:
-        """Return the least weight, with its item on top of the heap."""
+        """Return the least weight, first discarding or correcting stale items until its item is on top of the heap."""
         while True:
             weight, key = self._by_weight[0]
             entry = self._entries.get(key)
@@ -158,7 +158,7 @@ ReplicaT = TypeVar("ReplicaT", bound=Replica)
 
 
 class JoinMap(Generic[ReplicaT]):
-    """Keeps the join of all writers' replicas for each key. Mutable; its user limits the keys."""
+    """Keeps the join of all writers' replicas for each key. Mutable; the caller must bound the number of keys."""
 
     __slots__ = ("_joined", "_replicas")
 
@@ -193,7 +193,7 @@ class JoinMap(Generic[ReplicaT]):
     @staticmethod
     def _join_all(replicas: dict[str, ReplicaT]) -> ReplicaT:
         joined = list(replicas.values())
-        # In pairs: one after the other would copy a growing result each time.
+        # Join in pairs: joining one after the other would copy a growing result each time.
         while len(joined) > 1:
             rest = joined[len(joined) & ~1 :]
             pairs = zip(joined[::2], joined[1::2], strict=False)

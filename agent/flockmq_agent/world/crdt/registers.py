@@ -26,7 +26,7 @@ class Register(msgspec.Struct, Generic[ValueT], frozen=True, gc=False):
 
     stamp: Stamp
     payload: bytes
-    """As published; empty for a deletion, of which this is the tombstone."""
+    """The payload as published; empty if this register is the tombstone of a deletion."""
     value: ValueT | None
     """The decoded payload; None for a tombstone."""
 
@@ -41,5 +41,5 @@ class Register(msgspec.Struct, Generic[ValueT], frozen=True, gc=False):
         return other if other.is_newer_than(self) else self
 
     def canonical(self) -> bytes:
-        """Return the payload; it is the same wherever the values are."""
+        """Return the payload, which is equal on all devices that hold this value."""
         return self.payload

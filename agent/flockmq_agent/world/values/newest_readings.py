@@ -1,4 +1,4 @@
-"""The newest reading of each sensor, as programs look it up."""
+"""`NewestReadings`: the public mapping of each sensor's newest reading."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ __all__ = ["NewestReadings", "fields_of"]
 
 
 class NewestReadings(Mapping[tuple[str, str], dict[str, Any]]):
-    """The fields of the newest reading of each sensor, by (device, name). A missing one is explained.
+    """The fields of each sensor's newest reading, by (device, name). A `KeyError` lists the keys that exist.
 
     Args:
-        world: What a device knows.
+        world: A snapshot of the device's world.
     """
 
     def __init__(self, world: Snapshot) -> None:
@@ -42,6 +42,6 @@ class NewestReadings(Mapping[tuple[str, str], dict[str, Any]]):
 
 
 def fields_of(reading: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of a reading that a program may change, and that `json` and pandas take."""
+    """Return a mutable copy of a reading, in plain types that `json` and pandas accept."""
     fields: dict[str, Any] = to_builtins(reading)
     return fields

@@ -1,16 +1,16 @@
-"""Paths of values in the fleet, as rules, model inputs, the history and the page use them.
+"""Value paths: how rules, model inputs, the history and the status page address values in a `Snapshot`.
 
-A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested ones:
+A path is the topic below `flock/v1/{site}/`, then a field, with dots for nested fields:
 
     sensor/pump/motor/rms                 a field of one reading
     sensor/+/+/zones.till.person          `+` matches any device or name
     status/+/state                        the state of each device
-    inference/+/vibration/forecast.0      a number after a dot is a place in an array, from 0
-    hourly/shop/visitors/count            what a device has counted in its last hour, with noise
+    inference/+/vibration/forecast.0      a number after a dot is an array index, from 0
+    hourly/shop/visitors/count            a device's count for its last hour, with noise
     count/entry                           the total of the fleet, without device and field
 
-Decides: which values of a `Snapshot` a path means. Does no I/O and keeps no state. On failure: `PathInvalid`, one
-sentence with the remedy. Missing values and null are not found.
+Missing and null values do not match. An invalid path raises `ValuePathError`, whose message is one sentence with the
+remedy. This module does no I/O and keeps no state.
 """
 
 from __future__ import annotations
@@ -53,51 +53,52 @@ __all__ = [
 ]
 
 FLEET: Final = "fleet"
-"""Stands for the device of a value that belongs to none: the total of a count."""
+"""Placeholder for the device of a value that belongs to no device: the total of a count."""
 PATH_CHARACTERS_MAX: Final = 256
-"""Ids take at most 80 of them. Guess."""
+"""Maximum length of a path, of which ids take at most 80 characters. An estimate."""
 LEAVES_MAX: Final = 256
-"""Fields that are listed of one message. A reading of 64 KB could have 10,000."""
+"""Maximum fields listed for one message. A reading of 64 KB could have 10,000."""
 ITEMS_MAX: Final = 16
-"""Items of an array that are values of their own. Longer ones are a series, such as a spectrum. Guess."""
+"""Maximum length of an array whose items are listed as separate values. A longer array is a series, such as a spectrum.
+An estimate."""
 SHOWN_MAX: Final = 6
-"""Fields that a problem lists."""
+"""Maximum fields listed in the text of a problem."""
 
 RESULTS_MAX: Final = 8
-"""Values in the results of a model that are listed one by one. More are a series or features. Guess."""
+"""Maximum values in a model's results that are listed individually. More are a series or features. An estimate."""
 
 _KINDS: Final = [name for name, row in CLASSES.items() if row.path]
 _NAMED: Final = {name for name in _KINDS if "DEVICE/NAME" in CLASSES[name].path}
-"""Kinds with a device and a name."""
+"""The kinds whose paths have both a device and a name."""
 Steps: TypeAlias = tuple[str | int, ...]
-"""The way to a value: names of fields, and places in arrays."""
+"""The location of a nested value: field names and array indices."""
 
 
 class PathInvalid(ValueError):
-    """A text is no path of a value; the message is one sentence with the remedy."""
+    """A text is not a valid value path. The message is one sentence with the remedy."""
 
 
 class Found(NamedTuple):
-    """A value of the fleet at one moment."""
+    """A value that a path matches at one moment."""
 
     device: str
-    """`FLEET` for a total."""
+    """The device that published the value; `FLEET` for a total."""
     name: str
-    """That of the reading, model, neighbour or count; for status and resources the same word."""
+    """The name of the reading, model, neighbour or count. For status and resources, the name of that kind."""
     value: Any
     """As in JSON: number, text, boolean, array or object."""
     age_ns: int | None
-    """Since its message arrived; None if it is retained, and holds until it is replaced."""
+    """Time since the message arrived; None for a retained value, which is valid until it is replaced."""
 
 
 class Entry(NamedTuple):
-    """A message that has values."""
+    """A message in the world, with the device and name under which paths address it."""
 
     device: str
     name: str
     message: Any
     heard_ns: int | None
-    """When it arrived; None if it is retained."""
+    """When the message arrived; None if it is retained."""
 
     def value(self, field: str) -> Any:
         """Return the value of a field; None if there is none."""
@@ -110,11 +111,11 @@ class ValuePath(NamedTuple):
     kind: str
     """The topic's class, such as `sensor`."""
     device: str
-    """`+` for any."""
+    """A device id, or `+` for any device."""
     name: str
-    """`+` for any."""
+    """A name, or `+` for any name."""
     field: str
-    """Empty for a count."""
+    """The field, with dots for nested fields; empty for a count."""
 
     def __str__(self) -> str:
         """Return the text that `parse_path` reads."""
@@ -125,28 +126,28 @@ class ValuePath(NamedTuple):
 
     @property
     def is_regular(self) -> bool:
-        """Whether such values are published again and again, not only when they change."""
+        """Whether the path's values are published periodically, not only when they change."""
         return CLASSES[self.kind].is_regular
 
     def topic_filter(self, site: str) -> str:
-        """Return the filter of the topics whose messages have the values."""
+        """Return the MQTT topic filter for the messages that carry the path's values."""
         device = "+" if self.kind == "count" else self.device
         name = f"/{self.name}" if self.kind in {*_NAMED, "count"} else ""
         return f"flock/v1/{site}/{self.kind}/{device}{name}"
 
     def matches(self, device: str, name: str) -> bool:
-        """Return whether the path means values of this device under this name."""
+        """Return whether the path matches this device and name."""
         return self.device in {"+", device} and self.name in {"+", name}
 
     def find(self, world: Snapshot, now_ns: int) -> Iterator[Found]:
-        """Yield the values that the path means now, in the order in which they first appeared."""
+        """Yield the values that the path currently matches, in the order in which they first appeared."""
         for device, name, message, heard_ns in self._entries(world):
             value = value_at(message, self.field)
             if value is not None:
                 yield Found(device, name, value, None if heard_ns is None else now_ns - heard_ns)
 
     def _entries(self, world: Snapshot) -> Iterable[Entry]:
-        """Return the matching messages; a path without `+` looks at one only."""
+        """Return the matching messages. A path without `+` needs only one lookup."""
         if self.kind in _NAMED and "+" not in {self.device, self.name}:
             held = holding(world, self.kind).get((self.device, self.name))
             return () if held is None else (entry(self.kind, (self.device, self.name), held),)
@@ -154,10 +155,10 @@ class ValuePath(NamedTuple):
 
 
 def parse_path(text: str) -> ValuePath:
-    """Return the path that a text means.
+    """Parse a value path.
 
     Raises:
-        PathInvalid: It means none.
+        ValuePathError: The text is not a valid path.
     """
     text = text.strip()
     shown = text if len(text) <= 64 else f"{text[:64]}..."
@@ -173,7 +174,8 @@ def parse_path(text: str) -> ValuePath:
     form = f"{kind}/{CLASSES[kind].path}"
     slashes = (
         -1 if kind == "count" else form.count("/")
-    )  # further ones belong to a field such as l/min
+        # Further slashes belong to the field name, as in `l/min`.
+    )
     levels = text.split("/", slashes)[1:]
     if "#" in levels:
         raise PathInvalid(f"{shown} has a #; write + for any device or name, and then the field")
@@ -201,16 +203,16 @@ def entries(world: Snapshot, kind: str) -> Iterator[Entry]:
 
 
 def holding(world: Snapshot, kind: str) -> Mapping[Any, Any]:
-    """Return the part of a world with the messages of a kind, by keys that only `entry` reads.
+    """Return the snapshot's mapping for one kind of message. Only `entry` interprets its keys.
 
-    Between two snapshots, unchanged messages are the same objects, and so is a part in which nothing has changed.
+    An unchanged message is the same object in successive snapshots, and so is an unchanged mapping.
     """
     found: Mapping[Any, Any] = getattr(world, CLASSES[kind].field)
     return found
 
 
 def entry(kind: str, key: Any, held: Any) -> Entry:
-    """Return one item of `holding` as an entry."""
+    """Convert one item of `mapping_of_kind` to a `PathEntry`."""
     if kind == "count":
         return Entry(FLEET, key, held, None)
     device, name = key if kind in _NAMED else (key, kind)
@@ -219,13 +221,13 @@ def entry(kind: str, key: Any, held: Any) -> Entry:
 
 
 def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:
-    """Yield the fields of a message that are no objects, with dots for nested ones; at most `LEAVES_MAX`.
+    """Yield the dotted name and the value of each leaf field of a message; at most `LEAVES_MAX`.
 
     Of `{"a.b": 1, "a": {"b": 2}}` only the first is listed, since that is what the path `a.b` finds.
 
     Args:
         message: The message.
-        items: Whether the items of an array are fields, too, if it has at most `ITEMS_MAX`.
+        items: Whether to list the items of arrays with at most `ITEMS_MAX` items as separate fields.
     """
     left = LEAVES_MAX
     for steps, value in walk(message, ITEMS_MAX if items else -1):
@@ -237,7 +239,7 @@ def leaves(message: Any, *, items: bool = False) -> Iterator[tuple[str, Any]]:
 
 
 def walk(value: Any, items_max: int = -1, steps: Steps = ()) -> Iterator[tuple[Steps, Any]]:
-    """Yield the way to each value that is no object, and the value. Arrays of up to `items_max` items are entered."""
+    """Yield the location and value of each leaf. Arrays with up to `items_max` items are expanded."""
     inner: Iterable[tuple[Any, Any]]
     if isinstance(value, Mapping):
         inner = value.items()
@@ -253,7 +255,10 @@ def walk(value: Any, items_max: int = -1, steps: Steps = ()) -> Iterator[tuple[S
 
 
 def near(path: ValuePath, world: Snapshot) -> Iterator[str]:
-    """Yield paths of values that exist, instead of one that leads to none: in its message, of its device, or any."""
+    """Yield existing paths to suggest for a path that matches nothing.
+
+    The suggestions come from the same message if it exists, else from the same device, else from any device.
+    """
     found = list(entries(world, path.kind))
     same_device = [each for each in found if each.device == path.device]
     same_message = [each for each in same_device if each.name == path.name]
@@ -263,12 +268,12 @@ def near(path: ValuePath, world: Snapshot) -> Iterator[str]:
 
 
 def lacking(field: str, message: Any) -> str:
-    """Return that a message has no such field, and which ones it has."""
+    """Return a text which says that a message lacks a field, and lists the fields that it has."""
     return f"has no {field}; it has {fields_in(message)}"
 
 
 def fields_in(message: Any) -> str:
-    """Return the first fields of a message, for people."""
+    """Return a human-readable list of a message's first fields."""
     return ", ".join(name for name, _ in islice(leaves(message), SHOWN_MAX)) or "nothing"
 
 
@@ -283,12 +288,12 @@ def results_of(inference: Inference) -> list[tuple[str, Any]]:
 
 
 def value_at(value: Any, place: str, missing: Any = None) -> Any:
-    """Return the value at a place, with dots between levels. Names may have dots themselves, such as `PM2.5`.
+    """Return the value at a dotted path. Field names may themselves contain dots, such as `PM2.5`.
 
     Args:
         value: An object, an array, or a struct.
-        place: Such as `zones.till` or `forecast.0`.
-        missing: Is returned if nothing is there.
+        place: The dotted path, such as `zones.till` or `forecast.0`.
+        missing: The value to return if the path does not exist.
     """
     if not place:
         return value

@@ -1,4 +1,4 @@
-"""Tells the unit of a value by the name of its field. A wrong unit is worse than none, so only clear names count."""
+"""Infers a value's unit from its field name. A wrong unit is worse than none, so only unambiguous names match."""
 
 from __future__ import annotations
 
@@ -25,19 +25,22 @@ _SHORT_UNITS: Final[dict[str, tuple[tuple[str, ...], tuple[str, str]]]] = {
     "m": (_LENGTHS, ("m", "distance")),
     "mps": (("speed", "velocity", "wind", "gust"), ("m/s", "speed")),
 }
-"""The same for those that are units only behind certain words. Others mean phase C, minutes, or messages per second."""
-_OTHER: Final = frozenset({"kilo", "mega", "milli", "micro", "deci", "centi", "per"})
-"""Before a unit, these make it another one."""
+"""Abbreviations that are units only after certain words: (those words, (unit, device class)). Elsewhere they may mean
+phase C, minutes, or messages per second."""
+_MODIFIERS: Final = frozenset({"kilo", "mega", "milli", "micro", "deci", "centi", "per"})
+"""Words that turn the following unit into a different one, so no unit is inferred."""
 _DIFFERENCES: Final = frozenset({"delta", "diff", "difference", "offset", "rise", "hysteresis"})
-"""Home Assistant would show a difference of 2 °C as 35.6 °F."""
+"""Words that mark a difference, which gets no device class: Home Assistant would show a rise of 2 °C as 35.6 °F."""
 
 
 def unit_of(field: str) -> tuple[str | None, str | None]:
-    """Return the unit and device class that a field's name tells; None if it tells none."""
+    """Return the unit and the device class that a field's name implies; each is None if unknown."""
     words = [word for word in re.split(r"[\W_]+", field.lower()) if not word.isdecimal()]
     before, last = ["", "", *words][-2:]
-    meant, unit = _SHORT_UNITS.get(last, ((), None))
-    if before in _OTHER:
+    required_words, unit = _SHORT_UNITS.get(last, ((), None))
+    if before in _MODIFIERS:
         return None, None
-    shown, device_class = unit if unit and before in meant else _UNITS.get(last, (None, None))
+    shown, device_class = (
+        unit if unit and before in required_words else _UNITS.get(last, (None, None))
+    )
     return shown, device_class if _DIFFERENCES.isdisjoint(words) else None

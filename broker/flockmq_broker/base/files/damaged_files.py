@@ -1,4 +1,4 @@
-"""Keeps damaged files: they are renamed to `NAME.damaged-NUMBER`, since somebody may still need what is in them."""
+"""Quarantines corrupt files as `NAME.damaged-NUMBER`, since somebody may still need their contents."""
 
 from __future__ import annotations
 
@@ -16,21 +16,21 @@ __all__ = ["damaged_files", "set_aside"]
 logger = get_logger(__name__)
 
 DAMAGED_MAX: Final = 5
-"""Damaged files that are kept in a folder, the newest, so that a failing disk does not fill up with them. Guess."""
+"""Only this many corrupt files are kept per folder, so that they do not fill a failing disk. An estimate."""
 _NAME: Final = re.compile(r"\.damaged(?:-(\d+))?$")
 
 
 def set_aside(path: Path, reason: str, consequence: str, shown: Path | None = None) -> None:
-    """Log that a file is damaged, and rename it. The oldest damaged one too many is deleted.
+    """Log that a file is corrupt, and rename it. The oldest such files beyond DAMAGED_MAX are deleted.
 
     Args:
         path: The file.
-        reason: What is wrong with it.
-        consequence: What follows from that.
-        shown: Its path for the log, if it is a copy.
+        reason: What is wrong with the file.
+        consequence: Describes the effect of the damage.
+        shown: The path to log instead, if the file is a copy.
 
     Raises:
-        OSError: It cannot be renamed, and stays where it is.
+        OSError: The file cannot be renamed, and stays where it is.
     """
     logger.error("%s is damaged: %s; %s", shown or path, reason, consequence)
     kept = damaged_files(path.parent)
@@ -52,5 +52,5 @@ def damaged_files(folder: Path) -> list[Path]:
 
 def _number(path: Path) -> int:
     """Return the number in the name of a damaged file; 0 for those of earlier releases, which have none."""
-    found = _NAME.search(path.name)
-    return int(found[1] or 0) if found else 0
+    matched = _NAME.search(path.name)
+    return int(matched[1] or 0) if matched else 0

@@ -1,7 +1,7 @@
-"""Tells apart why a state file cannot be used: the disk takes nothing now, the file is damaged, or neither.
+"""Classifies storage errors: the disk is unwritable, the file is corrupt, or something else is wrong.
 
-A device also starts on a disk that is full, read-only or broken. It replaces damaged files. Anything else, such as a
-missing permission, is a mistake that somebody has to correct.
+A device starts even on a disk that is full, read-only or broken, and it replaces corrupt files. Any other error, such
+as a missing permission, has to be corrected by a person.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["is_damage", "is_disk_fault", "reason_of"]
 
 PROBE_BYTES: Final = 64 * 1024
-"""SQLite needs about as much for a transaction."""
+"""Size of the test write. SQLite needs about as much for a transaction."""
 _ERRNOS: Final = frozenset((errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO))
 _DISK_CODES: Final = frozenset(
     (
@@ -34,14 +34,14 @@ _BUSY_CODES: Final = frozenset(
 
 
 def is_disk_fault(error: Exception) -> bool:
-    """Return whether the disk cannot be written now."""
+    """Return whether an error means that the disk cannot be written at present."""
     if isinstance(error, OSError):
         return error.errno in _ERRNOS
     return _code(error) in _DISK_CODES
 
 
 def is_damage(error: Exception) -> bool:
-    """Return whether what a database returns shows that it is damaged."""
+    """Return whether an error from a database means that the database is corrupt."""
     if isinstance(error, OSError):
         return error.errno == errno.EISDIR
     return _code(error) not in _DISK_CODES | _BUSY_CODES
@@ -52,16 +52,16 @@ def reason_of(error: Exception, folder: Path) -> str:
     if isinstance(error, sqlite3.Error) and is_disk_fault(error):
         import tempfile  # noqa: PLC0415 - few devices need it
 
-        try:  # the system's reason says more than SQLite's
+        try:  # a test write gets the system's reason, which is more precise than SQLite's
             with tempfile.TemporaryFile(dir=folder) as probe:
                 probe.write(bytes(PROBE_BYTES))
-        except OSError as found:
-            error = found
+        except OSError as probe_error:
+            error = probe_error
     if isinstance(error, OSError):
         return why_unwritable(folder / "file", error)
     return str(error)
 
 
 def _code(error: Exception) -> int:
-    """Return SQLite's primary result code; 0 if the error is none of SQLite's."""
+    """Return SQLite's primary result code; 0 if the error is not from SQLite."""
     return int(getattr(error, "sqlite_errorcode", 0)) & 0xFF

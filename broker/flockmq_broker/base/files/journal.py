@@ -1,14 +1,14 @@
-"""An append-only file with one record for each turn, which is read in order after a restart.
+"""The write-ahead journal: an append-only file with one record per turn, which is replayed after a restart.
 
-Each record has a checksum over itself and all records before it, including those of earlier files, so a gap always
-shows. There is one writer. If a full disk takes only part of a record, the next record overwrites that part. The
-records behind a gap are found again, but they are marked, since changes before them are missing.
+Each record has a checksum over itself and all records before it, including those of earlier files, so a gap is always
+detected. There is one writer. If a full disk accepts only part of a record, the next record overwrites that part.
+Records after a gap are recovered, but they are marked, since changes before them are missing.
 
-Zeros are written ahead, and the next records overwrite them. Otherwise the file system would have to note with each
-sync that the file has grown, which takes three more blocks on ext4. So there may be zeros at the end, and after a power
-cut also where something was not synced. Any other gap in a file is damage. No zeros are written while the records
-between two syncs are longer than those would be, since the file grows anyway then. A gap between two files is no
-damage: the new one may reach the disk before the end of the old one.
+The file is preallocated by writing zeros ahead, which the next records overwrite. Otherwise each sync would also have
+to store the new file size, which takes three more blocks on ext4. So there may be zeros at the end, and after a power
+cut also wherever data was not synced. Any other gap within a file is corruption. Preallocation is skipped while the
+records between two syncs are longer than the zeros would be, since the file then grows anyway. A gap between two files
+is not corruption: the new file may reach the disk before the end of the old file.
 
 Layout: 8 bytes `flockmq1`, u32 last checksum of the previous file (0: none); then records, each u32 length, u32
 checksum (CRC-32 of the record, starting from the checksum before it), record. Big-endian.
@@ -35,19 +35,20 @@ _HEAD: Final = struct.Struct(">8sI")
 _RECORD: Final = struct.Struct(">II")
 
 SEARCH_BYTES_MAX: Final = 256 * 1024 * 1024
-"""How many bytes to check in search of the next record behind a damaged length, which takes up to 2 s (measured)."""
-PLACE_BYTES: Final = 256
-"""What it costs to look at one place, in bytes that could be checked meanwhile. So a search covers a megabyte, which is
-more than most turns store."""
+"""Budget of bytes to checksum when searching for the next record after a corrupt length: up to 2 s (measured)."""
+OFFSET_COST_BYTES: Final = 256
+"""The cost of trying one offset, in bytes that could be checksummed in that time. A search thus covers a megabyte,
+which is more than most turns store."""
 
 AHEAD_BYTES_PER_SYNC: Final = 8192
-"""Zeros written ahead, for each sync since the last ones. Noting that a file has grown costs ext4 more (measured)."""
+"""Bytes to preallocate for each sync since the last preallocation. Growing the file costs ext4 more (measured)."""
 AHEAD_BYTES_MAX: Final = 64 * 1024
-"""Writing as many takes the event loop 20 us (measured)."""
+"""Maximum preallocation. Writing this many zeros takes the event loop 20 us (measured)."""
 PAGE_BYTES: Final = 4096
-"""What file systems write at least, so zeros up to its end cost nothing."""
+"""File systems write whole pages, so zeros up to the end of a page cost nothing."""
 _UNWRITTEN: Final = bytes(16)
-"""So many zeros in an unsound record show that a power cut came before it was written. Few records have them. Guess."""
+"""This many zeros in an invalid record indicate a torn write rather than corruption, since few records contain such a
+run. The length is an estimate."""
 
 _sync: Final = getattr(os, "fdatasync", os.fsync)
 _write: Final = os.pwrite
@@ -57,11 +58,11 @@ class Journal:
     """A journal file, open for writing.
 
     Args:
-        path: Where to create it; no file may exist there.
-        number: Its position in the order of journals.
+        path: Where to create the file; no file may exist there.
+        number: The journal's sequence number.
 
     Raises:
-        OSError: It cannot be created.
+        OSError: The file cannot be created.
     """
 
     def __init__(self, path: Path, number: int) -> None:
@@ -69,18 +70,18 @@ class Journal:
         self.number = number
         self.size_bytes = 0
         self.uncounted_bytes = 0
-        """Length of the longest record that does not count towards the limit of all journals."""
+        """Length of the longest record that is exempt from the size limit of all journals."""
         self.saved_bytes = 0
-        """What compression has saved. It counts towards all limits, since the changes are in memory without it."""
+        """Bytes saved by compression. They count towards all limits, since the changes are uncompressed in memory."""
         self.checksum = 0
         """The checksum of the last record."""
         self._file_bytes = 0
-        """Where the zeros end that were written last."""
+        """The end of the preallocated space."""
         self._synced_bytes = 0
         self._syncs = 0
-        """How often it was synced since zeros were last due."""
+        """Number of syncs since preallocation was last considered."""
         self._due_bytes = 0
-        """Its size then."""
+        """The journal's size when preallocation was last considered."""
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
 
     @property
@@ -89,12 +90,14 @@ class Journal:
         return self.size_bytes <= _HEAD.size
 
     def start(self, checksum: int) -> None:
-        """Write the header, before the first record. `checksum` is the last one of the previous journal; 0: none.
+        """Write the header, before the first record. `checksum` is the previous journal's last checksum, or 0.
 
         Raises:
-            OSError: It cannot be written.
+            OSError: The header cannot be written.
         """
-        checksum = checksum or 1  # with 0, release 0.1.0 would take the zeros behind it for records
+        checksum = (
+            checksum or 1
+        )  # with 0, release 0.1.0 would mistake the preallocated zeros for records
         self._append(_HEAD.pack(MAGIC, checksum))
         self.checksum = checksum
 
@@ -102,17 +105,17 @@ class Journal:
         """Write a record, which then survives if this process is killed.
 
         Raises:
-            OSError: It was not written.
+            OSError: The record was not written.
         """
         checksum = crc32(record, self.checksum)
         self._append(_RECORD.pack(len(record), checksum) + record)
         self.checksum = checksum
 
     def sync(self) -> None:
-        """Make the records so far survive a power cut, unless they do. Blocks while the disk writes.
+        """Sync any unsynced records, so that they survive a power cut. Blocks while the disk writes.
 
         Raises:
-            OSError: They may not survive one.
+            OSError: The records may not be durable.
         """
         size_bytes = self.size_bytes
         if size_bytes > self._synced_bytes:
@@ -120,12 +123,12 @@ class Journal:
             self.end_sync(size_bytes)
 
     def begin_sync(self) -> int:
-        """Return the descriptor, for a sync of the records so far."""
+        """Count a sync, and return the descriptor to sync."""
         self._syncs += 1
         return self._file
 
     def end_sync(self, size_bytes: int) -> None:
-        """Note that the file was synced, and how long it was when that began."""
+        """Record a successful sync. `size_bytes` is the journal's size when the sync began."""
         self._synced_bytes = max(size_bytes, self._synced_bytes)
 
     def close(self) -> None:
@@ -141,10 +144,10 @@ class Journal:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self.size_bytes += written
         if self._syncs and self.size_bytes > self._file_bytes:
-            self._write_ahead()
+            self._preallocate()
 
-    def _write_ahead(self) -> None:
-        """Write zeros behind the last record, up to the end of a page. On a full disk there are fewer, or none."""
+    def _preallocate(self) -> None:
+        """Preallocate zeros after the last record, up to a page boundary. On a full disk there are fewer, or none."""
         ahead = min(self._syncs * AHEAD_BYTES_PER_SYNC, AHEAD_BYTES_MAX)
         ahead += -(self.size_bytes + ahead) % PAGE_BYTES
         is_useful = self.size_bytes - self._due_bytes < self._syncs * AHEAD_BYTES_PER_SYNC
@@ -156,10 +159,10 @@ class Journal:
 
 
 def sync_directory(path: Path) -> None:
-    """Make new files in a directory survive a power cut, with their names.
+    """Sync a directory, so that the names of its new files survive a power cut.
 
     Raises:
-        OSError: They may not survive one.
+        OSError: The names may not be durable.
     """
     file = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -169,7 +172,7 @@ def sync_directory(path: Path) -> None:
 
 
 class JournalContent(NamedTuple):
-    """What can be read of a journal."""
+    """The readable records of a journal, and what is wrong with it."""
 
     records: list[bytes]
     unbroken: int
@@ -177,9 +180,9 @@ class JournalContent(NamedTuple):
     checksum: int | None
     """The checksum of the last record, with which the next journal begins; None if it is unknown."""
     damage: str = ""
-    """What is missing."""
+    """Describes the corruption; empty if there is none."""
     torn: bool = False
-    """Whether records are incomplete that were not synced before a power cut."""
+    """Whether some records are incomplete because they were not synced before a power cut."""
     follows_gap: bool = False
     """Whether the previous journal lacks its last records."""
 
@@ -189,14 +192,16 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
 
     Args:
         path: The file.
-        checksum: The last checksum of the previous journal; None: any.
+        checksum: The last checksum of the previous journal; None accepts any.
 
     Raises:
-        OSError: It cannot be read.
+        OSError: The file cannot be read.
     """
     data = path.read_bytes()
     if len(data) < _HEAD.size:
-        return JournalContent([], 0, 0)  # no journal goes on from 0, so the next one follows a gap
+        return JournalContent(
+            [], 0, 0
+        )  # no journal continues from checksum 0, so the next follows a gap
     magic, previous = _HEAD.unpack_from(data)
     damage = []
     torn = not any(data[: _HEAD.size])
@@ -216,7 +221,7 @@ def read_journal(path: Path, checksum: int | None) -> JournalContent:
         records.append(record.content)
         at, last = record.start + _RECORD.size + len(record.content), record.checksum
     end = at + _RECORD.size + _length_at(data, at)
-    # Zeros may begin in the record and go on behind it. What is behind the file's end was not written either.
+    # A run of zeros may begin in the record and continue after it. Bytes past the end of the file count as zeros.
     reach = end - at + len(_UNWRITTEN) - 1
     if end > at + _RECORD.size and _UNWRITTEN not in data[at : at + reach].ljust(reach, b"\0"):
         damage.append("its last record is damaged")
@@ -239,7 +244,7 @@ class _Record(NamedTuple):
 
 
 def _record_at(data: bytes, start: int, before: int) -> _Record | None:
-    """Return the record that starts here; None if it is not sound. `before` is the checksum of the one before it."""
+    """Return the record at an offset; None if it is invalid. `before` is the previous record's checksum."""
     length = _length_at(data, start)
     if not length:
         return None
@@ -249,7 +254,7 @@ def _record_at(data: bytes, start: int, before: int) -> _Record | None:
 
 
 def _length_at(data: bytes, start: int) -> int:
-    """Return the length of the record that starts here, sound or not; 0 if it is incomplete."""
+    """Return the length of the record at an offset, valid or not; 0 if the record is incomplete."""
     if start + _RECORD.size >= len(data):
         return 0
     length: int = _RECORD.unpack_from(data, start)[0]
@@ -257,22 +262,23 @@ def _length_at(data: bytes, start: int) -> int:
 
 
 def _next_record(data: bytes, at: int) -> _Record | None:
-    """Return the first sound record behind a damaged one; None if there is none.
+    """Return the first valid record after a corrupt record; None if there is none.
 
-    The damaged record's length leads to the next one, and its checksum proves that. If one of them is damaged, too, a
-    sound record is searched byte by byte. If it is the checksum, only a record that follows another one is recognised.
+    Normally the corrupt record's length leads to the next record, and its checksum confirms that. If the length or the
+    checksum is corrupt too, the search goes byte by byte. Without the checksum, only the second of two consecutive
+    records can be recognised.
     """
     if at + _RECORD.size >= len(data):
         return None
     _, damaged = _RECORD.unpack_from(data, at)
     length = _length_at(data, at)
-    found = _record_at(data, at + _RECORD.size + length, damaged) if length else None
+    record = _record_at(data, at + _RECORD.size + length, damaged) if length else None
     end = len(data.rstrip(b"\0"))  # some file systems fill the end with zeros after a power cut
     start, left_bytes = at + 1, SEARCH_BYTES_MAX
-    while found is None and left_bytes > 0 and start + _RECORD.size < end:
+    while record is None and left_bytes > 0 and start + _RECORD.size < end:
         length, checksum = _RECORD.unpack_from(data, start)
         following = start + _RECORD.size + length
-        left_bytes -= PLACE_BYTES + _length_at(data, start) + _length_at(data, following)
-        found = _record_at(data, start, damaged) or _record_at(data, following, checksum)
+        left_bytes -= OFFSET_COST_BYTES + _length_at(data, start) + _length_at(data, following)
+        record = _record_at(data, start, damaged) or _record_at(data, following, checksum)
         start += 1
-    return found
+    return record

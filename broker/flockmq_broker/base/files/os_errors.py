@@ -8,16 +8,21 @@ from typing import Final
 
 __all__ = ["error_text", "why_unwritable"]
 
-_PLACES: Final = ("call failed", "attempting to bind")
+_ASYNCIO_PHRASES: Final = ("call failed", "attempting to bind")
 _NUMBER: Final = re.compile(r"\[Errno -?\d+\] ")
 
 
 def error_text(error: Exception, silent: str = "no answer") -> str:
-    """Return the text of an error, or `silent` for one without text, such as a time-out.
+    """Return the text of an error, or `silent` for an error without text, such as a time-out.
 
-    Where asyncio names a call and its address instead of the reason, or around it, only the reason is returned.
+    asyncio's messages sometimes name the call and address instead of the reason, or in addition to it. Only the reason
+    is returned then.
     """
-    if isinstance(error, OSError) and error.errno and any(at in str(error) for at in _PLACES):
+    if (
+        isinstance(error, OSError)
+        and error.errno
+        and any(at in str(error) for at in _ASYNCIO_PHRASES)
+    ):
         return os.strerror(error.errno)
     return _NUMBER.sub("", str(error)) or silent
 

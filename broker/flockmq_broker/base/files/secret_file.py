@@ -1,9 +1,10 @@
 """Reads and writes secrets (keys, passwords) in files that only their owner can read.
 
-A secret in a file that other users can read is refused. Only its group may read one that the system gives to a service:
-a credential of systemd, or a file of root, as PostgreSQL allows it. A secret is never written where others could read
-it, not even for a moment. A byte-order mark and the line ending do not belong to a secret, and neither do spaces around
-a key. A password may end with a space, so a file gives two possible passwords. Messages never contain the secret.
+A secret in a file that other users can read is refused. Group access is allowed only for a file that the system
+provides to a service: a systemd credential, or a file owned by root, as PostgreSQL allows. A secret is never written
+where others could read it, not even for a moment. A byte-order mark and the line ending are not part of a secret, and
+neither are spaces around a key. A password may end with a space, so a file yields two possible passwords. Messages
+never contain the secret.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ __all__ = [
 ]
 
 SECRET_BYTES_MAX: Final = 4096
-"""No key is longer, and a wrong path may lead to a file of any size."""
+"""Maximum size of a secret. No key is longer, and a wrong path may lead to a file of any size."""
 
 
 def read_secret(path: Path, what: str, *, bytes_min: int = 1) -> bytes:
@@ -77,9 +78,11 @@ def read_passwords(path: Path, what: str) -> tuple[bytes, ...]:
 def passwords_in(content: bytes) -> tuple[bytes, ...]:
     """Return the possible passwords in bytes that were saved or typed, the likeliest first; empty if there is none."""
     text = _text(content)
-    found = [] if text is None else [text.rstrip("\r\n").encode(), text.rstrip().encode()]
+    candidates = [] if text is None else [text.rstrip("\r\n").encode(), text.rstrip().encode()]
     # Earlier versions included a byte-order mark in the password, and stored the hash of that.
-    return tuple(password for password in dict.fromkeys([*found, content.rstrip()]) if password)
+    return tuple(
+        password for password in dict.fromkeys([*candidates, content.rstrip()]) if password
+    )
 
 
 def _text(content: bytes) -> str | None:
@@ -110,7 +113,7 @@ def read_private(path: Path, what: str, *, bytes_max: int) -> bytes:
         ) from None
     except OSError as error:
         raise SecretUnusable(f"the {what} {path} cannot be read: {error.strerror}") from None
-    mode, may_share = stat.S_IMODE(status.st_mode), _is_given(path, status.st_uid)
+    mode, may_share = stat.S_IMODE(status.st_mode), _is_system_provided(path, status.st_uid)
     if mode & (0o037 if may_share else 0o077):
         wanted = "as root `chmod 640" if may_share and status.st_uid == 0 else "`chmod 600"
         raise SecretUnusable(
@@ -123,8 +126,8 @@ def read_private(path: Path, what: str, *, bytes_max: int) -> bytes:
     return content
 
 
-def _is_given(path: Path, owner: int) -> bool:
-    """Return whether the system gives a file to this service, which then cannot change its mode."""
+def _is_system_provided(path: Path, owner: int) -> bool:
+    """Return whether the system provides a file to this service, which then cannot change the file's mode."""
     credentials = os.environ.get("CREDENTIALS_DIRECTORY")
     if credentials and path.resolve().is_relative_to(credentials):
         return True
@@ -141,14 +144,14 @@ class NewFile(NamedTuple):
 
 
 def write_file(path: Path, content: bytes, *, secret: bool = False) -> None:
-    """Write or replace a file, completely or not at all, also if the power fails.
+    """Write or replace a file atomically, even if the power fails.
 
-    If root replaces a file, it keeps its owner, who still has to read it.
+    If root replaces a file, the file keeps its owner, who still has to read it.
 
     Args:
         path: The file.
-        content: Its new content.
-        secret: Whether only its owner may read it.
+        content: The new content.
+        secret: Whether only the owner may read the file.
 
     Raises:
         SecretUnusable: The file cannot be written.
@@ -157,33 +160,33 @@ def write_file(path: Path, content: bytes, *, secret: bool = False) -> None:
 
 
 def write_files(files: Sequence[NewFile]) -> None:
-    """Write or replace files that belong together: all of them, or none if the disk does not take them all.
+    """Write or replace files that belong together. If any of them cannot be written, none is replaced.
 
     Raises:
-        SecretUnusable: One cannot be written.
+        SecretUnusable: A file cannot be written.
     """
     path = files[0].path
     try:
         for path, content, secret in files:
-            _write_beside(path, content, 0o600 if secret else 0o644)
+            _write_temporary(path, content, 0o600 if secret else 0o644)
         for path, _, _ in files:
-            _beside(path).replace(path)
+            _temporary_path(path).replace(path)
         for folder in {each.path.parent for each in files}:
             sync_directory(folder)  # otherwise a power failure may restore the old files
     except OSError as error:
         for each in files:
             with contextlib.suppress(OSError):
-                _beside(each.path).unlink()
+                _temporary_path(each.path).unlink()
         raise SecretUnusable(f"{path} cannot be written: {why_unwritable(path, error)}") from None
 
 
-def _beside(path: Path) -> Path:
+def _temporary_path(path: Path) -> Path:
     return path.with_name(f".{path.name}.new")
 
 
-def _write_beside(path: Path, content: bytes, mode: int) -> None:
-    """Write what will replace a file."""
-    temporary = _beside(path)
+def _write_temporary(path: Path, content: bytes, mode: int) -> None:
+    """Write the temporary file that will replace `path`."""
+    temporary = _temporary_path(path)
     with contextlib.suppress(FileNotFoundError):
         temporary.unlink()
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)

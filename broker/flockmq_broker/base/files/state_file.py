@@ -1,6 +1,6 @@
-"""Writes a small file that a device reads once, when it starts, and keeps it if it is damaged.
+"""A small state file that is read once at start, written atomically, and set aside if it is corrupt.
 
-A damaged file is renamed before anything is written in its place, also if the disk takes nothing at the start.
+A corrupt file is renamed before it is overwritten, even if the disk was unwritable at the start.
 """
 
 from __future__ import annotations
@@ -19,30 +19,30 @@ __all__ = ["StateFile"]
 
 
 class StateFile:
-    """A file of a device's state.
+    """One file of a device's state.
 
     Args:
-        path: Where it is.
-        consequence: What follows if it is damaged, for the log.
+        path: The file's path.
+        consequence: Describes the effect of losing the file, for the log.
     """
 
     def __init__(self, path: Path, consequence: str) -> None:
         self.path = path
         self._consequence = consequence
         self._damage = ""
-        """What is wrong with the file that is still there; empty: nothing."""
+        """Why the file is corrupt, while it has not been renamed yet; otherwise empty."""
 
     def keep_damaged(self, reason: str) -> None:
-        """Rename the file, now or before the next write, because it is damaged."""
+        """Set the corrupt file aside, now or before the next write."""
         self._damage = reason
         with contextlib.suppress(OSError):  # the disk may be read-only
             self._rename()
 
     def write(self, content: bytes) -> None:
-        """Write or replace the file, completely or not at all.
+        """Write or replace the file atomically.
 
         Raises:
-            SecretUnusable: It cannot be written.
+            SecretUnusable: The file cannot be written.
         """
         if self._damage:
             try:

@@ -1,7 +1,7 @@
 """Decodes text files in the encodings that people's editors use.
 
-Accepts UTF-8, with or without a byte-order mark, and UTF-16 with one, as written by Windows. Line ends become those of
-Linux. Code pages are not guessed. Raises `TextUnusable` with the cause and the fix.
+Accepts UTF-8 with or without a byte-order mark, and UTF-16 with a byte-order mark, as written by Windows. Line ends are
+converted to LF. Code pages are not guessed. Raises `TextFileError` with the cause and the fix.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ def read_text(path: Path, what: str, *, bytes_max: int) -> str:
 
     Args:
         path: The file.
-        what: What the file is, for error messages.
+        what: Describes the file, for error messages.
         bytes_max: A longer file is rejected.
 
     Raises:
         OSError: The file cannot be read.
-        TextUnusable: It is not text, or too long.
+        TextFileError: The file is not text, or is too long.
     """
     with path.open("rb") as file:
         data = file.read(bytes_max + 1)
@@ -39,19 +39,19 @@ def read_text(path: Path, what: str, *, bytes_max: int) -> str:
 
 
 def decode_text(data: bytes, where: str) -> str:
-    """Decode the content of a text file, with the line ends of Linux.
+    """Decode the content of a text file, and convert its line ends to LF.
 
     Raises:
-        TextUnusable: It is not text.
+        TextFileError: The content is not text.
     """
     return decode_characters(data, where).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def decode_characters(data: bytes, where: str) -> str:
-    """Decode text without a byte-order mark, and leave line ends as they are.
+    """Decode text, dropping the byte-order mark but leaving line ends as they are.
 
     Raises:
-        TextUnusable: It is not text.
+        TextFileError: The content is not text.
     """
     try:
         text = data.decode("utf-16" if data.startswith(_UTF_16) else "utf-8-sig")

@@ -1,1 +1,1 @@
-"""What a device needs from Python and the system: tasks, clock, garbage collector, host names."""
+"""Helpers around Python and the operating system: tasks, clocks, the garbage collector, host names."""

@@ -1,7 +1,8 @@
-"""Runs steps that must not be interrupted, and ends steps that make no progress.
+"""Cancellation helpers: shields steps that must not be interrupted, and times out steps that make no progress.
 
-A thread continues when its caller is cancelled, and a file that it opens then would never be closed. An interrupted
-inference costs the worker. Such a step must end within seconds. An exception after the cancellation is dropped.
+Shielding is needed because a thread continues when its caller is cancelled, so a file that it opens would never be
+closed, and because interrupting an inference loses the worker process. A shielded step must end within seconds. An
+exception that it raises after the cancellation is dropped.
 """
 
 from __future__ import annotations

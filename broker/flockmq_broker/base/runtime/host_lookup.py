@@ -1,12 +1,12 @@
 """Connects to a host by name, with one name lookup at a time.
 
 The resolver may take many seconds for a machine that is off, and its thread cannot be stopped. So a lookup that
-outlasts an attempt continues and serves the next attempt. Each lookup has a daemon thread of its own: the event loop
-has only a few threads, which other names need, and a process waits for them before it exits. The number of hosts is
-assumed to be small. Errors of the resolver are raised to the caller.
+outlasts a connection attempt continues, and serves the next attempt. Each lookup has a daemon thread of its own: the
+event loop's pool has only a few threads, which other lookups need, and a process waits for them before it exits. The
+number of hosts is assumed to be small. Errors of the resolver are raised to the caller.
 
-A firewall may drop packets to one of a host's addresses, often that of IPv6. Such an address uses up the time of an
-attempt, so the next attempt begins with another one.
+A firewall may drop packets to one of a host's addresses, often the IPv6 address. Such an address uses up the whole
+attempt, so the next attempt begins with another address.
 """
 
 from __future__ import annotations
@@ -27,19 +27,20 @@ if TYPE_CHECKING:
 __all__ = ["Lookup"]
 
 SILENT_S: Final = 1.0
-"""An address that has not answered for this long is tried last. Attempts that are no longer needed end sooner."""
+"""An address that stayed silent for this long is tried last next time. Attempts that are cancelled sooner were probably
+just no longer needed."""
 
 
 class Lookup:
-    """The address of one host and port."""
+    """Resolves and connects to one host and port."""
 
     def __init__(self, host: str, port: int) -> None:
         self._host = host
         self._port = port
         self._pending: asyncio.Future[list[Any]] | None = None
-        """The lookup that runs, or has ended since the last attempt."""
+        """The lookup that is running, or has finished since the last attempt."""
         self._silent_s: dict[Any, float] = {}
-        """By address that did not answer: when."""
+        """By address: when it last failed to answer; 0 if it never has."""
 
     def __str__(self) -> str:
         return f"{self._host}:{self._port}"
@@ -66,9 +67,9 @@ class Lookup:
             ValueError: The name is invalid.
         """
         loop = asyncio.get_running_loop()
-        found = await self._resolve()
-        self._silent_s = {each[4]: self._silent_s.get(each[4], 0.0) for each in found}
-        addresses = sorted(found, key=lambda each: self._silent_s[each[4]])
+        resolved = await self._resolve()
+        self._silent_s = {each[4]: self._silent_s.get(each[4], 0.0) for each in resolved}
+        addresses = sorted(resolved, key=lambda each: self._silent_s[each[4]])
         name = None if context is None else self._host if named else ""
         for number, (family, _, _, _, address) in enumerate(addresses, start=1):
             started_s = loop.time()
@@ -84,8 +85,8 @@ class Lookup:
         raise OSError("the host has no address")
 
     async def _resolve(self) -> list[Any]:
-        with contextlib.suppress(socket.gaierror):  # an address needs no resolver
-            # As bytes, or Python would load its tables for international names, which takes 1 ms.
+        with contextlib.suppress(socket.gaierror):  # a numeric address needs no resolver
+            # Pass bytes, or Python would load its IDNA tables, which takes 1 ms.
             return _addresses(self._host.encode(), self._port, socket.AI_NUMERICHOST)
         if self._pending is None:
             loop = asyncio.get_running_loop()
@@ -97,7 +98,7 @@ class Lookup:
             except RuntimeError as error:
                 # No thread is free; the next attempt may get one.
                 raise OSError(errno.EAGAIN, str(error)) from None
-            # If no attempt ever asks for the answer, an error in it is no defect.
+            # Retrieve the exception, so that asyncio does not log it if no attempt ever uses the result.
             pending.add_done_callback(asyncio.Future.exception)
             self._pending = pending
         pending = self._pending

@@ -33,6 +33,6 @@ class Startable(ABC):
 
 
 def warn_not_started(name: str, what: str) -> None:
-    """Say that something waits for the start. It is no error, since earlier releases let programs do this."""
+    """Warn that an operation is waiting for `start`. This is not an error, since earlier releases allowed it."""
     text = f"{name} has not started, so {what} waits; call `start`, or use `async with`"
     warnings.warn(text, RuntimeWarning, stacklevel=3)

@@ -1,4 +1,4 @@
-"""Background tasks that nothing awaits before the device stops. A failure is logged at once, and other tasks go on."""
+"""Fire-and-forget background tasks. A failure is logged at once, and other tasks keep running."""
 
 from __future__ import annotations
 

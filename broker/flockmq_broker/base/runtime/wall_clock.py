@@ -26,7 +26,7 @@ _READ_INTERVAL_S = 1.0
 """How often the wall clock is read; for hybrid clocks only milliseconds matter."""
 
 _TIMEX_BYTES = 256
-"""struct timex is 208 bytes on 64-bit Linux; all zeros means: only read."""
+"""struct timex is 208 bytes on 64-bit Linux. An all-zero struct makes the call read-only."""
 _TIME_ERROR = 5
 """adjtimex(2): the clock is not synchronised."""
 
@@ -74,5 +74,5 @@ async def keep_wall_clock(mesh: Mesh, on_set: Callable[[], None] = lambda: None)
 
 
 def _offset_ms() -> int:
-    """Return the wall clock minus the monotonic one, which only changes when one of them is set or stands still."""
+    """Return wall clock minus monotonic clock. This changes only if the clock is set or the machine is suspended."""
     return (time.time_ns() - time.monotonic_ns()) // 1_000_000

@@ -1,6 +1,6 @@
-"""Writes what programs pass as JSON: mappings, lists, numbers, dataclasses, msgspec structs and numpy's arrays.
+"""Serialises programs' values as JSON: mappings, lists, numbers, dataclasses, msgspec structs and numpy arrays.
 
-NaN and infinity are refused. JSON has neither, and `null` in their place would pass for a value that was left out.
+NaN and infinity are rejected. JSON has neither, and writing `null` instead would look like an omitted value.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ def write_json(value: object) -> str:
     """Return a value as JSON text.
 
     Raises:
-        TypeError: Something in it cannot be written as JSON.
-        ValueError: It contains NaN or infinity; the text says where.
-        RecursionError: It contains itself.
+        TypeError: Part of the value cannot be written as JSON.
+        ValueError: The value contains NaN or infinity; the message says where.
+        RecursionError: The value contains itself.
     """
     plain = to_builtins(value, (Decimal, *_BYTES))
     try:
         return _encode(plain)
     except ValueError as error:
         if found := _not_finite(plain):
-            place, number = found
+            path, number = found
             name = "NaN" if math.isnan(number) else "infinity"
-            raise ValueError(f"{place or 'the value'} is {name}; write None instead") from None
+            raise ValueError(f"{path or 'the value'} is {name}; write None instead") from None
         raise ValueError(str(error)) from None
 
 
 def to_builtins(value: object, as_they_are: tuple[type, ...] = (Decimal,)) -> Any:
-    """Convert what JSON writers do not know. msgspec would write a `Decimal` as text."""
+    """Convert a value to built-in types. A `Decimal` becomes a number, whereas msgspec would write a string."""
     if isinstance(value, Decimal):
         number = float(value)
         return int(value) if number.is_integer() else number
@@ -49,9 +49,9 @@ def to_builtins(value: object, as_they_are: tuple[type, ...] = (Decimal,)) -> An
 
 class _Encoder(json.JSONEncoder):
     def default(self, value: object) -> Any:
-        """Return a number for a `Decimal`; refuse bytes, which may be text or a number."""
+        """Convert a `Decimal` to a number. Reject bytes, since they might mean text or a number."""
         if isinstance(value, _BYTES):
-            raise TypeError(f"{bytes(value)[:32]!r} is no text yet; add .decode()")
+            raise TypeError(f"{bytes(value)[:32]!r} is bytes, not text; add .decode()")
         return to_builtins(value)
 
 
@@ -59,25 +59,26 @@ _encode: Final = _Encoder(allow_nan=False, ensure_ascii=False, separators=(",", 
 
 
 def _other_to_builtins(value: object) -> Any:
-    """Convert what msgspec does not know: other mappings, and numpy's numbers and arrays."""
+    """Convert types that msgspec does not support: other mappings, and numpy scalars and arrays."""
     if isinstance(value, Mapping):
         return dict(value)
     is_single = getattr(value, "shape", None) == ()
     if is_single and str(getattr(value, "dtype", "")) in {"float16", "float32"}:
-        return float(str(value))  # 21.1 in 32 bits, which is 21.100000381469727 in 64
+        # Use the shortest decimal form: 21.1 in 32 bits would become 21.100000381469727 in 64.
+        return float(str(value))
     to_list = getattr(value, "tolist", None)  # numpy need not be installed or loaded
     if to_list is None:
         raise TypeError(f"{type(value).__name__} cannot be written as JSON")
     return to_list()
 
 
-def _not_finite(value: object, place: str = "") -> tuple[str, float] | None:
-    """Return where the first NaN or infinity is, such as `ranges[3]`, and which of them."""
+def _not_finite(value: object, path: str = "") -> tuple[str, float] | None:
+    """Return the path of the first NaN or infinity, such as `ranges[3]`, and its value."""
     if isinstance(value, float | Decimal):
-        return None if math.isfinite(value) else (place, float(value))
+        return None if math.isfinite(value) else (path, float(value))
     inner: list[tuple[str, object]] = []
     if isinstance(value, dict):
-        inner = [(f"{place}.{name}".lstrip("."), each) for name, each in value.items()]
+        inner = [(f"{path}.{name}".lstrip("."), each) for name, each in value.items()]
     elif isinstance(value, list | tuple):
-        inner = [(f"{place}[{number}]", each) for number, each in enumerate(value)]
+        inner = [(f"{path}[{number}]", each) for number, each in enumerate(value)]
     return next((found for name, each in inner if (found := _not_finite(each, name))), None)

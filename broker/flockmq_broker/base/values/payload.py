@@ -1,4 +1,4 @@
-"""The payload of a message that a program publishes: bytes and text as they are, anything else as JSON."""
+"""Converts the payloads that programs publish: bytes and text stay as they are, anything else becomes JSON."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ _SHOWN_MAX: Final = 40
 
 
 def is_written(payload: object) -> TypeGuard[bytes | bytearray | memoryview | str]:
-    """Return whether a payload is bytes or text already."""
+    """Return whether a payload is already bytes or text."""
     return isinstance(payload, bytes | bytearray | memoryview | str)
 
 
 def payload_bytes(payload: object) -> bytes:
-    """Convert a payload that a program passed.
+    """Convert a program's payload to bytes.
 
     Raises:
-        TypeError: It is None, or cannot be written as JSON.
-        ValueError: It contains NaN or infinity.
+        TypeError: The payload is None, or cannot be written as JSON.
+        ValueError: The payload contains NaN or infinity.
     """
     match payload:
         case str():
@@ -40,12 +40,12 @@ def payload_bytes(payload: object) -> bytes:
 
 
 def json_value(payload: bytes, what: str) -> Any:
-    """Return the value of a JSON payload.
+    """Parse a JSON payload.
 
     Raises:
-        ValueError: It is no JSON. The text names `what`.
+        ValueError: The payload is not JSON. The message calls it `what`.
     """
     try:
         return json.loads(payload)
     except (ValueError, RecursionError):
-        raise ValueError(f"{what} is no JSON: {payload[:_SHOWN_MAX]!r}") from None
+        raise ValueError(f"{what} is not JSON: {payload[:_SHOWN_MAX]!r}") from None

@@ -1,8 +1,8 @@
-"""Leaves secrets of device.toml out of what users' own code says.
+"""Redacts secrets of device.toml from the error messages of users' own code.
 
-Errors of sensors, features and plugins often contain an address that they were given, and with it a password or token.
-What looks like a secret in their options is left out wherever such an error is shown: in status and log, and on the
-page.
+Errors of sensors, features and plugins often contain a URL that they were given, and with it a password or token.
+Anything in their options that looks like a secret is redacted wherever such an error is shown: in the status, the log,
+and the web page.
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ __all__ = ["hide_secrets", "reason_of", "traceback_of", "without_secrets"]
 
 HIDDEN: Final = "***"
 _REASON_CHARACTERS_MAX: Final = 200
-"""Of an error that is shown."""
+"""Maximum length of an error text that is shown."""
 CHARACTERS_MIN: Final = 4
-"""Shorter ones are a part of many words."""
+"""Minimum length of a secret. Shorter strings occur inside many words."""
 SECRETS_MAX: Final = 1_024
-"""Of one process. Guess."""
+"""Maximum number of secrets per process. The value is an estimate."""
 _NAME: Final = re.compile(
     r"(password|passwd|token|secret|(api|access|auth|private)[_-]?key)$", re.IGNORECASE
 )
-"""The names of secrets."""
+"""Matches the names of options and query parameters that hold secrets."""
 _ADDRESS: Final = re.compile(
     r"(?P<scheme>[a-z][a-z0-9+.-]*)://((?P<user>[^/?#]*)@)?[^/?#]*(?P<path>[^?#]*)(?P<query>.*)",
     re.IGNORECASE | re.DOTALL,
 )
 _SECRET_PATHS: Final = frozenset({"http", "https", "ws", "wss", "rtsp", "rtsps"})
-"""Schemes of addresses that are often secret themselves, as those of webhooks and cameras."""
+"""URL schemes whose paths are often secret themselves, as with webhooks and cameras."""
 
 _secrets: dict[str, None] = {}
 
 
 def hide_secrets(options: object, name: str = "") -> None:
-    """Leave out what may be secret in the options of users' own code, from now on."""
+    """Register everything that may be secret in the options of users' own code, to be redacted from now on."""
     if isinstance(options, Mapping):
         for key, value in options.items():
             hide_secrets(value, str(key))
@@ -45,23 +45,27 @@ def hide_secrets(options: object, name: str = "") -> None:
         for each in options:
             hide_secrets(each, name)
     elif isinstance(options, str):
-        found = [options] if _NAME.search(name) else []
+        candidates = [options] if _NAME.search(name) else []
         if address := _ADDRESS.match(options):
-            found += _in_address(address)
-        for secret in (*found, *map(unquote, found)):
+            candidates += _in_address(address)
+        for secret in (*candidates, *map(unquote, candidates)):
             if len(secret) >= CHARACTERS_MIN and len(_secrets) < SECRETS_MAX:
                 _secrets[secret] = None
 
 
 def _in_address(address: re.Match[str]) -> list[str]:
     user, path, query = address["user"] or "", address["path"], address["query"]
-    found = [user, user.partition(":")[2]]
-    found += [value for key, value in parse_qsl(query.lstrip("?")) if _NAME.search(key)]
-    return [*found, path + query, path] if address["scheme"].lower() in _SECRET_PATHS else found
+    candidates = [user, user.partition(":")[2]]
+    candidates += [value for key, value in parse_qsl(query.lstrip("?")) if _NAME.search(key)]
+    return (
+        [*candidates, path + query, path]
+        if address["scheme"].lower() in _SECRET_PATHS
+        else candidates
+    )
 
 
 def without_secrets(text: str) -> str:
-    """Return a text without these secrets. A part of a longer word is none."""
+    """Return a text with the registered secrets redacted, except where they are part of a longer word."""
     for secret in sorted(_secrets, key=len, reverse=True):
         if secret in text:
             before = r"(?<!\w)" if secret[0].isalnum() else ""
@@ -71,10 +75,10 @@ def without_secrets(text: str) -> str:
 
 
 def reason_of(error: BaseException) -> str:
-    """Return what users' own code has raised, such as `ValueError: no such port`."""
+    """Return a redacted summary of an exception from users' own code, such as `ValueError: no such port`."""
     return without_secrets(f"{type(error).__name__}: {error}")[:_REASON_CHARACTERS_MAX]
 
 
 def traceback_of(error: BaseException) -> str:
-    """Return the same with its traceback, for the log."""
+    """Return the redacted traceback of an exception, for the log."""
     return without_secrets("".join(traceback.format_exception(error)).rstrip())

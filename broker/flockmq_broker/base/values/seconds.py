@@ -1,4 +1,4 @@
-"""Converts the `timeout` that programs pass."""
+"""Validates the `timeout` argument of the public API, and converts it to milliseconds."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ __all__ = ["timeout_ms"]
 
 
 def timeout_ms(timeout: object) -> int:
-    """Return a number of seconds in milliseconds.
+    """Convert a number of seconds to milliseconds.
 
     Raises:
-        TypeError: It is no number.
-        ValueError: It is negative or infinite.
+        TypeError: The timeout is not a number.
+        ValueError: The timeout is negative or infinite.
     """
     if not isinstance(timeout, Real):
         raise TypeError(f"timeout must be a number of seconds, not {timeout!r}")

@@ -42,22 +42,23 @@ if TYPE_CHECKING:
 __all__ = ["Backoff", "BrokerAddress", "BrokerRefuses", "Client", "Handler", "connect"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
-"""From dialling to CONNACK. Third-party brokers are often far away, behind a mobile network. Guess."""
+"""Timeout from dialling to CONNACK. Third-party brokers are often far away, behind a mobile network. The value is an
+estimate."""
 PING_S: Final = 2.0
 """Interval of PINGREQ, which detects a broker that vanished without a FIN."""
 SILENCE_S: Final = 5.0
-"""A broker counts as lost this long after a ping that it has not answered. At the usual interval, it has then missed
-three."""
+"""A broker is considered lost this long after an unanswered ping. At the usual interval, it has then missed three."""
 RARE_PING_S: Final = 25.0
-"""The same for a connection that nobody waits for: within the keep-alive time, and 0.1 MB a month."""
+"""Interval of PINGREQ on a connection that nobody is waiting on. It is within the keep-alive, and costs 0.1 MB a month.
+"""
 SUSPENDED_S: Final = 1.0
 """A ping that is late by this much shows that this device was suspended, like a paused container or a sleeping
 laptop."""
 BACKOFF_S_MIN: Final = 0.1
 BACKOFF_S_MAX: Final = 3.0
-"""A broker that returns is found within this time. One that is away costs one SYN in it."""
+"""Maximum back-off. A broker that returns is found within this time; an absent one costs one SYN per interval."""
 TLS_ALERT: Final = b"\x15\x03"
-"""What a TLS port answers to plain MQTT, if anything."""
+"""The bytes with which a TLS port answers plain MQTT, if it answers at all."""
 MQTT5_START: Final = b"\x00\x04MQTT\x05"
 """Protocol name and level in a CONNECT of MQTT 5, which follow the packet's length."""
 UNSUPPORTED_VERSION: Final = frozenset({0x01, 0x84})
@@ -73,7 +74,7 @@ NOT_FOR_A_MESSAGE: Final = frozenset(
         SESSION_TAKEN_OVER,
     }
 )
-"""Reason codes in DISCONNECT that do not depend on what the broker was sent."""
+"""Reason codes in DISCONNECT that are not caused by a message that the broker was sent."""
 
 
 class BrokerAddress(NamedTuple):
@@ -98,7 +99,7 @@ class BrokerAddress(NamedTuple):
 
 
 class BrokerRefuses(ConnectionError):
-    """The broker answered CONNECT with another code than 0: see table 3.1 of MQTT 3.1.1, and from 0x80 on MQTT 5."""
+    """The broker refused CONNECT. The codes are in table 3.1 of MQTT 3.1.1, and from 0x80 on in MQTT 5."""
 
     def __init__(self, code: int, reason: str = "") -> None:
         text = {
@@ -173,7 +174,7 @@ class Client(PacketConnection):
 
     @property
     def is_taken_over(self) -> bool:
-        """Whether the broker has closed it because of another connection with the same client id. Needs MQTT 5."""
+        """Whether the broker disconnected because another connection uses the same client id. Needs MQTT 5."""
         return self._disconnected_for == SESSION_TAKEN_OVER
 
     def certificate(self) -> dict[str, Any] | None:
@@ -205,7 +206,7 @@ class Client(PacketConnection):
             raise ConnectionError(self.failure)
 
     def ping_rarely(self, *, rarely: bool) -> None:
-        """Save traffic while nobody waits for messages, or notice a lost connection early again."""
+        """Switch between rare pings, which save traffic, and frequent pings, which detect a lost connection early."""
         ping_s = RARE_PING_S if rarely else PING_S
         if ping_s == self._ping_s:
             return

@@ -1,7 +1,9 @@
 """TLS to third-party brokers: which certificates are accepted, and explanations for connections that fail.
 
 Decides: TLS 1.2 or later, since many brokers do not support 1.3. The authority, the dates and the name in a certificate
-are always checked. Many guides write an address where only names belong; that counts, as for Mosquitto's clients.
+are always checked. Many guides put an IP address into a field that is meant for names; this is accepted, as by
+Mosquitto's clients.
+
 Links between devices have their own rules (`flockmq_broker/security/identity/tls.py`). On failure: `SecretUnusable` for
 a file that cannot be used; a connection's error is explained together with what to do.
 """
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
 __all__ = ["explain", "foreign_context"]
 
 PEM_BYTES_MAX: Final = 1024 * 1024
-"""All authorities of an operating system together have 220 KB."""
+"""Maximum size of a PEM file. All authorities of an operating system together have 220 KB."""
 _PLAIN: Final = "if that port is for plain MQTT, name the one for TLS, usually 8883, or remove tls"
 _BY_CODE: Final = {
     9: "its certificate is not valid yet; is this device's clock right?",
@@ -38,11 +40,11 @@ _BY_CODE: Final = {
     18: "its certificate is self-signed; if it is the right one, name it in ca_file",
     62: "its certificate is for another name; write host as in the certificate",
 }
-"""By OpenSSL's error number for certificates (X509_V_ERR)."""
+"""Explanations by OpenSSL's error number for certificates (X509_V_ERR)."""
 _OTHER_ADDRESS: Final = 64
 _HOST_KINDS: Final = frozenset({"DNS", "IP Address"})
 NAMES_SHOWN: Final = 4
-"""Of a certificate for another address, in the error."""
+"""The number of a certificate's names that the error lists if none matches the address."""
 _UNKNOWN_AUTHORITY: Final = frozenset({2, 19, 20, 21})
 _BY_NAME: Final = {
     "CERTIFICATE_REQUIRED": "it requires a certificate of this device; name certificate_file and private_key_file",
@@ -55,7 +57,7 @@ _BY_NAME: Final = {
     "RECORD_LAYER_FAILURE": f"it does not use TLS; {_PLAIN}",
     "EOF": f"it closes the connection during the TLS handshake; {_PLAIN}",
 }
-"""By a part of OpenSSL's name for the error."""
+"""Explanations by a substring of OpenSSL's name for the error."""
 
 
 class _Context(ssl.SSLContext):
@@ -75,7 +77,7 @@ class _Context(ssl.SSLContext):
 
 
 class _Connection(ssl.SSLObject):
-    """A connection that ends with the handshake if the certificate is for another address."""
+    """A connection whose handshake fails if the certificate is for another IP address."""
 
     def do_handshake(self) -> None:
         """Do the handshake. Raises SSLCertVerificationError."""
@@ -103,9 +105,9 @@ def _is_address(host: str | bytes | None) -> bool:
 
 
 def _names_in(certificate: dict[str, Any]) -> list[str]:
-    """Return the names and addresses that a certificate is for, addresses in their usual form.
+    """Return the names and addresses that a certificate is for, with addresses in canonical form.
 
-    The common name counts if there are no others (RFC 6125, 6.4.4).
+    The common name is used only if there are no alternative names (RFC 6125, 6.4.4).
     """
     names = [name for kind, name in certificate.get("subjectAltName", ()) if kind in _HOST_KINDS]
     if not names:

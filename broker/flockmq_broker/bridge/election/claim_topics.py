@@ -1,4 +1,4 @@
-"""The topics of a mesh on which the devices at one foreign broker claim their roles (`claims.py`)."""
+"""The mesh topics on which the gateways of one bridge claim their roles (`claims.py`)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["ClaimTopics"]
 
 
 class ClaimTopics:
-    """The claims about one foreign broker.
+    """The claim topics of one bridge.
 
     Args:
         site: The site in the topics.
@@ -18,13 +18,13 @@ class ClaimTopics:
 
     def __init__(self, site: str, device: str, name: str) -> None:
         self.own = bridge_topic(site=site, device=device, name=name)
-        """Where this device claims its role."""
+        """The topic of this device's claims."""
         before, _, after = self.own.rpartition(f"/{device}/")
         self.prefix, self._suffix = f"{before}/", f"/{after}"
-        """Claims are on topics with a device's id between these."""
+        """A claim topic consists of this prefix, a device id, and this suffix."""
 
     def include(self, topic: str) -> bool:
-        """Return whether a topic is for claims about this broker."""
+        """Return whether a topic is a claim topic of this bridge."""
         return (
             topic.startswith(self.prefix) and topic.endswith(self._suffix) and topic.count("/") == 5
         )

@@ -1,19 +1,20 @@
-"""Chooses which of the devices that are attached to one foreign broker is active; no I/O.
+"""Leader election among the gateways of one bridge: one is active, the others are on standby.
 
-Each attached device regularly claims on a topic of the mesh whether it is active, and whether it is connected to the
-foreign broker. The active device remains so while it is connected and no device with a smaller id is active. If
-none is active, the connected device with the smallest id takes over. But if all were disconnected, the device that was
-active last has RETURN_MS to come back, since the broker has queued messages for it. A claim is valid for CLAIM_MS.
-Before it takes over, a device waits SETTLE_MS for claims that cross its own.
+Each gateway regularly publishes a claim in the mesh, which states whether it is active, and whether it is connected to
+the foreign broker. A claim is a lease that is valid for CLAIM_MS. It also reports which messages its device has sent
+(`outbound/progress.py`).
 
-A claim also says how far its device has sent the mesh's messages (`outbound/progress.py`).
+The active device remains active while it is connected and no device with a smaller id is active. If none is active, the
+connected device with the smallest id takes over. But if all were disconnected, the device that was active last has
+RETURN_MS to come back, since the broker has queued messages for it. Before taking over, a device waits SETTLE_MS for
+concurrent claims.
 
-All devices of the mesh pass claims on. So a device that stands by alone says nothing while it hears the active one:
-only several have to agree on who takes over.
+Every device of the mesh relays claims, so they are sent sparingly. A sole standby device stays silent while it receives
+claims from the active device; only several standby devices have to agree on a successor.
 
-Claims must reach all attached devices within SETTLE_MS. If the mesh is split, they do not, and each part has an active
-device: all of them are connected to the foreign broker, whose messages then enter the mesh once per part. After the
-split, the smaller id remains active.
+Claims must reach all gateways within SETTLE_MS. In a partitioned mesh they do not, and each partition elects an active
+device. The foreign broker's messages then enter each partition once. When the partition heals, the smaller id remains
+active. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -29,31 +30,31 @@ from flockmq_broker.mesh.limits import MS
 __all__ = ["Claim", "Claims"]
 
 CLAIM_MS: Final = 3_000
-"""Lifetime of a claim, as of its topic."""
+"""Lifetime of a claim. It equals the lifetime of the claim topic in the topic contract."""
 CLAIM_EVERY_MS: Final = 1_400
-"""Two claims fit into the lifetime of one, so one may be lost. All devices of the site pass them on."""
+"""Two claims fit into one lifetime, so one may be lost. More would load all devices of the site, which relay them."""
 LISTEN_MS: Final = 3_500
-"""How long a device listens after its start before it takes over: a claim's lifetime, and time for links. Guess."""
+"""How long a device only listens after its start: a claim's lifetime, plus time to establish links. An estimate."""
 SETTLE_MS: Final = 300
-"""Time for a claim to cross the mesh, with a margin. Guess."""
+"""Time for a claim to cross the mesh, with a margin. The value is an estimate."""
 RETURN_MS: Final = 3_500
-"""Longest pause between two attempts to connect (`BACKOFF_S_MAX`), and time for the connection. Guess."""
+"""The longest back-off between connection attempts (`BACKOFF_S_MAX`), plus time to connect. An estimate."""
 CLAIMS_MAX: Final = 64
-"""Devices attached to one foreign broker; more than two are unusual."""
+"""Maximum number of other gateways that are tracked; more than two gateways are unusual."""
 
 
 class Claim(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What an attached device publishes about itself."""
+    """A gateway's periodic statement of its role and progress."""
 
     state: Literal["active", "standby", "gone"]
     connected: bool
     behind_ms: Annotated[int, msgspec.Meta(ge=0)] | None = None
-    """How long the oldest message has waited that it has still to send; None from releases up to 0.3.0."""
+    """Age of the oldest message that the gateway has yet to send; None from releases up to 0.3.0."""
     sent: Ranges = {}
     has_all: bool = False
-    """Whether `sent` has all streams, not only those that have moved on."""
+    """Whether `sent` covers all streams, not only the streams that have advanced recently."""
     filters: Filters | None = None
-    """Only while it hears another device."""
+    """The gateway's filters. Included only while it receives claims from another device."""
 
 
 _decode: Final = msgspec.json.Decoder(Claim).decode
@@ -61,11 +62,11 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class Claims:
-    """The claims that one attached device knows, and its own role.
+    """One gateway's view of the election: the claims of other gateways, and its own role.
 
     Args:
         device: This device's id.
-        now_ns: Monotonic time of its start.
+        now_ns: Monotonic time of the device's start.
     """
 
     def __init__(self, device: str, now_ns: int) -> None:
@@ -83,7 +84,7 @@ class Claims:
         """Since when this device could take over; None: it cannot."""
         self._next_claim_ns = now_ns
         self._vacant_ns = now_ns
-        """When this device last knew of no other active one."""
+        """When this device last knew of no other active device."""
         self._connected_since_ns: int | None = None
         """Since when this device has been connected to the foreign broker; None: it is not."""
         self._last_active = ""
@@ -123,16 +124,16 @@ class Claims:
         before = self.active
         others = self.others(now_ns)
         self._connected_since_ns = (self._connected_since_ns or now_ns) if connected else None
-        rivals = [device for device, claim in others.items() if claim.state == "active"]
-        if not rivals:
+        active_others = [device for device, claim in others.items() if claim.state == "active"]
+        if not active_others:
             self._vacant_ns = now_ns
         if self.active:
-            self.active = connected and not any(device < self._device for device in rivals)
+            self.active = connected and not any(device < self._device for device in active_others)
         elif (
             not connected
-            or rivals
+            or active_others
             or now_ns < self._listen_until_ns
-            or self._leaves_it_to_another(others, now_ns)
+            or self._another_has_precedence(others, now_ns)
         ):
             self._vacant_since_ns = None
         else:
@@ -145,8 +146,8 @@ class Claims:
             self._next_claim_ns = now_ns
         return self.active != before
 
-    def _leaves_it_to_another(self, others: dict[str, Claim], now_ns: int) -> bool:
-        """Return whether another device is to take over while none is active."""
+    def _another_has_precedence(self, others: dict[str, Claim], now_ns: int) -> bool:
+        """Return whether another device has precedence for taking over while none is active."""
         if now_ns - (self._connected_since_ns or now_ns) < RETURN_MS * MS:
             if self._last_active == self._device:
                 return False
@@ -155,9 +156,9 @@ class Claims:
         return any(claim.connected and device < self._device for device, claim in others.items())
 
     def is_due(self, now_ns: int, *, asks: bool = False) -> bool:
-        """Return whether to publish this device's claim now; the next one is then due after CLAIM_EVERY_MS.
+        """Return whether to publish this device's claim now; the next claim is then due after CLAIM_EVERY_MS.
 
-        A device that `asks` what the others have sent is not silent.
+        With `asks`, the device needs the others' progress reports, and so claims even if it could stay silent.
         """
         if now_ns < self._next_claim_ns or (not asks and self._may_be_silent(now_ns)):
             return False
@@ -165,7 +166,10 @@ class Claims:
         return True
 
     def _may_be_silent(self, now_ns: int) -> bool:
-        """Return whether nobody needs this device's claims. The active device has heard some since it is known."""
+        """Return whether this standby device's claims are unnecessary.
+
+        It keeps claiming for one lifetime after it learns of the active device, so that the active device knows it.
+        """
         if self.active or now_ns - self._vacant_ns < CLAIM_MS * MS:
             return False
         return all(claim.state == "active" for claim in self.others(now_ns).values())
@@ -184,6 +188,6 @@ class Claims:
         return _encode(Claim(state, connected, behind_ms, sent or {}, has_all, filters))
 
     def resign(self, sent: Ranges | None = None) -> bytes:
-        """Return this device's last claim, after which another one takes over at once."""
+        """Return this device's final claim, after which another device takes over at once."""
         self.active = False
         return _encode(Claim("gone", connected=False, sent=sent or {}))

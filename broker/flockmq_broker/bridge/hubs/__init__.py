@@ -1,1 +1,1 @@
-"""Hubs: third-party brokers through which devices communicate that cannot reach each other."""
+"""Hubs: third-party brokers that relay links between devices that cannot reach each other directly."""

@@ -1,14 +1,14 @@
-"""A hub: a third-party broker through which devices communicate that cannot reach each other.
+"""A hub: a third-party broker that relays links between devices that cannot reach each other directly.
 
-This device is an ordinary client there. It subscribes to `mesh/v1/{device}/+`, and publishes frames for a peer on
+This device is an ordinary client of the hub. It subscribes to `mesh/v1/{device}/+`, and publishes frames for a peer on
 `mesh/v1/{peer}/{device}`, all at QoS 0 and each in an envelope (flockmq_broker/bridge/hubs/session.py). Each session
 with a peer appears to the links as a pipe like any other. Devices announce themselves on `mesh/v1/{device}`, not
-retained, every ANNOUNCE_S. If no peers are configured, this device offers sessions to some of those that do so
+retained, every ANNOUNCE_S. If no peers are configured, this device offers sessions to some of the announced devices
 (flockmq_broker/bridge/hubs/peers.py), and accepts the offers of others.
 
-The hub may drop, reorder, repeat and read messages, and may stop reading. Anyone with the key may be a peer. A hub that
-cannot be reached, or rejects the connection, is retried with jitter, and the reason is logged. One that does not read
-loses its links, and costs a bounded number of bytes. One that disconnects on large packets gets smaller ones
+The hub may drop, reorder, repeat and read messages, and may stop reading. Anyone with the key may be a peer. If the hub
+is unreachable or rejects the connection, the device logs the reason and retries with jitter. A hub that stops reading
+loses its links, and costs a bounded amount of memory. A hub that disconnects on large packets gets smaller packets
 (flockmq_broker/bridge/hubs/packet_sizes.py). Messages that are not valid envelopes are counted and dropped.
 """
 
@@ -52,19 +52,19 @@ __all__ = ["Hub", "HubAt", "HubStatistics"]
 logger = get_logger(__name__)
 
 PEERS_MAX: Final = 64
-"""Sessions at one hub: as many as a device has links. Offers of further devices are ignored."""
+"""Maximum sessions at one hub, equal to a device's link limit. Offers of further devices are ignored."""
 CHOOSE_S: Final = 0.2
-"""How long after a new device's announcement peers are chosen: after a power cut, all may come at the same time."""
+"""Delay between a new device's announcement and choosing peers: after a power cut, all may announce at once."""
 CHOOSE_AGAIN_S: Final = 1.0
-"""Interval at which they are chosen again while one has not answered."""
+"""Interval at which peers are chosen again while a chosen peer has not answered."""
 ANNOUNCE_S: Final = 10.0
 """Interval of announcements. With fifty devices, each receives fifty bytes from each: 250 bytes a second. A device
 announces itself as soon as it connects, so no link waits for this."""
 LASTING_S_MIN: Final = 5.0
 """A connection that ends sooner counts as a failure."""
 UNSENT_BYTES_MAX: Final = 512 * 1024
-"""How much may wait for a hub that does not read; beyond that, everything is dropped. The mesh stops sending frames at
-a quarter of it, so that OFFER and BYE still have room."""
+"""Limit of the send buffer for a hub that does not read; beyond it, everything is dropped. The mesh stops sending
+frames at a quarter of this limit, so that OFFER and BYE still fit."""
 
 
 class HubAt(NamedTuple):
@@ -83,7 +83,7 @@ class HubStatistics(NamedTuple):
     """The state of a hub, for `flockmq status`."""
 
     name: str
-    """Its address."""
+    """The hub's address."""
     connected: bool
     last_failure: str
     integrity: str
@@ -122,11 +122,11 @@ class HubPipe:
             self._hub.close_session(self._session)
 
     def keep_rhythm(self, rhythm: Rhythm) -> bool:  # noqa: ARG002 - as in `Pipe`
-        """Return False: the hub sees the frames anyway."""
+        """Decline constant-rate padding by returning False: the hub sees the frames anyway."""
         return False
 
     def detach(self) -> None:
-        """Do nothing from now on: the session has ended."""
+        """Disable this pipe, because its session has ended."""
         self._session = None
 
 
@@ -154,13 +154,13 @@ class Hub:
         self._probe: asyncio.Task[None] | None = None
         """Waits for the answer to the last probe; see flockmq_broker/bridge/hubs/packet_sizes.py."""
         self._sessions: dict[str, HubSession] = {}
-        """Established or not, by peer."""
+        """All sessions, established or not, by peer."""
         self._pipes: dict[str, HubPipe] = {}
-        """Of established sessions, by peer."""
+        """The pipes of established sessions, by peer."""
         self._peers = HubPeers(device, random)
-        """Empty if peers are configured."""
+        """The announced devices. Empty if peers are configured."""
         self._choice: asyncio.TimerHandle | None = None
-        """Chooses peers next time."""
+        """The timer for the next choice of peers."""
         self._timer: asyncio.TimerHandle | None = None
         self._counters: Counter[str] = Counter()
         self._last_failure = "not tried yet"
@@ -263,7 +263,7 @@ class Hub:
             self._client.close("the hub rejects the subscription to mesh/v1; see its access rules")
 
     def writable(self) -> None:
-        """Continue to send, since the connection has room again."""
+        """Resume sending, since the connection is writable again."""
         self._owner.request_flush()
 
     def lost(self) -> None:
@@ -327,7 +327,7 @@ class Hub:
     # Peers.
 
     def _on_publish(self, levels: list[str], payload: bytes) -> None:
-        """Handle an announcement, or an envelope for this device. `levels` are those of the topic."""
+        """Handle an announcement, or an envelope for this device. `levels` are the levels of the topic."""
         sender = levels[-1]
         if sender == self._device:
             return
@@ -350,9 +350,9 @@ class Hub:
         self._apply(session, session.receive(payload, time.monotonic_ns(), wanted=wanted))
 
     def _use_old_key(self) -> None:
-        """Switch to the key that earlier versions read, since one of them is at the hub.
+        """Switch to the key as earlier versions read it, since a device with such a version is at the hub.
 
-        Peers that receive an envelope under it switch as well.
+        Peers that receive an envelope under that key switch as well.
         """
         logger.info(
             "%s: a device at the hub %s runs an earlier version; using the key as that version reads it",
@@ -386,7 +386,7 @@ class Hub:
         self._counters[counter] += 1
 
     def _note_peer(self, peer: str) -> bool:
-        """Note a sign of life. Returns whether the peer may have a session."""
+        """Record activity of a peer, and return whether the peer may have a session."""
         if self._at.peers or not is_id(peer):
             return peer in self._sessions
         if self._peers.note(peer, asyncio.get_running_loop().time()):
@@ -395,7 +395,7 @@ class Hub:
         return False
 
     def _make_session(self, peer: str) -> bool:
-        """Add a session unless there is one. Returns False if there is no room."""
+        """Add a session for a peer unless it has one. Return False if the session limit is reached."""
         if peer in self._sessions:
             return True
         if len(self._sessions) >= PEERS_MAX:
@@ -451,7 +451,7 @@ class Hub:
     # Sessions.
 
     def _apply(self, session: HubSession, outcome: SessionOutcome) -> None:
-        """Do what a call of the session has returned."""
+        """Carry out the actions that a session has returned."""
         peer = session.peer
         if outcome.down and (old := self._pipes.pop(peer, None)) is not None:
             old.detach()
@@ -467,7 +467,7 @@ class Hub:
             self._schedule_timer()
 
     def _schedule_timer(self) -> None:
-        """Call `_on_timer` when the first of the sessions needs it."""
+        """Schedule `_on_timer` for the earliest deadline of all sessions."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,4 +1,4 @@
-"""What a hub needs of the device that uses it."""
+"""The interface through which a hub talks to the device's links."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ __all__ = ["HubOwner"]
 
 
 class HubOwner(Protocol):
-    """What a hub needs of the device's links."""
+    """The part of the links' interface that a hub uses."""
 
     def __contains__(self, peer: str) -> bool:
         """Return whether there is a link to a device."""
 
     def wants_link(self, peer: str) -> bool:
-        """Return whether there is no link to the peer, and room for one."""
+        """Return whether there is no link to the peer, and the link limit allows one."""
 
     def link_at_hub(self, peer: str, pipe: Pipe, rank: int) -> None:
-        """Take a session that has been established."""
+        """Adopt a newly established session as a link."""
 
     def link_frame(self, peer: str, pipe: Pipe, frame: bytes) -> None:
         """Handle a frame from the peer."""
@@ -29,4 +29,4 @@ class HubOwner(Protocol):
         """Remove a session that has ended."""
 
     def request_flush(self) -> None:
-        """Continue to send, since the pipes have room again."""
+        """Resume sending, since the pipes are writable again."""

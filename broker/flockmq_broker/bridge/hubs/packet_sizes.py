@@ -1,8 +1,8 @@
-"""Finds out how large a packet a hub accepts; no I/O.
+"""Discovers the largest packet that a hub accepts. This module does no I/O.
 
 MQTT 3.1.1 brokers can neither announce a limit nor reject a packet: they disconnect. So after each packet that is
 larger than all before it, `Hub` sends a probe, a ping that the hub answers only if it has accepted the packet. When the
-hub has disconnected HANG_UPS times in a row without an answer, packets are halved.
+hub has disconnected HANG_UPS times in a row without an answer, the packet size is halved.
 
 A hub that disconnects for another reason just then gets smaller packets than necessary, which costs a few bytes each.
 """
@@ -17,9 +17,9 @@ from flockmq_broker.mesh.limits import FRAME_BYTES_MAX
 __all__ = ["HubSizes"]
 
 HANG_UPS: Final = 2
-"""A single disconnection may be a restart."""
+"""Disconnections before the packet size is halved. A single disconnection may be a restart."""
 OVERHEAD_BYTES: Final = ENVELOPE_BYTES + 2 + 100
-"""Around a part: the envelope, its index and count, and the packet's header with a topic of two device ids."""
+"""Overhead of a part: the envelope, its index and count, and the packet's header with a topic of two device ids."""
 BODY_BYTES_MIN: Final = FRAME_BYTES_MAX // PARTS_MAX + 1
 """A frame has at most PARTS_MAX parts."""
 

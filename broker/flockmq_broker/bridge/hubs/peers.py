@@ -1,12 +1,12 @@
-"""Chooses which of the devices that announce themselves at a hub are offered a session; no I/O.
+"""Peer selection at a hub: chooses which of the announced devices are offered a session.
 
-A device has room for 64 links. If each offered a session to all others, the first 65 at a hub would be linked among
-themselves and have no room for any other device. So each chooses a few, as it does among discovered devices
-(flockmq_broker/server/links/topology.py), and accepts the offers of those that choose it. The next one on the circle is
-always among them, which keeps the graph in one piece.
+A device can have 64 links. If each offered a session to all others, the first 65 at a hub would be linked among
+themselves and have no capacity for any other device. So each device chooses a few peers, as it does among discovered
+devices (flockmq_broker/server/links/topology.py), and accepts the offers of devices that choose it. Its successor on
+the ring is always chosen, which keeps the graph connected.
 
-All devices must use the same hub. One that does not answer counts as away, and another one is chosen as well. Times are
-monotonic.
+All devices must use the same hub. A device that does not answer is marked as away, and another is chosen in addition.
+Times are monotonic. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ if TYPE_CHECKING:
 __all__ = ["HubPeers"]
 
 CHOSEN: Final = 7
-"""Devices that are chosen at random, besides the next one on the circle. So up to eight devices are all linked, and of
-more each has about 16 links. Guess."""
+"""Number of devices chosen at random, besides the successor on the ring. Up to eight devices are thus fully linked, and
+in larger fleets each has about 16 links. The value is an estimate."""
 KNOWN_MAX: Final = 2_048
-"""Devices that are remembered, at about 200 bytes each."""
+"""Maximum number of remembered devices, at about 200 bytes each."""
 FORGET_S: Final = 35.0
-"""When a device without a session is forgotten after its last announcement."""
+"""A device without a session is forgotten this long after its last announcement."""
 AWAY_S: Final = 3.0
-"""How long a device may leave offers unanswered. Guess."""
+"""How long a device may leave offers unanswered. The value is an estimate."""
 AWAY_FORGET_S: Final = 60.0
-"""When a device that left them unanswered is tried again. Guess."""
+"""How long until a device that left offers unanswered is tried again. The value is an estimate."""
 
 
 class _Known:
@@ -42,16 +42,16 @@ class _Known:
     def __init__(self, seen_s: float) -> None:
         self.seen_s = seen_s
         self.asked_s: float | None = None
-        """Since when it has left offers unanswered; None: it has not."""
+        """Since when offers to it are unanswered; None if no offer is outstanding."""
         self.away_until_s = 0.0
 
 
 class HubPeers:
-    """The devices at one hub.
+    """The announced devices at one hub.
 
     Args:
         device: This device's id.
-        random: Chooses among them.
+        random: Source of the random choices.
     """
 
     def __init__(self, device: str, random: Random) -> None:
@@ -67,7 +67,7 @@ class HubPeers:
         return iter(self._known)
 
     def note(self, peer: str, now_s: float) -> bool:
-        """Note a sign of life. Returns False if there is no room for another device."""
+        """Record activity of a device. Return False if it is new and the table is full."""
         known = self._known.get(peer)
         if known is not None:
             known.seen_s = now_s

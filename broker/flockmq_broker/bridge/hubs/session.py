@@ -1,20 +1,22 @@
-"""One device's end of a session with a peer through a hub; no I/O.
+"""One device's end of a session with a peer through a hub. This module does no I/O.
 
 A hub is any MQTT broker between the two devices. It may drop and repeat messages, reorder them across reconnects and
-read them, and it does not report that a peer has failed. So each frame is in an envelope:
+read them, and it does not report that a peer has failed. So each frame is wrapped in an envelope:
 
     u8 version, u8 kind, u64 sender's id, u64 receiver's id, u64 number, body, 16-byte tag
 
 - The tag is HMAC-SHA256 over receiver, sender and all of the above, under a key that the hub does not have. It
   authenticates the sender; it does not encrypt.
-- Both ends draw new ids for each session. A session is established when an envelope arrives that names the id which
-  this end offered last: only the peer can have written it, and only now. So the hub cannot replay an older session.
-- The number orders the frames. One that arrives early waits up to HOLD_MS for those before it. What is still missing
-  then is lost, and the mesh repairs it by digest. A number that was received before is a repetition and is dropped.
+- Both ends draw new ids for each session, which serve as nonces. A session is established when an envelope names the id
+  that this end offered last: only the peer can have written it, and only just now. So the hub cannot replay an older
+  session.
+- The number is a sequence number. An early frame waits up to HOLD_MS for its predecessors. Frames that are still
+  missing then are lost, and the mesh repairs the loss by digest. A number that was received before is a duplicate and
+  is dropped.
 
 A hub may not accept packets as large as a frame. The frame is then split into parts, each in an envelope of its own,
-with its index and the number of parts. Each offer states whether its sender can join parts; for an older device, which
-cannot, a frame that is too large is dropped and counted.
+with its index and the number of parts. Each offer states whether its sender can reassemble parts. For an older device
+that cannot, an oversized frame is dropped and counted.
 
 Keep-alive is the mesh's ping, twice a second. If none arrives for LINK_TIMEOUT_MS, the mesh closes the link, and `Hub`
 closes the session.
@@ -68,17 +70,19 @@ ENVELOPE_BYTES: Final = _HEAD.size + _TAG_BYTES
 OFFER_MS_MIN: Final = 250
 """Time until an unanswered offer is repeated; it doubles with each offer."""
 OFFER_MS_MAX: Final = 4_000
-"""Longest time between offers, of 60 bytes each. A peer that returns sends one itself, so no session waits for this."""
+"""Longest time between offers, of 60 bytes each. A returning peer sends its own offer, so no session waits this long.
+"""
 LASTING_MS_MIN: Final = 1_000
 """A session that ends sooner counts as a failure, as with a link that is dialled
 (flockmq_broker/server/links/dialler.py)."""
 ANSWER_MS: Final = 100
-"""Shortest time between answers to offers that prove nothing: a hub may repeat one endlessly."""
+"""Shortest time between answers to offers without proof of freshness, which a hub could replay endlessly."""
 HOLD_MS: Final = 40
 """How long to wait for a missing frame: as long as the mesh waits before it repairs a gap (REPAIR_DELAY_MS)."""
 HELD_FRAMES_MAX: Final = 64
 HELD_BYTES_MAX: Final = 512 * 1024
-"""Frames that wait for an earlier one: eight of full size. Beyond that the missing one counts as lost. Guess."""
+"""Limits of the reorder buffer: eight frames of full size. Beyond them the missing frame counts as lost. Both are
+estimates."""
 
 
 class SessionOutcome(NamedTuple):
@@ -190,7 +194,7 @@ class HubSession:
 
     @property
     def rank(self) -> int:
-        """A number that both ends share and no other session has, to choose the same one of two sessions."""
+        """A number that both ends share and no other session has, so that both prefer the same of two sessions."""
         return min(self._local_id, self._remote_id)
 
     def offer_now(self, now_ns: int) -> None:
@@ -304,7 +308,7 @@ class HubSession:
         return (self._envelope(kind, local_id, offer.sender_id, _JOINS_PARTS),)
 
     def _establish(self, offer: HubEnvelope, now_ns: int) -> SessionOutcome:
-        """Start a session in place of any other: naming the offered id proves that the peer is there now."""
+        """Start a session, replacing any other. By naming the offered id, the peer has proved that it is live."""
         was_up = self.is_up
         self._peer_joins_parts = offer.body.startswith(_JOINS_PARTS)
         self._local_id, self._remote_id = self._offered_id, offer.sender_id
@@ -317,7 +321,7 @@ class HubSession:
         return SessionOutcome(was_up, up=True, send=(ready,) if offer.kind == OFFER else ())
 
     def _end(self, now_ns: int) -> None:
-        """End the session. The next offer waits longer, the more sessions in a row were short."""
+        """End the session. The back-off before the next offer grows with the number of consecutive short sessions."""
         self._local_id = self._remote_id = 0
         is_short = now_ns - self._established_ns < LASTING_MS_MIN * MS
         self._short_sessions = self._short_sessions + 1 if is_short else 0

@@ -1,8 +1,9 @@
-"""Recognises the copies that an MQTT 5 broker sends of one message, for each filter that it matches; no I/O.
+"""Deduplicates the copies that an MQTT 5 broker sends of one message, one for each matching subscription.
 
-Filters that overlap in part, such as `a/+` and `+/b`, get subscription identifiers. Equal messages are counted for each
-identifier, and one is news if its count is the highest so far. So a payload that is repeated enters as often as it was
-published, also from a broker that sends one copy with all identifiers. MQTT 3.1.1 has no way to tell a copy.
+Filters that overlap in part, such as `a/+` and `+/b`, get subscription identifiers. Equal messages are counted per
+identifier, and a message is new if it raises the highest count. A repeated payload thus enters as often as it was
+published, even from a broker that sends a single copy with all identifiers. MQTT 3.1.1 offers no way to recognise a
+copy. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -23,17 +24,17 @@ from flockmq_broker.mqtt.properties import (
 __all__ = ["Copies", "identifier_of", "without_identifiers"]
 
 MESSAGES_MAX: Final = 2_000
-"""The latest messages are counted, with 400 bytes each. Brokers send the copies of one together."""
+"""Number of recent messages that are tracked, at 400 bytes each. Brokers send the copies of a message together."""
 
 
 class Copies:
-    """The messages of one connection."""
+    """Recognises duplicates from overlapping subscriptions on one connection."""
 
     def __init__(self) -> None:
         self._counts: dict[tuple[str, int], Counter[bytes]] = {}
 
     def is_copy(self, topic: str, payload: bytes, identifiers: list[bytes]) -> bool:
-        """Count a message that has identifiers, and return whether it has come for another filter already."""
+        """Count a message with these identifiers, and return whether it already arrived for another filter."""
         key = topic, hash(payload)
         counts = self._counts.pop(key) if key in self._counts else Counter()
         if len(self._counts) >= MESSAGES_MAX:
@@ -44,18 +45,21 @@ class Copies:
 
 
 def identifier_of(topic_filter: str) -> int:
-    """Return the identifier of a filter: 28 bits, never 0, and the same after a restart."""
+    """Return a filter's subscription identifier: 28 bits, never 0, and stable across restarts."""
     return crc32(topic_filter.encode()) >> 4 | 1
 
 
 def without_identifiers(flags: int, body: bytes) -> tuple[bytes, list[bytes]]:
-    """Return the body of a PUBLISH of MQTT 5 without subscription identifiers, and these. An invalid one stays."""
+    """Strip the subscription identifiers from the body of an MQTT 5 PUBLISH, and return body and identifiers.
+
+    A malformed body is returned unchanged.
+    """
     start = 2 + int.from_bytes(body[:2], "big") + (2 if flags & 0x06 else 0)
     with suppress(MalformedPacket):
         block, end = take_block(body, start)
         if SUBSCRIPTION_ID in block:
-            each = split_properties(block)
-            others = b"".join(one for one in each if one[0] != SUBSCRIPTION_ID)
-            identifiers = [one for one in each if one[0] == SUBSCRIPTION_ID]
+            properties = split_properties(block)
+            others = b"".join(encoded for encoded in properties if encoded[0] != SUBSCRIPTION_ID)
+            identifiers = [encoded for encoded in properties if encoded[0] == SUBSCRIPTION_ID]
             return body[:start] + with_length(others) + body[end:], identifiers
     return body, []

@@ -1,21 +1,23 @@
 """The inward half of a bridge: publishes messages of a foreign broker in the mesh.
 
-Messages enter in order, and each is acknowledged once it is stored. While the mesh accepts no more, they wait without
-an acknowledgement; if many wait, the connection is not read. These are counted and dropped: messages that the mesh
-cannot carry, those on devices' or brokers' own topics, those that a program on this device could not publish (other
-devices would reject them), the bridge's own echoes, and copies (`duplicates.py`). So are those that match no filter:
-the broker's session keeps the subscriptions of filters that were configured before.
+Messages enter in order, and each is acknowledged once it is stored. While the mesh is full, they wait unacknowledged;
+if many wait, the connection is not read. The following are counted and dropped:
 
-Retained values on topics that cross in both directions: if the mesh has changed a value that the broker has not
-received yet, the mesh's is newer, and on its way. Otherwise the broker's is newer. Live messages report changes. Since
-the broker may have dropped some, `on_retained_value` takes the results of queries (`retained/query.py`). On topics that
-only enter, a value that arrived before is no change: the mesh may have replaced it since, and the broker is not
-informed of that.
+- messages that the mesh cannot carry, or on topics that are internal to devices or brokers;
+- messages that a program on this device could not publish, since other devices would reject them;
+- the bridge's own echoes, and duplicates from overlapping filters (`duplicates.py`);
+- messages that match no filter: the broker's session still has subscriptions from earlier configurations.
 
-MQTT 5 properties enter with their message; the time that it waits here counts towards its expiry.
+Conflicts between retained values on two-way topics: if the mesh has a change that the broker has not received yet, the
+mesh's value is newer, and is on its way. Otherwise the broker's value is newer. Live messages report changes. Since the
+broker may have dropped some, `on_retained_value` also accepts query results (`retained/query.py`). On inbound-only
+topics, a value that was received before is not a change: the mesh may have replaced it since, without the broker being
+informed.
 
-Known limit: a broker with neither MQTT 5 nor the bridge bit does not mark live messages as retained. On a topic with a
-retained value they count as such. Other topics are queried, so their first value enters twice.
+MQTT 5 properties enter with their message; the time that a message waits here counts towards its expiry.
+
+Known limit: a broker with neither MQTT 5 nor the bridge bit does not mark live messages as retained. On a topic that
+has a retained value they are treated as retained. Other topics are queried, so their first value enters twice.
 """
 
 from __future__ import annotations
@@ -48,21 +50,21 @@ __all__ = ["Inward", "InwardOwner"]
 RETRY_S: Final = 0.05
 """Time until a message that the mesh has refused is published again."""
 STORE_RETRY_S: Final = 1.0
-"""Time until the device is asked again whether it could store messages. Guess."""
+"""Time between checks whether messages are stored, after the store has failed. The value is an estimate."""
 INCOMING_MAX: Final = 2_000
 INCOMING_BYTES_MAX: Final = 8 * 1024 * 1024
-"""If more messages wait for the mesh, the connection is not read until half of them are left. By default, Mosquitto
-sends 20 messages before it needs a PUBACK, and nats-server 1,024; both can be set to send all they have. Up to 256 KB
-that were read already are added. Guesses."""
+"""If more than this waits for the mesh, the connection is not read until half is left. By default, Mosquitto sends 20
+messages before it needs a PUBACK, and nats-server 1,024; both can be set to send all they have. Up to 256 KB that were
+already read come on top. Both limits are estimates."""
 QUERIES_MAX: Final = 500
-"""Topics that wait for a query. Guess."""
+"""Maximum number of topics that wait for a query. The value is an estimate."""
 HASHES_MAX: Final = 20_000
-"""Topics whose last retained value is remembered, with 100 bytes each: as many as the mesh retains. Beyond that, the
-one that changed longest ago is forgotten."""
+"""Maximum topics whose last retained value is remembered, at 100 bytes each: as many as the mesh retains. Beyond that,
+the least recently changed topic is evicted."""
 
 
 class InwardOwner(Protocol):
-    """What the inward half needs of the node."""
+    """The part of the node's interface that the inward half uses."""
 
     def publish_nowait(
         self,
@@ -74,7 +76,7 @@ class InwardOwner(Protocol):
         via: int = 0,
         properties: bytes = b"",
     ) -> int:
-        """Publish a message. Raises Refused if the mesh accepts no more."""
+        """Publish a message. Raises Refused if the mesh is full."""
 
     async def committed(self) -> None:
         """Return when everything published so far is stored. Raises StoreFailed."""
@@ -90,7 +92,7 @@ class _Incoming(NamedTuple):
     """A message that waits for the mesh."""
 
     topic: str
-    """Empty if the mesh cannot carry the message, or it is a copy."""
+    """Empty if the mesh cannot carry the message, or if it is a duplicate."""
     payload: bytes
     qos: int
     retained: bool
@@ -101,23 +103,23 @@ class _Incoming(NamedTuple):
     received_ns: int
     """When it arrived, on the monotonic clock."""
     is_too_long: bool = False
-    """Whether the mesh cannot carry its payload, which is left out. A retained value that it replaces is deleted."""
-    is_found: bool = False
-    """Whether a query has found it."""
+    """Whether the payload was too long for the mesh and is omitted. A retained value that it replaces is deleted."""
+    is_query_result: bool = False
+    """Whether the message is the result of a query."""
     is_late: bool = False
-    """Whether it is the repetition of a message from before the retained values were compared."""
+    """Whether this is a redelivery (DUP) of a message from before the retained values were reconciled."""
 
 
 class Inward:
     """Publishes the messages that arrive on one connection.
 
     Args:
-        filters: What to subscribe to, and which topics cross in both directions.
+        filters: What to subscribe to, and which topics are two-way.
         owner: The node.
         outward: The outward half.
         via: The bridge's mark in messages of the mesh.
         may_publish: Returns whether a program on this device may publish on a topic.
-        note_old: Is called with the clock of each retained value that was there before, and may be old.
+        note_old: Called with the clock of each retained value that the broker already had, and that may be old.
     """
 
     def __init__(
@@ -139,7 +141,7 @@ class Inward:
         self.may_repeat = False
         """Whether the broker may be sending old retained values, as it does after SUBSCRIBE."""
         self.may_resend = True
-        """Whether a repeated message is as new as the retained values, since these are not compared yet."""
+        """Whether redelivered (DUP) messages still count as current, because retained values are not reconciled yet."""
         self._filters = filters
         self._owner = owner
         self._outward = outward
@@ -149,9 +151,9 @@ class Inward:
         self._echoes = Echoes()
         self._copies = Copies()
         self._subscribing = 0
-        """SUBSCRIBE packets that the broker has not accepted."""
+        """Number of SUBSCRIBE packets that the broker has not accepted yet."""
         self._last_hashes: dict[str, int] = {}
-        """Hash of the last retained value from the broker, by topic that only enters."""
+        """Hash of the last retained value from the broker, by inbound-only topic."""
         self._client: Client | None = None
         """None unless this device is active and connected."""
         self._omits_own = True
@@ -165,13 +167,12 @@ class Inward:
         self._retry: asyncio.TimerHandle | None = None
 
     def open(self, client: Client, *, omits_own: bool, is_subscribed: bool) -> None:
-        """Start publishing what arrives: this device is active.
+        """Start publishing inbound messages, because this device is active.
 
         Args:
             client: The connection.
-            omits_own: Whether the broker returns none of this device's messages, and marks retained ones: with MQTT 5
-                or the bridge bit.
-            is_subscribed: Whether the broker has kept the subscriptions.
+            omits_own: Whether the broker suppresses echoes and preserves RETAIN, through MQTT 5 or the bridge bit.
+            is_subscribed: Whether the broker's session still has the subscriptions.
         """
         self._client = client
         self.may_resend = True
@@ -184,14 +185,14 @@ class Inward:
 
     def _subscribe(self, client: Client) -> None:
         """Subscribe with one packet, and with one more for each filter that needs an identifier."""
-        kept, connack = without_covered(self._filters.inward), client.connack
+        widest, connack = without_covered(self._filters.inward), client.connack
         by_identifier: dict[int, list[tuple[str, int]]] = {}
-        for entry in kept:
+        for entry in widest:
             name, qos, identifier = entry.topic_filter, entry.qos, 0
             if client.mqtt5 and connack.has_identifiers and not name.startswith("$"):
-                alike = [each.qos for each in kept if overlap(name, each.topic_filter)]
-                if len(alike) > 1:  # any copy may come first, so all need the highest QoS
-                    qos, identifier = max(alike), identifier_of(name)
+                overlapping_qos = [each.qos for each in widest if overlap(name, each.topic_filter)]
+                if len(overlapping_qos) > 1:  # any copy may come first, so all need the highest QoS
+                    qos, identifier = max(overlapping_qos), identifier_of(name)
             by_identifier.setdefault(identifier, []).append((name, min(qos, connack.maximum_qos)))
         self._subscribing = len(by_identifier)
         for packet_id, (identifier, filters) in enumerate(by_identifier.items(), start=1):
@@ -205,9 +206,9 @@ class Inward:
                     identifier=identifier,
                 )
             )
-        names = {entry.topic_filter for entry in kept}
+        names = {entry.topic_filter for entry in widest}
         covered = [f.topic_filter for f in self._filters.inward if f.topic_filter not in names]
-        if covered and connack.session_present:  # earlier releases have subscribed to them
+        if covered and connack.session_present:  # earlier releases subscribed to these too
             packet_id = len(by_identifier) + 1
             client.write(packets.encode_unsubscribe(packet_id, covered, mqtt5=client.mqtt5))
 
@@ -217,9 +218,9 @@ class Inward:
         self.is_subscribed = self._subscribing <= 0
 
     def close(self) -> None:
-        """Drop what waits: the connection has closed, or another device is active.
+        """Drop all waiting messages, because the connection has closed or another device is active.
 
-        The broker sends again what was not acknowledged.
+        The broker redelivers what was not acknowledged.
         """
         self._client = None
         for message in self._incoming:
@@ -237,7 +238,7 @@ class Inward:
             self._acknowledging.cancel()
 
     def on_sent(self, topic: str, payload: bytes) -> None:
-        """Expect an echo of a message that is sent to the broker, if it returns them."""
+        """Expect an echo of an outbound message, if the broker sends echoes."""
         if not self._omits_own and self._filters.is_two_way(topic):
             self._echoes.note(topic, payload, time.monotonic_ns())
 
@@ -249,16 +250,16 @@ class Inward:
     def on_publish(
         self, flags: int, body: bytes, *, mqtt5: bool = False, oversized: bool = False
     ) -> None:
-        """Handle a PUBLISH, which waits until `open`.
+        """Handle a PUBLISH. The message is buffered until `open` is called.
 
         Args:
-            flags: Of its fixed header.
-            body: The rest of the packet; topic and packet id only if it is `oversized`.
-            mqtt5: Whether it is a packet of MQTT 5.
-            oversized: Whether it is too long for the mesh.
+            flags: The flags of the fixed header.
+            body: The rest of the packet; only topic and packet id if the packet is `oversized`.
+            mqtt5: Whether this is an MQTT 5 packet.
+            oversized: Whether the packet is too long for the mesh.
 
         Raises:
-            MalformedPacket: It is invalid, or its QoS is above the subscription's.
+            MalformedPacket: The packet is invalid, or its QoS is above the subscription's.
         """
         is_too_long = oversized
         body, identifiers = (
@@ -269,8 +270,8 @@ class Inward:
             topic, payload, packet_id, properties = _parse(
                 flags, body, mqtt5=mqtt5 and not oversized
             )
-        except packets.UnfitPublish as unfit:
-            topic, packet_id, is_too_long = unfit.topic, unfit.packet_id, True
+        except packets.UnfitPublish as error:
+            topic, packet_id, is_too_long = error.topic, error.packet_id, True
         if is_too_long:
             payload = properties = b""
         self.received += 1
@@ -291,7 +292,7 @@ class Inward:
         self._received_topics = set() if enabled else None
 
     def on_retained_value(self, topic: str, payload: bytes, properties: bytes = b"") -> None:
-        """Publish a value that a query has found, if it is news; an empty payload means that there is none."""
+        """Publish a query result if it is a change. An empty payload means that the broker has no value."""
         if self._client is None:
             return
         if self._received_topics is not None and topic in self._received_topics:
@@ -303,7 +304,7 @@ class Inward:
             return
         received_ns = time.monotonic_ns()
         self._enqueue(
-            _Incoming(topic, payload, 1, True, 0, properties, received_ns, is_found=True)  # noqa: FBT003 - a record
+            _Incoming(topic, payload, 1, True, 0, properties, received_ns, is_query_result=True)  # noqa: FBT003 - a record
         )
 
     def _enqueue(self, message: _Incoming) -> None:
@@ -312,14 +313,14 @@ class Inward:
         self._publish_waiting()
 
     def _exceeds(self, divisor: int) -> bool:
-        """Return whether more waits than the limits, divided by this number, allow."""
+        """Return whether the waiting messages exceed the limits divided by `divisor`."""
         return (
             len(self._incoming) * divisor > INCOMING_MAX
             or self._incoming_bytes * divisor > INCOMING_BYTES_MAX
         )
 
     def _publish_waiting(self) -> None:
-        """Publish what waits, until the mesh refuses a QoS 1 message, which is tried again."""
+        """Publish waiting messages until the mesh refuses a QoS 1 message, which is retried later."""
         loop = asyncio.get_running_loop()
         while self._incoming and self._client is not None:
             message = self._incoming[0]
@@ -344,7 +345,7 @@ class Inward:
             self._acknowledging = loop.create_task(self._acknowledge())
 
     def _publish(self, message: _Incoming) -> None:
-        """Publish a message in the mesh, or count why not. Raises Refused."""
+        """Publish a message in the mesh, or count the reason for dropping it. Raises Refused."""
         (
             topic,
             payload,
@@ -354,10 +355,10 @@ class Inward:
             properties,
             received_ns,
             is_too_long,
-            is_found,
+            is_query_result,
             is_late,
         ) = message
-        may_be_old = retained and (is_found or self.may_repeat)
+        may_be_old = retained and (is_query_result or self.may_repeat)
         if not topic or not self._filters.enters(topic):
             self.counters["in_ignored"] += 1
             return
@@ -372,7 +373,7 @@ class Inward:
             if not retained and payload and len(self.to_query) < QUERIES_MAX:
                 self.to_query[topic] = None
         if is_late and retained:
-            # nats-server repeats a message after 30 s. The broker's value may be newer, or the mesh's by now.
+            # nats-server redelivers after 30 s. By then the broker or the mesh may have a newer value.
             self.counters["in_outdated"] += 1
             if len(self.to_query) < QUERIES_MAX:
                 self.to_query[topic] = None
@@ -415,7 +416,7 @@ class Inward:
         return False
 
     def _remember_value(self, topic: str, payload: bytes, properties: bytes) -> bool:
-        """Remember the broker's value of a topic that only enters, and return whether it was the same before."""
+        """Remember the broker's value of an inbound-only topic, and return whether it is unchanged."""
         if self._filters.is_two_way(topic):
             return False
         before = self._last_hashes.pop(topic, None)
@@ -434,7 +435,10 @@ class Inward:
                 return
 
     async def _acknowledge(self) -> None:
-        """Send PUBACKs once the messages are stored. On a full disk they wait, or the broker would repeat them."""
+        """Send PUBACKs once the messages are stored.
+
+        On a full disk the PUBACKs are delayed, not dropped, since the broker would otherwise repeat the messages.
+        """
         while self._unacknowledged:
             client, packet_ids = self._client, self._unacknowledged
             self._unacknowledged = []
@@ -448,7 +452,7 @@ def _parse(flags: int, body: bytes, *, mqtt5: bool) -> tuple[str, bytes, int, by
 
     Raises:
         UnfitPublish: The topic or the message is too long.
-        MalformedPacket: It is invalid, or its QoS is above the subscription's.
+        MalformedPacket: The packet is invalid, or its QoS is above the subscription's.
     """
     if flags >> 1 & 3 > 1:
         raise MalformedPacket("a message with a higher QoS than subscribed")

@@ -1,15 +1,15 @@
-"""The messages that wait for a foreign broker in the delivery log, and the few of them that are in memory.
+"""A bridge's outbound backlog: the messages in the delivery log, with a small read-ahead buffer in memory.
 
-Every gateway of a bridge logs them, whether it is active or not. A message is done once the broker has answered, or
-another gateway has reported it (`progress.py`). The position in the log moves on past those that are done, so after a
-kill only the last few are repeated. A backlog that keeps up gets new messages as they are logged, and reads nothing.
-Readings that this gateway has missed come from their sources (`gaps.py`).
+Every gateway of a bridge logs these messages, whether active or on standby. A message is done once the foreign broker
+has answered it, or another gateway has reported it as sent (`progress.py`). The log position advances past done
+messages, so only the last few are repeated after a kill. A backlog that keeps up receives new messages as they are
+logged, without reading the log. Readings that this gateway has missed are fetched from their sources (`gaps.py`).
 
-A retained value that could not be sent with its message must follow all older messages on its topic. So its topic waits
-here until the log is read up to where it ended then.
+A retained value that could not be sent with its message must follow all older messages on its topic. Its topic is
+therefore held until the backlog reaches the position at which the log ended at that time.
 
-Assumes: one event loop. On failure: the log names what it has lost. While it takes nothing, as on a full disk, new
-messages wait here, so a broker that is connected still gets them.
+All calls must come from one event loop. The log reports its own losses. While the log accepts nothing, as on a full
+disk, new messages are buffered here, so a connected broker still gets them.
 """
 
 from __future__ import annotations
@@ -38,26 +38,27 @@ __all__ = ["Backlog"]
 
 READ_MESSAGES: Final = 500
 READ_BYTES: Final = 512 * 1024
-"""What is read at once, when less than half as much is left: a millisecond of work, and 25 round trips."""
+"""Size of one read: a millisecond of work, and 25 round trips to the broker. The next read starts when less than half
+of it is left."""
 TAKEN_MAX: Final = 1_000
-"""Messages that stay in memory behind one that the broker has not answered; it must answer in order. Two reads.
-As many new ones may wait for their turn, so that a burst is not read from the log."""
+"""Messages that may stay in memory behind an unanswered message: two reads. The broker must answer in order. The same
+number of new messages may be buffered, so that a burst need not be read back from the log."""
 UNLOGGED_MAX: Final = 10_000
 UNLOGGED_BYTES_MAX: Final = 8 * 1024 * 1024
-"""What waits in memory while the log takes nothing: the bursts of a few seconds. Guesses."""
+"""Limits of the buffer while the log accepts nothing: the bursts of a few seconds. Both are estimates."""
 _ENTRY: Final = attrgetter("entry")
 _POSITION: Final = attrgetter("entry.position")
 _IS_RETAINED: Final = attrgetter("retained")
 
 
 class Backlog:
-    """The messages of one reader of the log.
+    """The pending messages of one reader of the delivery log.
 
     Args:
-        log: Where they are.
-        reader: Which they are.
-        progress: What the gateways have sent.
-        gaps: What is missing among them, if they are those of filters with `keep`; else None.
+        log: The delivery log.
+        reader: Selects the messages, and holds the position.
+        progress: Tracks what each gateway has sent.
+        gaps: Fetches missed readings for the backlog of filters with `keep`; None for the other backlog.
     """
 
     def __init__(
@@ -66,30 +67,30 @@ class Backlog:
         self.reader = reader
         self.is_kept = gaps is not None
         self.follows_kept_to = 0
-        """Messages of the backlog with `keep` before this position may be on its topics, so they go first."""
+        """Messages before this position in the `keep` backlog may share topics with this backlog, so they go first."""
         self.on_new: Callable[[], None] = lambda: None
-        """Is called within the turn when it has got new entries, which are not stored yet. Must not raise."""
+        """Called during the turn when new entries have arrived, before they are stored. Must not raise."""
         self._gaps = gaps
         self.retained: dict[str, int] = {}
-        """Topics whose retained values must be sent, and from which position on; in that order."""
+        """Topics whose retained values must be resent, each with the position to wait for, in position order."""
         self._log = log
         self._progress = progress
         self._read_to = reader.position
         self.head: deque[Ticket] = deque()
-        """Read, and not taken yet."""
+        """The read-ahead buffer: messages that were read but not taken yet."""
         self._head_bytes = 0
         self.taken: deque[Ticket] = deque()
-        """Those that the position has not passed."""
-        self._has_room = asyncio.Event()
+        """Messages that were taken, but that the log position has not passed yet."""
+        self._can_read = asyncio.Event()
         reader.takes_unlogged = self._take_unlogged
 
     async def run(self, on_read: Callable[[], None]) -> None:
-        """Read ahead until cancelled, and call back after each time."""
+        """Read ahead until cancelled, calling `on_read` after each read."""
         self.reader.takes_logged = self._take_logged
         while True:
             while self._is_full():
-                self._has_room.clear()
-                await self._has_room.wait()
+                self._can_read.clear()
+                await self._can_read.wait()
             if self._gaps and (fetch := self._gaps.next_before(self._read_to)):
                 self._add(await self._gaps.read(fetch), fetch)
             elif self._read_to < self.reader.end:
@@ -101,7 +102,7 @@ class Backlog:
             await asyncio.sleep(0)
 
     async def _read_log(self) -> None:
-        """Read the next entries, but none behind a gap."""
+        """Read the next entries, stopping at the first gap."""
         entries, end = await self.reader.read(self._read_to, READ_MESSAGES, READ_BYTES)
         if self._gaps and (fetch := self._gaps.next_before(end)):
             end = max(self._read_to, fetch.missed.position)
@@ -111,32 +112,32 @@ class Backlog:
 
     @property
     def waiting(self) -> int:
-        """How many messages wait; a gap counts as one."""
+        """The number of pending messages; a gap counts as one."""
         return self.reader.waiting + (len(self._gaps.all) if self._gaps else 0)
 
     def behind_ms(self) -> int:
-        """Return how long its oldest message has waited."""
+        """Return how long the oldest pending message has waited."""
         now_ms = self._log.entries.clock.now_ms()
         logged_ms = now_ms - self.reader.since_ms if self.reader.waiting else 0
         return max(logged_ms, self._gaps.behind_ms() if self._gaps else 0)
 
     def has_before(self, position: int) -> bool:
-        """Return whether a message that was logged before a position may not be taken yet."""
+        """Return whether a message logged before `position` may still be waiting to be taken."""
         taken_to = self._taken_to
         return taken_to < position and taken_to < self.reader.end
 
     def peek(self) -> list[Ticket]:
-        """Return some of the next messages that nobody has sent; none if there is none now."""
+        """Return some of the next messages that no gateway has sent; empty if none is available now."""
         head = self.head
-        while head and (room := TAKEN_MAX - len(self.taken)) > 0:
+        while head and (free_slots := TAKEN_MAX - len(self.taken)) > 0:
             position = head[0].entry.position
             if 0 < position < self.reader.position:
-                count = 1  # it is lost
+                count = 1  # the log has already counted it as lost
             elif position >= max(1, self._progress.reported_to):
-                # Only up to one without a position, which another gateway may have sent.
-                return list(takewhile(_POSITION, islice(head, min(room, IN_FLIGHT_MAX))))
+                # Stop at the first entry without a position, since another gateway may have sent that entry.
+                return list(takewhile(_POSITION, islice(head, min(free_slots, IN_FLIGHT_MAX))))
             else:
-                entries = map(_ENTRY, islice(head, room))
+                entries = map(_ENTRY, islice(head, free_slots))
                 count = self._progress.leave_to_another(entries, is_kept=self.is_kept)
             if not count:
                 return [head[0]]
@@ -146,17 +147,17 @@ class Backlog:
         return []
 
     def take(self, count: int) -> None:
-        """Take so many of the messages that `peek` has returned. Their tickets must get done, or be put back."""
+        """Take the first `count` messages that `peek` returned. Each ticket must later be finished or put back."""
         head, taken, size_bytes = self.head, self.taken, 0
         for _ in range(count):
             taken.append(ticket := head.popleft())
             size_bytes += len(ticket.entry.payload)
         self._head_bytes -= size_bytes
-        if not self._has_room.is_set() and not self._is_full():
-            self._has_room.set()
+        if not self._can_read.is_set() and not self._is_full():
+            self._can_read.set()
 
     def note_if_too_old(self, ticket: Ticket, keep_s: float) -> bool:
-        """Return whether a message has waited longer than this, and name its loss then."""
+        """Return whether a message has waited longer than `keep_s`. If so, record it as lost."""
         age_ms = time.monotonic_ns() // MS - ticket.logged_ms
         if not 0 < keep_s * 1000 < age_ms or self._log.entries.clock.is_doubted:
             return False
@@ -165,7 +166,7 @@ class Backlog:
         return True
 
     def put_back(self) -> None:
-        """Let the messages be taken again, from the oldest one that is not done."""
+        """Return all taken messages to the buffer, starting with the oldest that is not done."""
         self.settle()
         while self.taken:
             ticket = self.taken.pop()
@@ -175,7 +176,7 @@ class Backlog:
             self._head_bytes += len(ticket.entry.payload)
 
     def settle(self) -> None:
-        """Move the position past the messages that are done."""
+        """Advance the log position past the messages that are done."""
         reader, taken = self.reader, self.taken
         done: list[Ticket] = []
         while taken and taken[0].is_done:
@@ -194,11 +195,11 @@ class Backlog:
                     self._gaps.on_done(ticket.fetch, ticket.entry)
         if sent := [ticket.entry for ticket in done if ticket.is_sent]:
             self._progress.on_sent(sent, is_kept=self.is_kept)
-            # Only then does the reader count as reading: messages are also dropped while the broker is away.
+            # Only sent messages count as progress, since messages are also dropped while the broker is down.
             self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
 
     def hold_retained(self, topic: str) -> None:
-        """Let the retained value of a topic follow all messages that wait now."""
+        """Hold a topic's retained value back until all currently pending messages are taken."""
         self.retained.pop(topic, None)
         self.retained[topic] = self.reader.end
 
@@ -222,12 +223,15 @@ class Backlog:
     def _add(self, entries: list[Entry], fetch: Fetch | None = None) -> None:
         now_ms, wall_ms = time.monotonic_ns() // MS, self._log.entries.clock.now_ms()
         for entry in entries:
-            # One from before a reboot may seem to be from the future.
+            # An entry from before a reboot may seem to be from the future.
             self.head.append(Ticket(entry, now_ms - max(0, wall_ms - entry.at_ms), now_ms, fetch))
             self._head_bytes += len(entry.payload)
 
     def _take_logged(self, entries: list[Entry]) -> bool:
-        """Take new entries, unless others come first. A retained one is read later, when its value is held."""
+        """Buffer newly logged entries directly, unless older entries must come first.
+
+        Retained entries are read from the log later instead, once their value is on hold.
+        """
         is_full = len(self.head) >= TAKEN_MAX or self._head_bytes >= READ_BYTES
         if is_full or self._read_to < self.reader.end or any(map(_IS_RETAINED, entries)):
             return False
@@ -242,7 +246,7 @@ class Backlog:
         return True
 
     def _take_unlogged(self, entry: Entry) -> bool:
-        """Let a message wait that has no position, unless it would overtake others, or too many wait."""
+        """Buffer a message that the log could not store, unless it would overtake others or the buffer is full."""
         is_full = len(self.head) >= UNLOGGED_MAX or self._head_bytes >= UNLOGGED_BYTES_MAX
         if is_full or self._read_to < self.reader.end:
             return False

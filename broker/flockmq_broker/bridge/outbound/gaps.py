@@ -1,12 +1,12 @@
-"""Fetches the readings that the mesh could not give a gateway any more from the logs of their sources.
+"""Gap repair for bridges: fetches readings that the mesh no longer has from the logs of their source devices.
 
-A gap that the mesh reports is stored with the place that it has among the messages of the backlog. When the backlog is
-read up to there, the readings are fetched a few at a time (`services/kept_readings.py`) and sent. So they keep their
-order, and are not written again.
+When the mesh reports a gap, the gap is stored with its position among the messages of the backlog. Once the backlog
+reaches that position, the readings are fetched a few at a time (`services/kept_readings.py`) and sent. They thus keep
+their order, and are not written to disk again.
 
-On failure: if the source does not answer, later messages go first, and the gap gets a new place once it does. What the
-source no longer has, or does not give within `keep`, is named as a loss. A source without `keep` leaves the loss that
-the mesh has reported.
+If the source does not answer, later messages go first, and the gap is requeued once the source answers again. Readings
+that the source no longer has, or does not supply within `keep`, are recorded as a loss. If the source has no `keep`,
+the loss that the mesh reported stands.
 """
 
 from __future__ import annotations
@@ -42,21 +42,22 @@ logger = get_logger(__name__)
 CALL_S: Final = 10.0
 ATTEMPTS: Final = 3
 RETRY_S: Final = 1.0
-"""Calls for which later messages wait, and the pause after each: long enough for a link to come back. Guesses."""
+"""Number of calls that hold up later messages, and the pause after each: long enough for a link to come back. Both are
+estimates."""
 AWAY_S: Final = 60.0
-"""Between calls to a source that has not answered. Guess."""
+"""Interval between calls to a source that has not answered. The value is an estimate."""
 STORE_READINGS: Final = 50
-"""After so many, a gap is stored anew. A restart repeats the others."""
+"""A gap's progress is stored after this many readings. A restart repeats the readings since then."""
 GAPS_MAX: Final = 1_000
-"""Two for each of 500 devices. A further one is named as a loss."""
+"""Two gaps for each of 500 devices. Further gaps are recorded as losses."""
 LOST_MAX: Final = 2**32
-"""Readings that one loss counts: 49 days of 1,000 a second. Sums of false numbers could not be stored."""
+"""Cap on the readings in one loss: 49 days at 1,000 a second. Without it, sums of bogus numbers could not be stored."""
 _AWAY: Final = 0
-"""The position of a gap whose source does not answer."""
+"""The position that marks a gap whose source does not answer."""
 
 
-class _Missed(msgspec.Struct, array_like=True):
-    """A gap as it is stored."""
+class _StoredGap(msgspec.Struct, array_like=True):
+    """The stored form of a gap."""
 
     origin: str
     after: Position
@@ -64,30 +65,30 @@ class _Missed(msgspec.Struct, array_like=True):
     upto: Position
     at_ms: int
     position: int
-    """It comes before the entries from this position on."""
+    """The gap comes before the log entry at this position."""
 
 
 class Fetch:
-    """A gap that is being filled."""
+    """The state of a gap that is being filled."""
 
-    def __init__(self, missed: _Missed) -> None:
+    def __init__(self, missed: _StoredGap) -> None:
         self.missed = missed
         self.wanted: Wanted | None = Wanted(missed.after, missed.upto)
-        """The next request; None: all is read."""
+        """The next request; None once all readings are fetched."""
         self.unfinished = 0
-        """Readings that are fetched and not done."""
+        """Number of readings that are fetched but not done."""
         self.since_ms = time.monotonic_ns() // MS
-        """When it got its place."""
+        """When the gap was queued, on the monotonic clock."""
 
 
 class Gaps:
-    """The gaps of one backlog.
+    """Fills the gaps of one backlog.
 
     Args:
         log: The delivery log.
-        reader: That of the backlog, in whose notes the gaps are stored.
-        call: Sends a request to the service of a device, and returns the answer.
-        is_wanted: Returns whether readings of a device may be for this backlog.
+        reader: The backlog's reader. The gaps are stored in its notes.
+        call: Sends a request to a device's readings service, and returns the answer.
+        is_wanted: Returns whether a device's readings may belong in this backlog.
     """
 
     def __init__(
@@ -101,20 +102,20 @@ class Gaps:
         self._reader = reader
         self._call = call
         self._is_wanted = is_wanted
-        self.all = [Fetch(each) for each in reader.read_notes(list[_Missed]) or ()]
-        """In the order of their places."""
-        for each in self.all:  # positions without an entry may be used again
+        self.all = [Fetch(each) for each in reader.read_notes(list[_StoredGap]) or ()]
+        """The open gaps, in position order."""
+        for each in self.all:  # after a restart, positions without an entry may be reused
             each.missed.position = min(each.missed.position, reader.end)
 
     def on_event(self, event: Event) -> None:
         """Note a gap that the mesh reports."""
         if isinstance(event, Gap) and event.lane == LANE and self._is_wanted(event.origin):
             now_ms = self._log.entries.clock.now_ms()
-            missed = _Missed(event.origin, event.after, event.upto, now_ms, _AWAY)
+            missed = _StoredGap(event.origin, event.after, event.upto, now_ms, _AWAY)
             if len(self.all) >= GAPS_MAX:
                 self._lose(missed, missed.after, missed.upto, Cause.SOURCE_AWAY)
             else:
-                self._place(Fetch(missed))
+                self._enqueue(Fetch(missed))
 
     def next_before(self, position: int) -> Fetch | None:
         """Return the first gap that has to be read before the entry at a position."""
@@ -122,7 +123,7 @@ class Gaps:
         return next(due, None)
 
     def behind_ms(self) -> int:
-        """Return how long the oldest gap has had its place."""
+        """Return how long the oldest gap has been queued."""
         now_ms = time.monotonic_ns() // MS
         return max((now_ms - each.since_ms for each in self.all if each.missed.position), default=0)
 
@@ -130,10 +131,12 @@ class Gaps:
         """Return the next readings of a gap, which may be none. Call `on_done` for each."""
         for _ in range(ATTEMPTS):
             assert fetch.wanted is not None, "`next_before` has returned it"
-            if (found := await self._ask(fetch.missed.origin, fetch.wanted)) is not None:
-                return self._take(fetch, fetch.wanted, found)
+            if (response := await self._request(fetch.missed.origin, fetch.wanted)) is not None:
+                return self._to_entries(fetch, fetch.wanted, response)
             await asyncio.sleep(RETRY_S)
-        logger.warning("%s does not give its readings; they come later", fetch.missed.origin)
+        logger.warning(
+            "%s does not answer requests for missed readings; retrying later", fetch.missed.origin
+        )
         for each in self.all:
             if each.missed.origin == fetch.missed.origin:
                 each.missed.position = _AWAY
@@ -141,14 +144,14 @@ class Gaps:
         return []
 
     def on_done(self, fetch: Fetch, entry: Entry) -> None:
-        """Note that the oldest reading of a gap needs nothing more. Its bundle may have further ones."""
+        """Record that the oldest fetched reading of a gap is done. Its bundle may contain more readings."""
         fetch.unfinished -= 1
         fetch.missed.after = entry.incarnation, entry.bundle - 1
         if not fetch.unfinished or not fetch.unfinished % STORE_READINGS:
             self._store()
 
     async def watch_sources(self) -> None:
-        """Give gaps a new place when their sources answer again, until cancelled."""
+        """Requeue gaps when their sources answer again. Runs until cancelled."""
         clock = self._log.entries.clock
         while True:
             await asyncio.sleep(AWAY_S)
@@ -161,50 +164,50 @@ class Gaps:
                     self._lose(missed, wanted.after, missed.upto, Cause.SOURCE_AWAY)
                     fetch.wanted = None
                     self._store()
-                elif await self._ask(missed.origin, wanted) is not None:
+                elif await self._request(missed.origin, wanted) is not None:
                     self.all.remove(fetch)
-                    self._place(fetch)
+                    self._enqueue(fetch)
 
-    def _place(self, fetch: Fetch) -> None:
-        """Let a gap follow all that waits."""
+    def _enqueue(self, fetch: Fetch) -> None:
+        """Queue a gap behind all pending messages."""
         fetch.missed.position, fetch.since_ms = self._reader.end, time.monotonic_ns() // MS
         self.all.append(fetch)
         self._store()
         self._reader.wake()
 
-    async def _ask(self, origin: str, wanted: Wanted) -> Found | None:
+    async def _request(self, origin: str, wanted: Wanted) -> Found | None:
         try:
             answer = await self._call(origin, msgspec.msgpack.encode(wanted))
-            found = msgspec.msgpack.decode(answer, type=Found)
+            response = msgspec.msgpack.decode(answer, type=Found)
         except (FlockmqError, ValueError, RecursionError) as error:
             if isinstance(error, CallFailed) and error.kind == "no-service":
                 return Found([], 0, wanted.after, 0)
             logger.debug("no readings from %s: %s", origin, error)
             return None
-        if any(each.bundle < 0 for each in found.entries) or min(found.oldest or (0,)) < 0:
+        if any(each.bundle < 0 for each in response.entries) or min(response.oldest or (0,)) < 0:
             return None
-        goes_on = found.entries and found.position > wanted.position
-        return found if goes_on or not found.position else None
+        has_advanced = response.entries and response.position > wanted.position
+        return response if has_advanced or not response.position else None
 
-    def _take(self, fetch: Fetch, wanted: Wanted, found: Found) -> list[Entry]:
-        """Return the readings of an answer that the source could have published, as entries of this device."""
+    def _to_entries(self, fetch: Fetch, wanted: Wanted, response: Found) -> list[Entry]:
+        """Convert an answer to local log entries, keeping only readings that the source could have published."""
         missed, after = fetch.missed, wanted.after
-        gone = missed.upto
-        if found.oldest is not None:
-            gone = min(gone, (found.oldest[0], found.oldest[1] - 1))
-        if gone > after and gone[1]:
-            self._lose(missed, after, gone, Cause.SOURCE_LACKS)
-            after = gone
-            missed.after = missed.after if fetch.unfinished else gone
+        lost_upto = missed.upto
+        if response.oldest is not None:
+            lost_upto = min(lost_upto, (response.oldest[0], response.oldest[1] - 1))
+        if lost_upto > after and lost_upto[1]:
+            self._lose(missed, after, lost_upto, Cause.SOURCE_LACKS)
+            after = lost_upto
+            missed.after = missed.after if fetch.unfinished else lost_upto
         now_ms = self._log.entries.clock.now_ms()
-        entries = [each for each in found.entries if self._is_reading(each, missed.origin)]
+        entries = [each for each in response.entries if self._is_reading(each, missed.origin)]
         for entry in entries:
-            entry.at_ms = max(0, now_ms - max(0, found.now_ms - entry.at_ms))
+            entry.at_ms = max(0, now_ms - max(0, response.now_ms - entry.at_ms))
             entry.position, entry.run = 0, -missed.upto[1]
             entry.origin, entry.qos, entry.retained = missed.origin, 1, False
-        if found.entries:
-            after = found.entries[-1].incarnation, found.entries[-1].bundle - 1
-        fetch.wanted = Wanted(after, missed.upto, found.position) if found.position else None
+        if response.entries:
+            after = response.entries[-1].incarnation, response.entries[-1].bundle - 1
+        fetch.wanted = Wanted(after, missed.upto, response.position) if response.position else None
         fetch.unfinished += len(entries)
         self._store()
         return entries
@@ -217,8 +220,8 @@ class Gaps:
             and self._reader.wants(entry.topic, 1, 0)
         )
 
-    def _lose(self, missed: _Missed, after: Position, upto: Position, cause: Cause) -> None:
-        """Name the loss of some bundles. Each had one reading at least."""
+    def _lose(self, missed: _StoredGap, after: Position, upto: Position, cause: Cause) -> None:
+        """Record the loss of a range of bundles, counting one reading for each, which is the minimum."""
         bundles = min(upto[1] - after[1] * (after[0] == upto[0]), LOST_MAX)
         reader, times_ms = self._reader, (0, missed.at_ms)
         self._log.lose(reader.kind, reader.name, max(1, bundles), times_ms, cause)
@@ -229,7 +232,7 @@ class Gaps:
 
 
 def _are_valid(properties: bytes) -> bool:
-    """Return whether a broker would accept these properties, and not disconnect."""
+    """Return whether a broker would accept these properties without disconnecting."""
     try:
         return parse_message_properties(properties) == (properties, 0)
     except MalformedPacket:

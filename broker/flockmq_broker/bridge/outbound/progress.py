@@ -1,13 +1,14 @@
-"""What the gateways of one bridge tell each other about the messages that they have sent; no I/O.
+"""Progress reports between the gateways of one bridge, so that a message is normally sent by only one of them.
 
-It travels in their claims (`election/claims.py`): the streams that have moved on lately, and all of them while another
-gateway speaks. One that stands by speaks when it starts, and when it is stuck at a message that nobody has reported. A
-gateway that has never heard another one says nothing, so it costs the mesh nothing.
+Reports travel in claims (`election/claims.py`). They list the streams that have advanced recently, or all streams while
+another gateway is claiming. A standby gateway claims when it starts, and when it is stuck at a message that nobody has
+reported. A gateway that has never received another's claim reports nothing, so a single gateway costs the mesh nothing.
 
-Decides: in doubt, a message is repeated. A range never reaches beyond a run (`delivery_log/continuity.py`), so it has
-nothing that its gateway has missed. A gateway tells only what it has sent itself. A claim counts only for messages that
-were here before it, so a false one takes nothing from the future; and each message that is left out is counted for the
-claim's device. It counts once its gateway has named its filters, and only for messages that these match.
+In doubt, a message is repeated. A range never extends beyond a run (`delivery_log/continuity.py`), so it covers no
+message that its gateway has missed. A gateway reports only what it has sent itself. A report applies only to messages
+that were logged here before it arrived, so a false report cannot suppress future messages, and each skipped message is
+counted against the reporting device. A report applies only once its gateway has stated its filters, and only to
+messages that match them. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -32,14 +33,15 @@ if TYPE_CHECKING:
 __all__ = ["Progress"]
 
 UNTOLD_MAX: Final = 200
-"""Messages after which the others have been told. If this gateway dies, they repeat these, and those in flight."""
+"""Maximum number of sent but unreported messages. If this gateway dies, the others repeat these and those in flight."""
 OTHERS_MAX: Final = 8
-"""Gateways whose ranges are remembered, those that were heard last; more than one is unusual."""
+"""Number of most recently reporting gateways whose ranges are remembered; more than one is unusual."""
 FILTERS_MAX: Final = 1_000
-"""Of a gateway with other filters; checking a topic then takes up to 1 ms. What only further ones match is repeated."""
+"""Maximum filters considered for a gateway whose filters differ; checking a topic then takes up to 1 ms. Messages that
+match only further filters are repeated."""
 
 _Key: TypeAlias = tuple[str, int, int, int]
-"""Origin, incarnation and number of a message's stream, without `keep`; and its run."""
+"""A message's origin, incarnation, stream number (without the `keep` bit), and run."""
 
 
 def _key_of(entry: Entry) -> _Key:
@@ -49,50 +51,51 @@ def _key_of(entry: Entry) -> _Key:
 
 
 def _name_of(key: _Key, *, is_kept: bool) -> str:
-    """Return the name of the stream in which all gateways get its messages in the same order."""
+    """Return the name of a message's stream. All gateways receive one stream's messages in the same order."""
     origin, incarnation, number, _ = key
     return f"{origin} {incarnation} {number + is_kept * 4}"
 
 
-class _Other:
-    """What another gateway has said."""
+class _OtherGateway:
+    """The reports of another gateway."""
 
     def __init__(self) -> None:
         self.sent = SentClocks()
         self.has_named_filters = False
-        """It names them only while it hears another gateway, so its first claims may come without."""
+        """A gateway states its filters only while it receives claims, so its first claims may lack them."""
         self.filters: BridgeFilters | None = None
-        """None unless they differ from this gateway's."""
-        self.heard: dict[str, int] = {}
-        """By stream: where the log ended when it was last named."""
+        """The gateway's filters; None unless they differ from this gateway's."""
+        self.reported_at: dict[str, int] = {}
+        """By stream: the end of the local log when the stream was last reported."""
 
 
 class Progress:
-    """What one gateway knows. `stored` is what `ranges` returned before it restarted."""
+    """Tracks what this gateway and the others have sent. `stored` is the result of `ranges` before the restart."""
 
     def __init__(self, stored: Ranges) -> None:
         self._own = SentClocks()
         self._own.merge(stored)
         self._open: dict[str, tuple[int, int, int]] = {}
-        """By stream: run, first and last clock of the range that grows."""
-        self._others: dict[str, _Other] = {}
-        """Only these make a message superfluous: what this gateway has sent is known exactly, from its log."""
-        self._moved: tuple[dict[str, int], dict[str, int]] = {}, {}
-        """From which clock on streams have moved since the last claim, and before it: one claim may be lost."""
-        self._untold = 0
+        """By stream: run, first clock and last clock of the range that is being extended."""
+        self._others: dict[str, _OtherGateway] = {}
+        """Only other gateways' reports can make a message superfluous: own progress is known exactly from the log."""
+        self._advanced: tuple[dict[str, int], dict[str, int]] = {}, {}
+        """By stream: the first clock sent since the last claim, and likewise for the interval before, since one claim
+        may be lost."""
+        self._unreported = 0
         self.reported_to = 0
-        """No message at or after this position is reported."""
+        """No report covers a message at or after this log position."""
         self.left_to: Counter[str] = Counter()
-        """By gateway: the messages that were not sent since it had reported them."""
+        """By gateway: the number of messages that were skipped because it had reported them."""
 
     @property
     def has_others(self) -> bool:
-        """Whether another gateway was heard since the start."""
+        """Whether a claim of another gateway has arrived since the start."""
         return bool(self._others)
 
     def on_sent(self, entries: list[Entry], *, is_kept: bool) -> None:
-        """Note that the broker has these messages, and all before each in its run."""
-        self._untold += len(entries)
+        """Record that the broker has these messages, and all earlier messages of their runs."""
+        self._unreported += len(entries)
         for key, group in groupby(entries, _key_of):
             stream, run = _name_of(key, is_kept=is_kept), key[-1]
             clocks = [entry.clock for entry in group]
@@ -103,8 +106,8 @@ class Progress:
                     self._add(stream, run, clock, clock)
 
     def _add(self, stream: str, run: int, first: int, last: int) -> None:
-        """Let the range of a stream grow by these clocks, or begin a new one."""
-        self._moved[0][stream] = min(first, self._moved[0].get(stream, first))
+        """Extend a stream's open range by these clocks, or begin a new range."""
+        self._advanced[0][stream] = min(first, self._advanced[0].get(stream, first))
         open_run, open_first, open_last = self._open.pop(stream, (ALONE, 0, 0))
         if run != ALONE and run == open_run and first >= open_last:
             first = open_first
@@ -114,8 +117,8 @@ class Progress:
         self._own.add(stream, first, last)
 
     def on_claim(self, device: str, ranges: Ranges, log_end: int) -> None:
-        """Note what another gateway says, while the log ends at a position."""
-        other = self._others.pop(device) if device in self._others else _Other()
+        """Record another gateway's report. `log_end` is the current end of the local log."""
+        other = self._others.pop(device) if device in self._others else _OtherGateway()
         self._others[device] = other
         if len(self._others) > OTHERS_MAX:
             oldest = next(iter(self._others))
@@ -123,30 +126,38 @@ class Progress:
         if ranges:
             self.reported_to = log_end
         other.sent.merge(ranges)
-        other.heard.update(dict.fromkeys(ranges, log_end))
-        if len(other.heard) > STREAMS_MAX:
-            other.heard = {name: end for name, end in other.heard.items() if name in other.sent}
+        other.reported_at.update(dict.fromkeys(ranges, log_end))
+        if len(other.reported_at) > STREAMS_MAX:
+            other.reported_at = {
+                name: end for name, end in other.reported_at.items() if name in other.sent
+            }
 
     def on_filters(self, device: str, outward: Iterable[Filter], *, differ: bool) -> None:
-        """Note the `out` filters in the claim that `on_claim` has just got."""
+        """Record the `out` filters of the claim that was just passed to `on_claim`."""
         other = self._others[device]
         other.has_named_filters = True
         other.filters = BridgeFilters((), tuple(islice(outward, FILTERS_MAX))) if differ else None
 
     def leave_to_another(self, entries: Iterator[Entry], *, is_kept: bool) -> int:
-        """Return how many of the first messages another gateway has reported in one range; `left_to` counts them."""
+        """Return how many leading entries one range of another gateway covers, and count them in `left_to`."""
         entry = next(entries)
         key = _key_of(entry)
         stream = _name_of(key, is_kept=is_kept)
         for device, other in self._others.items():
-            found = other.sent.range_of(stream, entry.clock) if other.has_named_filters else None
-            if found is None:
+            sent_range = (
+                other.sent.range_of(stream, entry.clock) if other.has_named_filters else None
+            )
+            if sent_range is None:
                 continue
-            (first, last), heard, theirs = found, other.heard.get(stream, 0), other.filters
+            (first, last), reported_at, theirs = (
+                sent_range,
+                other.reported_at.get(stream, 0),
+                other.filters,
+            )
             count = 0
             for each in chain([entry], entries):
                 is_in_range = first <= each.clock <= last and _key_of(each) == key
-                if not is_in_range or each.position >= heard:
+                if not is_in_range or each.position >= reported_at:
                     break
                 if theirs and not theirs.is_logged_in(each.topic, each.qos, is_kept=is_kept):
                     break
@@ -158,15 +169,15 @@ class Progress:
 
     @property
     def is_due(self) -> bool:
-        """Whether the others should be told before the next regular claim. PUBACKs come in groups."""
-        return self._untold > UNTOLD_MAX - IN_FLIGHT_MAX and self.has_others
+        """Whether to report before the next regular claim. The margin allows for PUBACKs arriving in groups."""
+        return self._unreported > UNTOLD_MAX - IN_FLIGHT_MAX and self.has_others
 
     def tell(self, *, everything: bool) -> Ranges:
-        """Return what the next claim says."""
-        latest, before = self._moved
-        self._moved, self._untold = ({}, latest), 0
+        """Return the ranges for the next claim, and start a new reporting interval."""
+        latest, before = self._advanced
+        self._advanced, self._unreported = ({}, latest), 0
         return self._own.ranges(latest | before, everything=everything) if self._others else {}
 
     def ranges(self) -> Ranges:
-        """Return what to store of all that this gateway has sent."""
+        """Return the ranges of all streams, for storing."""
         return self._own.ranges({}, everything=True)

@@ -1,20 +1,20 @@
-"""The QoS 1 messages that a bridge sends to the foreign broker, in order and until they are acknowledged; no I/O.
+"""The in-flight window of a bridge: sends QoS 1 messages in order, and keeps them until they are acknowledged.
 
-At most IN_FLIGHT_MAX messages are in flight. The caller adds more only when there is room: a backlog stays in the
+At most IN_FLIGHT_MAX messages are in flight. The caller adds more only when slots are free; the backlog stays in the
 delivery log (`backlog.py`). After a reconnect, the messages in flight are sent again, in order and marked as
-duplicates, before any new one.
+duplicates, before any new message.
 
-With MQTT 5, a broker can reject a message in its PUBACK, and names the longest packet that it accepts. Longer ones are
-not sent. A broker without QoS 1 gets all messages at QoS 0; the caller then finds out when they have arrived. A message
-with an expiry interval that has passed before it is sent is dropped; a retained one is sent as a deletion, since it had
-replaced the value before it.
+An MQTT 5 broker can reject a message in its PUBACK, and states its maximum packet size. Longer packets are not sent. A
+broker without QoS 1 gets all messages at QoS 0; the caller must then determine when they have arrived. A message that
+expires before it is sent is dropped. An expired retained message is sent as a deletion, since it had replaced the
+previous value.
 
-MQTT 3.1.1 brokers cannot reject a message: they disconnect. If one does so SUSPECT_HANG_UPS times with the same message
-in flight, messages are sent one at a time. The message on which the broker has disconnected REJECTED_HANG_UPS times in
-all is the one that it rejects. It is removed, and so are all others on its topic that are at least as large, those that
-wait and later ones. A broker that restarts disconnects once, and not because of any message, so nothing is lost then.
+MQTT 3.1.1 brokers cannot reject a message: they disconnect. To find such a poison message, the queue sends one message
+at a time once the broker has disconnected SUSPECT_HANG_UPS times with the same message in flight. A message counts as
+rejected after REJECTED_HANG_UPS disconnections in all. It is removed, and so are all queued and future messages on its
+topic that are at least as large. A restarting broker disconnects only once, so nothing is lost then.
 
-If a retained value is rejected, the one that the broker has in its place is outdated, and is deleted there.
+If a retained value is rejected, the broker's previous value is outdated, and is deleted there. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -47,37 +47,37 @@ __all__ = [
 ]
 
 IN_FLIGHT_MAX: Final = 20
-"""Messages without a PUBACK: by default, Mosquitto accepts no more from a client."""
+"""Maximum unacknowledged messages: by default, Mosquitto accepts no more from a client."""
 GROUP_MIN: Final = 5
-"""PUBACKs that are worth a write. With fewer the writes cost more, and with more the broker waits (measured)."""
+"""Free slots that justify a write. With fewer, the writes cost more; with more, the broker idles (measured)."""
 ANY_BYTES: Final = 1 << 30
-"""More than any payload."""
+"""A size larger than any payload."""
 SUSPECT_HANG_UPS: Final = 2
 """Disconnections with a message in flight before messages are sent one at a time; the first may be a restart."""
 REJECTED_HANG_UPS: Final = 5
-"""Disconnections until a message counts as rejected; in the last three nothing else is in flight. Guess."""
+"""Disconnections until a message counts as rejected; during the last three it is alone in flight. An estimate."""
 TOO_LONG_BYTES: Final = 1024
-"""If a broker disconnects on a shorter payload, it rejects the topic, and has no value there. A deletion would only
-make it disconnect again. Guess."""
+"""If a broker disconnects on a payload shorter than this, it rejects the topic itself, and has no value there. A
+deletion would only make it disconnect again. The value is an estimate."""
 REJECTED_TOPICS_MAX: Final = 1_000
-"""Topics on which the broker has rejected a message; beyond that, the oldest is forgotten. Guess."""
+"""Maximum remembered topics with a rejected message; beyond that, the oldest is forgotten. The value is an estimate."""
 
 
 class Ticket(msgspec.Struct, gc=False):
-    """A message of the delivery log on its way to the broker.
+    """Tracks one delivery-log entry on its way to the broker.
 
-    Its times are on the monotonic clock, so it gets no older when the wall clock is set.
+    Its times are on the monotonic clock, so setting the wall clock does not age it.
     """
 
     entry: Entry
     logged_ms: int
     read_ms: int
     fetch: Fetch | None = None
-    """The gap that it is from; None if this device has logged it."""
+    """The gap that the entry was fetched for; None if this device logged the entry itself."""
     is_done: bool = False
-    """Whether it needs nothing more."""
+    """Whether this gateway has finished with the entry."""
     is_sent: bool = False
-    """Nor from other gateways, as the broker has or refuses it."""
+    """Whether other gateways need not send it either, because the broker has accepted or rejected it."""
 
 
 class Outgoing(msgspec.Struct, frozen=True, gc=False):
@@ -93,7 +93,7 @@ class Outgoing(msgspec.Struct, frozen=True, gc=False):
     is_retained_there: bool = False
     """Whether the broker retains it although the mesh does not."""
     ticket: Ticket | None = None
-    """Is finished when the message leaves the queue; None if it is not from the log."""
+    """Marked as done when the message leaves the queue; None if the message is not from the log."""
 
 
 class PublishEncoder(NamedTuple):
@@ -110,9 +110,9 @@ class PublishEncoder(NamedTuple):
     def encode(
         self, message: Outgoing, now_ms: int, packet_id: int = 0, *, duplicate: bool = False
     ) -> bytes | None:
-        """Return a PUBLISH, or None if the broker does not accept its length.
+        """Return a PUBLISH packet, or None if it exceeds the broker's maximum packet size.
 
-        It has QoS 1 if there is a packet id and the broker supports that.
+        The packet has QoS 1 if there is a packet id and the broker supports QoS 1.
         """
         if not self.limits.maximum_qos:
             packet_id, duplicate = 0, False
@@ -123,7 +123,7 @@ class PublishEncoder(NamedTuple):
             return packets.publish_frame(flags, topic_field, message.payload, packet_id)
         properties = message.properties
         if message.expires_ms:
-            left_ms = max(1, message.expires_ms - now_ms)  # Mosquitto takes 0 s for no expiry
+            left_ms = max(1, message.expires_ms - now_ms)  # Mosquitto treats 0 s as no expiry
             properties = reduce_expiry(properties, expiry_ms(properties) - left_ms)
         block = with_length(properties) if properties else b"\0"
         packet = packets.publish_frame(flags, topic_field, message.payload, packet_id, block)
@@ -142,11 +142,11 @@ class SendQueue:
         self._encoder = PublishEncoder()
         self._waiting: deque[Outgoing] = deque()
         self.waiting_bytes = 0
-        """Payloads of the messages that are not in flight yet."""
+        """Total payload size of the messages that are not in flight yet."""
         self._in_flight: dict[int, Outgoing] = {}
         """Messages that were sent and not acknowledged, by packet id."""
         self._sent_ids: dict[int, None] = {}
-        """Which of them were sent on the present connection."""
+        """The packet ids in flight that were sent on the current connection."""
         self._hang_ups: Counter[int] = Counter()
         """How often the broker disconnected with a message in flight, by packet id."""
         self._rejected_bytes: dict[str, int] = {}
@@ -161,17 +161,17 @@ class SendQueue:
 
     @property
     def has_unsent(self) -> bool:
-        """Whether a message was not sent on this connection yet."""
+        """Whether any message has not been sent on this connection yet."""
         return bool(self._waiting) or len(self._sent_ids) < len(self._in_flight)
 
     @property
     def is_nearly_full(self) -> bool:
-        """Whether so many PUBACKs are still to come that more messages should be sent only after these."""
+        """Whether so few slots are free that sending should wait for more PUBACKs."""
         return len(self._sent_ids) > IN_FLIGHT_MAX - GROUP_MIN
 
     @property
     def sends_singly(self) -> bool:
-        """Whether messages are sent one at a time, to find the one that the broker rejects."""
+        """Whether messages are sent one at a time, to identify a message that the broker rejects."""
         return bool(self._hang_ups) and max(self._hang_ups.values()) >= SUSPECT_HANG_UPS
 
     @property
@@ -180,7 +180,7 @@ class SendQueue:
         return self._retained.keys()
 
     def count_without_ticket(self) -> int:
-        """Return how many of its messages are not from the log."""
+        """Return how many queued messages are not from the log."""
         return sum(m.ticket is None for m in chain(self._waiting, self._in_flight.values()))
 
     def sent_ids(self) -> list[int]:
@@ -223,10 +223,12 @@ class SendQueue:
         parts: list[bytes] = []
         too_long: list[Outgoing] = []
         encode = self._encoder.encode
-        room = 1 if self.sends_singly else min(IN_FLIGHT_MAX, self._encoder.limits.receive_maximum)
-        if len(self._sent_ids) < min(room, len(self._in_flight)):
+        window = (
+            1 if self.sends_singly else min(IN_FLIGHT_MAX, self._encoder.limits.receive_maximum)
+        )
+        if len(self._sent_ids) < min(window, len(self._in_flight)):
             for packet_id, message in list(self._in_flight.items()):
-                if packet_id in self._sent_ids or len(self._sent_ids) >= room:
+                if packet_id in self._sent_ids or len(self._sent_ids) >= window:
                     continue
                 packet = encode(message, now_ms, packet_id, duplicate=True)
                 if packet is None:
@@ -235,7 +237,7 @@ class SendQueue:
                 else:
                     self._sent_ids[packet_id] = None
                     parts.append(packet)
-        while self._waiting and len(self._in_flight) < room:
+        while self._waiting and len(self._in_flight) < window:
             message = self._waiting.popleft()
             self.waiting_bytes -= len(message.payload)
             if 0 < message.expires_ms <= now_ms:
@@ -266,11 +268,11 @@ class SendQueue:
         return message
 
     def on_rejected(self, packet_id: int, *, for_topic: bool = False) -> Outgoing | None:
-        """Return the message that the broker rejects without disconnecting, or None for an unknown packet id.
+        """Remove and return a message that the broker rejected without disconnecting; None for an unknown packet id.
 
         Args:
-            packet_id: The one of the message.
-            for_topic: Whether it is rejected for its topic, where the broker has no value of this bridge then.
+            packet_id: The message's packet id.
+            for_topic: Whether the topic itself was rejected. The broker then has no value from this bridge to delete.
         """
         earlier = self._sent_before(packet_id)
         message = self._remove(packet_id)
@@ -281,7 +283,7 @@ class SendQueue:
         return message
 
     def on_hang_up(self) -> Outgoing | None:
-        """Note that the broker has disconnected, and return the message that it rejects, if that is certain now."""
+        """Record a disconnection by the broker. Return the message that causes it, once that is certain."""
         self._hang_ups.update(self._sent_ids.keys())
         if len(self._sent_ids) != 1:
             return None
@@ -298,13 +300,13 @@ class SendQueue:
         return message
 
     def _sent_before(self, packet_id: int) -> set[int]:
-        """Return the packet ids in flight that were sent before this one."""
+        """Return the packet ids in flight that were sent before `packet_id`."""
         return set(takewhile(packet_id.__ne__, self._in_flight))
 
     def _delete_outdated(self, rejected: Outgoing, earlier: set[int]) -> None:
-        """Delete the value that the broker has in place of a retained one that it rejects, unless a newer one follows.
+        """Delete the broker's outdated value after it rejected a retained message, unless a newer value follows.
 
-        `earlier` are the messages in flight that are older.
+        `earlier` has the packet ids of the older messages in flight.
         """
         if not rejected.retained or not rejected.payload:
             return
@@ -313,7 +315,7 @@ class SendQueue:
             self.add(Outgoing(rejected.topic, b"", retained=True))
 
     def _remove_similar(self, rejected: Outgoing) -> None:
-        """Remove the messages that the broker would reject like this one, each after as many disconnections."""
+        """Remove messages that the broker would also reject, each of which would cost as many disconnections again."""
         topic, size_bytes = rejected.topic, len(rejected.payload)
         for packet_id, message in list(self._in_flight.items()):
             if message.topic == topic and len(message.payload) >= size_bytes:
@@ -337,7 +339,7 @@ class SendQueue:
         self._rejected_bytes[topic] = size_bytes
 
     def forget_rejected(self) -> None:
-        """Accept messages again that are like those that the broker has rejected."""
+        """Forget past rejections, so that similar messages are accepted again."""
         self._rejected_bytes.clear()
 
     def clear(self) -> None:

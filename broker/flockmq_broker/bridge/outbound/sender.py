@@ -1,19 +1,19 @@
 """The outward half of a bridge: sends messages of the mesh to a foreign broker.
 
-Messages on topics that match the configured filters are sent, except those that entered through a bridge of the same
-name, those on the devices' own topics, and those that the mesh replays after a restart. Those at QoS 1, and all that a
-filter says to keep, wait in the delivery log of every attached device (`backlog.py`) until their PUBACK
-(`send_queue.py`). The active device sends them. One that stands by sends only what the active one has passed over,
-since it never got it; that is late, so the broker must not retain it. Other QoS 0 messages are sent by the active
-device at once, or dropped and counted while the broker does not read.
+Messages that match the configured filters are sent, unless they entered through a bridge of the same name, are on
+device-internal topics, or are replayed by the mesh after a restart. QoS 1 messages, and all messages of filters with
+`keep`, wait in the delivery log of every gateway (`backlog.py`) until their PUBACK (`send_queue.py`). The active
+gateway sends them. A standby gateway sends only messages that the active gateway has skipped because it never received
+them; these are late, so the broker must not retain them. Other QoS 0 messages are sent by the active gateway at once,
+or dropped and counted while the broker does not read.
 
-Retained values are sent at QoS 1 and never given up: one that finds no room is sent later, with its value at that time.
-A message of the log whose value was replaced meanwhile is not retained at the broker. `has_newer` returns whether the
-mesh has a value that the broker has not received; the broker's value is then out of date.
+Retained values are sent at QoS 1 and never given up: if a value cannot be queued now, the topic's then current value is
+sent later. A logged message whose value was replaced meanwhile is not retained at the broker. `has_newer` returns
+whether the mesh has a value that the broker has not received; the broker's value is then out of date.
 
-At a broker without QoS 1, the answer to a ping takes the place of PUBACKs. MQTT 5 brokers get the messages' properties.
-Others cannot expire a retained value, so it is deleted there in time. If the device was away or off at that time, it
-first finds out whether the broker has a newer value.
+At a broker without QoS 1, the answer to a ping replaces PUBACKs. MQTT 5 brokers get the messages' properties. Other
+brokers cannot expire a retained value, so the bridge deletes it there when it expires. If the device was disconnected
+or off at that time, it first checks whether the broker has a newer value.
 
 A message that the broker rejects is removed, counted and logged. The caller reconnects, and decides which device is
 active.
@@ -65,29 +65,30 @@ __all__ = ["Outward", "OutwardOwner"]
 logger = get_logger(__name__)
 
 RECENT_S: Final = 5.0
-"""After this time, the active device has sent a change of a retained value, and a standby device forgets it. Guess."""
+"""After this time a standby gateway assumes that the active gateway has sent a changed retained value. An estimate."""
 UPGRADE_S: Final = 60.0
 """If the broker disconnects twice within this time, it may be rejecting a QoS 0 message, for which there is no PUBACK.
-For the same time, these messages are then sent at QoS 1, so that the queue finds out which one it is. Guess."""
+QoS 0 messages are then upgraded to QoS 1 for this long, so that the queue can identify the culprit. An estimate."""
 UPGRADED_MESSAGES_MAX: Final = 1_000
 UPGRADED_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Meanwhile, a QoS 0 message is dropped if this much waits in memory. Guesses."""
+"""While messages are upgraded, a QoS 0 message is dropped if this much is queued in memory. Both are estimates."""
 PASSED_OVER_MS: Final = 10_000
-"""A message that the active device has not reported, although all that wait there are younger by this much, has not
-reached it. Three lifetimes of a claim, so that a device that stands by has asked. Guess."""
+"""An unreported message has not reached the active gateway if it is older by this much than all messages that are
+pending there. This is three claim lifetimes, so that a standby gateway has had time to ask. The value is an estimate.
+"""
 EXPIRED_MS: Final = 2_000
 """How long after its expiry a retained value is deleted at the broker. The mesh deletes it within a second."""
 EXPIRING_MAX: Final = 20_000
 """Retained values whose expiry is remembered: as many as the mesh retains. Beyond that, the oldest is forgotten."""
 PENDING_MAX: Final = RETAINED_ENTRIES_MAX
-"""Topics whose values wait to be sent: as many as the mesh has entries. Beyond that, those that it has forgotten are
-removed."""
+"""Maximum topics whose values wait to be sent: as many as the mesh has entries. Beyond that, topics that the mesh has
+forgotten are removed."""
 REJECTED_LOG_S: Final = 10.0
-"""Shortest time between log messages about messages that an MQTT 5 broker rejects, which may be all. Guess."""
+"""Shortest time between log lines about rejections by an MQTT 5 broker, which may reject every message. An estimate."""
 
 
 class OutwardOwner(Protocol):
-    """What the outward half needs of the node."""
+    """The part of the node's interface that the outward half uses."""
 
     def retained_entries(self, topic_filter: str) -> Iterable[tuple[str, bytes, int]]:
         """Return topic, payload and QoS of retained values; the payload is empty if a value was deleted."""
@@ -96,10 +97,10 @@ class OutwardOwner(Protocol):
         """Return the MQTT 5 properties of a retained value; empty if there are none."""
 
     def retained_clock(self, topic: str) -> int:
-        """Return when a retained value was written; 0 if there never was one."""
+        """Return the hybrid clock of a retained value; 0 if there never was one."""
 
     def awaits_value(self, topic: str) -> bool:
-        """Return whether there is a large retained value that has not arrived here yet."""
+        """Return whether the topic has a large retained value whose payload has not arrived here yet."""
 
 
 class _Expiring(NamedTuple):
@@ -116,13 +117,13 @@ class Outward:
     """Sends messages to one foreign broker.
 
     Args:
-        filters: What is sent.
+        filters: Selects the messages to send.
         owner: The node.
         via: The bridge's mark in messages of the mesh.
-        on_sent: Called with topic and payload of each message that is sent, since the broker may send it back.
+        on_sent: Called with topic and payload of each message that is sent, since the broker may echo it.
         counters: Counts dropped messages.
         pending: Topics whose retained values the broker had not received when the device stopped.
-        backlogs: What waits in the delivery log; the one without `keep` first.
+        backlogs: The messages in the delivery log: first the backlog without `keep`, then the backlog with it.
     """
 
     def __init__(
@@ -141,34 +142,34 @@ class Outward:
         self._on_sent = on_sent
         self._counters = counters
         self._client: Client | None = None
-        """None unless this device is connected, and it or another one is active."""
+        """None unless this device is connected, and some gateway is active."""
         self._backlogs = backlogs
         self._pinging: asyncio.Task[None] | None = None
-        """Acknowledges messages on this connection if the broker does not."""
+        """The task that acknowledges messages by pings, if the broker does not support QoS 1."""
         self._other_active: Claim | None = None
-        """The claim of another device that is active, and sends the messages."""
+        """The claim of the other gateway that is active; None if there is none."""
         self._other_active_ms = 0
-        """Since when it is, on the monotonic clock."""
+        """Since when the other gateway has been active, on the monotonic clock."""
         self._pending: dict[str, int] = {}
-        """Topics whose retained values are sent next, with their values at that time; only the keys count."""
+        """An ordered set of topics whose current retained values are sent next. The dict's values are unused."""
         self._encoder = PublishEncoder()
         self._expiring: dict[str, _Expiring] = {}
-        """By topic; empty if the broker supports MQTT 5."""
+        """Retained values to delete at the broker when they expire, by topic; empty if the broker supports MQTT 5."""
         self._rejected_log_s = -REJECTED_LOG_S
         """When a rejected message was last logged."""
         self._recent_s: dict[str, float] = {}
-        """When retained values changed that another device should have sent, by topic."""
+        """By topic: the time of each recent retained change that the active gateway is expected to send."""
         self._acknowledged: set[str] | None = None
         """Topics whose retained values were acknowledged since `remember_acknowledged`; None: disabled."""
         self.given: set[str] | None = None
-        """Topics whose values a broker that had lost its data has acknowledged since; None once all are compared."""
+        """Topics whose values the broker has acknowledged since it lost its data; None once all are reconciled."""
         self._hang_up_s = -UPGRADE_S
         """When the broker last disconnected."""
         self._upgrade_until_s = 0.0
         self._upgrades = False
         """Whether QoS 0 messages are sent at QoS 1."""
         self.conflicts: dict[str, None] = {}
-        """Topics on which a value from the broker and one for it crossed, so that each side may have the other's."""
+        """Topics on which an inbound and an outbound value crossed, so that each side may now have the other's."""
         self.queue = SendQueue()
         self.last_rejected = ""
         """Describes the last message that the broker rejected."""
@@ -179,7 +180,7 @@ class Outward:
 
     @property
     def is_open(self) -> bool:
-        """Whether it may send."""
+        """Whether sending is allowed."""
         return self._client is not None
 
     @property
@@ -220,7 +221,7 @@ class Outward:
         self._acknowledged = None
 
     def update_role(self, active: Claim | None) -> None:
-        """Send messages, or leave them to the other device whose claim this is. Called ten times a second."""
+        """Send messages, or leave them to the gateway with the claim `active`. Called ten times a second."""
         other_active = active is not None
         if other_active and not self._other_active:
             self.queue.clear()
@@ -246,7 +247,7 @@ class Outward:
             self._delete_expired()
 
     def on_delivered(self, batch: list[Delivered]) -> None:
-        """Send or queue the messages that match the filters, unless the log brings them."""
+        """Send or queue the messages that match the filters, except those that come through the delivery log."""
         stands_by, is_logged = self._other_active is not None, self._filters.is_logged
         for message in batch:
             if message.retained or not (stands_by or is_logged(message.topic, message.qos)):
@@ -255,7 +256,7 @@ class Outward:
             self.send()
 
     def _send_early(self) -> None:
-        """Send new messages of the log before their turn is stored. A kill then repeats them, as those in flight."""
+        """Send newly logged messages before their turn is stored. After a kill they repeat, like those in flight."""
         try:
             if self._other_active is None:
                 self.send()
@@ -280,7 +281,7 @@ class Outward:
             self._recent_s[message.topic] = time.monotonic()
             return
         if message.retained and self._filters.is_logged(message.topic, message.qos):
-            self.send_retained(message.topic)  # unless the log brings it
+            self.send_retained(message.topic)  # cancelled if the log delivers this value
             return
         outgoing = self._outgoing(
             message.topic,
@@ -309,7 +310,7 @@ class Outward:
             self._counters["out_fresh_dropped"] += 1
 
     def send_retained(self, topic: str) -> None:
-        """Send the retained value of a topic as soon as there is room, after the older messages on that topic."""
+        """Schedule a topic's retained value to be sent, after all older messages on that topic."""
         is_kept = self._filters.keep_s(topic) > 0
         backlog = next((each for each in self._backlogs if each.is_kept is is_kept), None)
         if backlog is None:
@@ -338,19 +339,20 @@ class Outward:
                     topics.add(message.topic)
 
     def flush(self) -> None:
-        """Send what waits, and move the positions in the log past all that is done."""
+        """Send waiting messages, and advance the log positions past all done messages."""
         self.send()
         self.settle()
 
     def settle(self) -> None:
-        """Move the positions in the log past all that is done."""
+        """Advance the log positions past all done messages."""
         for backlog in self._backlogs:
             backlog.settle()
 
     def send(self) -> None:
-        """Send what waits, as long as the broker reads.
+        """Send waiting messages, as long as the broker reads.
 
-        Positions move only when a kill would repeat more than IN_FLIGHT_MAX messages, so most records have none.
+        Log positions advance here only if a kill would otherwise repeat more than IN_FLIGHT_MAX messages, so most
+        journal records need not store a position.
         """
         client = self._client
         if client is not None and client.unsent_bytes > UNSENT_HIGH_BYTES:
@@ -367,7 +369,7 @@ class Outward:
                 backlog.settle()
 
     def _write(self, client: Client) -> None:
-        """Send the queue's messages for which the broker has room."""
+        """Send as many queued messages as the in-flight window allows."""
         sent, data, too_long = self.queue.next_packets(_now_ms())
         for message in too_long:
             self._log_reason(message, PACKET_TOO_LARGE)
@@ -388,32 +390,32 @@ class Outward:
                 self.queue.add(self._outgoing(topic, payload, properties, retained=True))
 
     def _add_logged(self, *, may_send: bool) -> None:
-        """Queue messages of the backlogs in turns, as many as can be sent now, and skip those that are not needed."""
-        goes_on = True
-        while goes_on:
-            goes_on = False
+        """Queue as many logged messages as can be sent now, alternating between backlogs and skipping obsolete ones."""
+        has_advanced = True
+        while has_advanced:
+            has_advanced = False
             ready = [backlog for backlog in self._backlogs if backlog.head]
             for backlog in ready:
-                room = IN_FLIGHT_MAX - len(self.queue) if may_send else 0
-                if self._add_from(backlog, min(room, 1) if len(ready) > 1 else room):
-                    goes_on = True
+                window = IN_FLIGHT_MAX - len(self.queue) if may_send else 0
+                if self._add_from(backlog, min(window, 1) if len(ready) > 1 else window):
+                    has_advanced = True
         for backlog in self._backlogs:
             if backlog.retained and self._other_active:
-                backlog.due_retained()  # the other device has got so far
+                backlog.due_retained()  # discard: the active gateway has sent them
             elif backlog.retained and may_send:
                 self._pending.update(dict.fromkeys(backlog.due_retained(), 0))
 
-    def _add_from(self, backlog: Backlog, room: int) -> bool:
-        """Queue up to so many messages of a backlog, and skip needless ones. Returns whether any was taken."""
+    def _add_from(self, backlog: Backlog, window: int) -> bool:
+        """Queue up to `window` messages of a backlog, skipping obsolete ones. Return whether any was taken."""
         active, count = self._other_active, 0
         may_follow = backlog.is_kept or backlog.follows_kept_to
         for ticket in backlog.peek():
-            if active and not _is_passed_over(ticket, active):
+            if active and not _was_missed_by(ticket, active):
                 break
             if self._is_skipped(ticket, backlog):
                 ticket.is_done = True
-            elif room > 0 and not (may_follow and self._follows_other(backlog, ticket)):
-                room -= 1
+            elif window > 0 and not (may_follow and self._follows_other(backlog, ticket)):
+                window -= 1
                 self._add_ticket(ticket, backlog)
             else:
                 break
@@ -423,7 +425,7 @@ class Outward:
         return count > 0
 
     def _follows_other(self, backlog: Backlog, ticket: Ticket) -> bool:
-        """Return whether the other backlog may have an older message, from before a filter got or lost `keep`."""
+        """Return whether the other backlog may have an older message, from before a filter gained or lost `keep`."""
         plain, kept = self._backlogs
         if backlog.is_kept:
             return plain.has_before(ticket.entry.position)
@@ -431,23 +433,23 @@ class Outward:
 
     def _add_ticket(self, ticket: Ticket, backlog: Backlog) -> None:
         entry = ticket.entry
-        topic, properties, is_present = entry.topic, entry.properties, False
+        topic, properties, is_current = entry.topic, entry.properties, False
         if entry.retained and not self._other_active:
-            is_present = self._owner.retained_clock(topic) == entry.clock
-            if is_present:
+            is_current = self._owner.retained_clock(topic) == entry.clock
+            if is_current:
                 backlog.retained.pop(topic, None)
             elif topic not in backlog.retained:
-                backlog.hold_retained(topic)  # so that subscribers end with the present value
+                backlog.hold_retained(topic)  # so that subscribers end up with the current value
         if backlog.is_kept:
             properties = with_time(properties, wall_ms_of(entry.clock))
         self.queue.add(
             self._outgoing(
-                topic, entry.payload, properties, ticket.read_ms, retained=is_present, ticket=ticket
+                topic, entry.payload, properties, ticket.read_ms, retained=is_current, ticket=ticket
             )
         )
 
     def _is_skipped(self, ticket: Ticket, backlog: Backlog) -> bool:
-        """Return whether a message of the log is not for the broker any more, and count it if it is lost."""
+        """Return whether a logged message should no longer be sent. If that is a loss, count it."""
         entry, filters, active = ticket.entry, self._filters, self._other_active
         topic = entry.topic
         if filters.outward_qos(topic) is None:  # the filters have changed
@@ -463,24 +465,25 @@ class Outward:
         return True
 
     def _is_left_to(self, active: Claim, ticket: Ticket, backlog: Backlog) -> bool:
-        """Return whether a message is not sent from here, although the active device has not reported it."""
+        """Return whether this standby must not send a message, although the active gateway has not reported it."""
         entry = ticket.entry
-        # An earlier release does not say what it has sent. But it has no `keep` for the time before it was active.
+        # Earlier releases do not report progress, so assume that they have sent the message. But they have no `keep`,
+        # so they lack messages from before they became active.
         was_kept = backlog.is_kept and ticket.logged_ms < self._other_active_ms - PASSED_OVER_MS
         if active.behind_ms is None and not was_kept:
             return True
         if self._filters.is_two_way(entry.topic):
-            # It would come back at the active device, which gets retained values anyway.
+            # The message would re-enter at the active gateway, which gets retained values anyway.
             self._counters["out_dropped"] += not entry.retained
             return True
-        # After a newer value, subscribers would end with this one. And the active device compares values, too.
+        # A superseded value must not arrive last. Values from anti-entropy reach the active gateway in the same way.
         is_compared = not entry.incarnation
         return entry.retained and (
             is_compared or self._owner.retained_clock(entry.topic) != entry.clock
         )
 
     async def _acknowledge_by_pings(self, client: Client) -> None:
-        """Acknowledge the messages that were sent before a ping which the broker has answered."""
+        """Ping the broker, and treat each answer as an acknowledgement of all messages sent before the ping."""
         with suppress(ConnectionError):
             while sent := self.queue.sent_ids():
                 await client.wait_for_replies()
@@ -491,16 +494,17 @@ class Outward:
                 self.flush()
 
     def forget_rejected(self) -> None:
-        """Send messages again that are like those that the broker has rejected: its settings may have changed."""
+        """Forget past rejections, so that similar messages are tried again: the broker's settings may have changed."""
         self.queue.forget_rejected()
         self.last_rejected = ""
 
     # Which retained values the broker has.
 
     def check_conflict(self, topic: str) -> bool:
-        """Return whether the mesh has a newer value than the one that has just arrived from the broker.
+        """Return whether the mesh has a newer value than the value that has just arrived from the broker.
 
-        If so, the topic is added to `conflicts`. A value that has not arrived here yet is sent once it has.
+        If so, the topic is added to `conflicts`, unless the mesh's value is large and still incomplete. Such a value is
+        sent once it has arrived.
         """
         if self._owner.awaits_value(topic):
             return True
@@ -510,9 +514,9 @@ class Outward:
         return True
 
     def check_expired(self, topic: str, payload: bytes) -> bool:
-        """Return whether a value of the broker that the mesh does not have is one that has expired.
+        """Return whether a value that only the broker has is an expired value of the mesh.
 
-        If so, it is deleted at the broker.
+        If so, delete it at the broker.
         """
         expiring = self._expiring.get(topic)
         if expiring is None or expiring.value != hash(payload):
@@ -523,7 +527,7 @@ class Outward:
         return True
 
     def has_newer(self, topic: str) -> bool:
-        """Return whether the broker has not acknowledged the mesh's retained value, or only since it is remembered."""
+        """Return whether the mesh's value is unacknowledged, or was acknowledged since `remember_acknowledged`."""
         return (
             topic in self.queue.retained_topics
             or topic in self._pending
@@ -532,9 +536,9 @@ class Outward:
         )
 
     def remember_acknowledged(self, *, enabled: bool) -> None:
-        """Let `has_newer` include values that are acknowledged from now on, or stop that.
+        """Start or stop letting `has_newer` include values that are acknowledged from now on.
 
-        What arrives from the broker meanwhile may be older than its acknowledgements.
+        This is needed while values that arrive from the broker may be older than its acknowledgements.
         """
         if not enabled:
             self._acknowledged = None
@@ -542,7 +546,7 @@ class Outward:
             self._acknowledged = set()
 
     def unsent_topics(self) -> list[str]:
-        """Return the topics that cross in both directions and whose values the broker has not acknowledged."""
+        """Return the two-way topics whose values the broker has not acknowledged."""
         if not self._filters.inward:
             return []
         topics = {*self._pending, *self.queue.retained_topics, *self.conflicts}
@@ -551,10 +555,10 @@ class Outward:
             topics.update(self._expired_topics(_now_ms()))
         return sorted(topic for topic in topics if self._filters.is_two_way(topic))
 
-    # Inside.
+    # Internals.
 
     def _is_held(self, topic: str) -> bool:
-        """Return whether the retained value of a topic waits for messages of the log."""
+        """Return whether a topic's retained value is held back behind logged messages."""
         return any(topic in backlog.retained for backlog in self._backlogs)
 
     def _outgoing(
@@ -567,7 +571,7 @@ class Outward:
         retained: bool,
         ticket: Ticket | None = None,
     ) -> Outgoing:
-        """Describe a message for the broker. Its expiry counts from `from_ms` on the monotonic clock; 0 for now."""
+        """Build a message for the broker. Its expiry counts from `from_ms` on the monotonic clock; 0 for now."""
         expires_ms = 0
         if properties and (lifetime_ms := expiry_ms(properties)):
             expires_ms = (from_ms or _now_ms()) + lifetime_ms
@@ -580,7 +584,7 @@ class Outward:
         present = self._expiring.get(message.topic)
         if present is not None:
             if present.clock > message.clock:
-                return  # history
+                return  # an older value from replayed history
             del self._expiring[message.topic]
         lifetime_ms = expiry_ms(message.properties)
         if not lifetime_ms or not message.payload:
@@ -595,7 +599,7 @@ class Outward:
         return [topic for topic, value in self._expiring.items() if value.expires_ms <= now_ms]
 
     def _delete_expired(self) -> None:
-        """Delete expired retained values at the broker, but not while it may have newer ones that are to arrive."""
+        """Delete expired retained values at the broker, except while newer values may still arrive from it."""
         before_ms = _now_ms() - EXPIRED_MS
         if self._other_active:
             for topic in self._expired_topics(before_ms - int(RECENT_S * 1000)):
@@ -638,8 +642,8 @@ class Outward:
             logger.warning(text, size_bytes, message.topic, reason)
 
 
-def _is_passed_over(ticket: Ticket, active: Claim) -> bool:
-    """Return whether the active device will not report a message any more."""
+def _was_missed_by(ticket: Ticket, active: Claim) -> bool:
+    """Return whether the active gateway has missed a message, and so will never report it."""
     if active.behind_ms is None:
         return True
     since_ms = ticket.fetch.since_ms if ticket.fetch else ticket.logged_ms

@@ -1,9 +1,9 @@
-"""Which messages of the mesh a foreign broker has acknowledged, in a form that gateways can tell each other; no I/O.
+"""Ranges of hybrid clocks that describe which messages a foreign broker has acknowledged.
 
-Gateways log the same messages in different orders, so a position in the log means nothing to another one. But within a
-*stream*, the messages that one device sends on one lane in one incarnation, all get them in the order of their clocks.
-So a range of clocks says which were sent. Ranges are joined only where they overlap. Beyond the limits some are
-forgotten, and their messages may be sent again.
+Gateways log the same messages in different orders, so a log position means nothing to another gateway. But all gateways
+receive a *stream*, the messages that one device sends on one lane in one incarnation, in the order of their clocks. So
+a range of clocks identifies the messages that were sent. Ranges are merged only where they overlap. Beyond the limits
+some ranges are forgotten, and their messages may be sent again. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ if TYPE_CHECKING:
 __all__ = ["Ranges", "SentClocks"]
 
 RANGES_MAX: Final = 512
-"""Ranges of one stream: one for each message of two claims. Beyond that, the narrowest of the older half goes."""
+"""Maximum ranges per stream: one for each message of two claims. Beyond that, the narrowest range of the older half is
+evicted."""
 WIDEST: Final = 8
-"""Ranges of one stream that are told again and again, and stored. Guess."""
+"""Number of widest ranges per stream that are repeated in every report, and stored. The value is an estimate."""
 STREAMS_MAX: Final = 2_000
 ALL_RANGES_MAX: Final = 20_000
 """Four streams for each of 500 devices, and 2 MB. Beyond that, the stream that changed longest ago is forgotten."""
@@ -38,7 +39,7 @@ Ranges: TypeAlias = dict[
 
 
 class SentClocks:
-    """The ranges of all streams."""
+    """The sent ranges of all streams."""
 
     def __init__(self) -> None:
         self._ranges: Ranges = {}
@@ -50,7 +51,7 @@ class SentClocks:
     def add(self, stream: str, first: int, last: int) -> None:
         """Note that the messages of a stream from one clock to another were sent."""
         ranges = self._ranges.pop(stream, None) or []
-        if ranges and ranges[-1][0] == first:  # the usual case: the last one grows
+        if ranges and ranges[-1][0] == first:  # the usual case: the last range grows
             ranges[-1] = first, max(last, ranges[-1][1])
             self._ranges[stream] = ranges
             return
@@ -67,29 +68,33 @@ class SentClocks:
             self._count -= len(self._ranges.pop(next(iter(self._ranges))))
 
     def merge(self, others: Ranges) -> None:
-        """Add what another gateway knows."""
+        """Add the ranges that another gateway has reported."""
         for stream, ranges in others.items():
             for first, last in ranges[-RANGES_MAX:]:
                 if first <= last:
                     self.add(stream, first, last)
 
     def range_of(self, stream: str, clock: int) -> tuple[int, int] | None:
-        """Return the range that has a message; None if it was not sent."""
+        """Return the range that contains a clock; None if that message was not sent."""
         ranges = self._ranges.get(stream, [])
         after = bisect_right(ranges, clock, key=_FIRST)
         return ranges[after - 1] if after and clock <= ranges[after - 1][1] else None
 
     def ranges(self, since: Mapping[str, int], *, everything: bool) -> Ranges:
-        """Return the ranges of some streams from a clock on, and the widest and the last of these or of all streams."""
-        told: Ranges = {}
+        """Return the ranges to report for the streams in `since`, or for all streams if `everything`.
+
+        A stream with many ranges is reduced to its widest ranges, plus the ranges from its clock in `since` on. For a
+        stream that is not in `since`, the last range is added instead.
+        """
+        report: Ranges = {}
         for stream in self._ranges if everything else since.keys() & self._ranges.keys():
             ranges = self._ranges[stream]
             if len(ranges) > WIDEST:
                 start = bisect_left(ranges, since[stream], key=_LAST) if stream in since else -1
                 ranges = sorted({*nlargest(WIDEST, ranges, key=_width), *ranges[start:]})
-            told[stream] = ranges[:]
-        return told
+            report[stream] = ranges[:]
+        return report
 
 
-def _width(one: tuple[int, int]) -> int:
-    return one[1] - one[0]
+def _width(clock_range: tuple[int, int]) -> int:
+    return clock_range[1] - clock_range[0]

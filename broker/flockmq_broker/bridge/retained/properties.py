@@ -1,7 +1,7 @@
 """Compares the MQTT 5 properties of a retained value in the mesh and at a foreign broker.
 
-The message expiry interval counts down on both sides, only the broker's value may have a time, and brokers may send the
-properties in another order.
+A byte comparison is not enough: the message expiry interval counts down on both sides, only the broker's value may have
+a timestamp property, and brokers may reorder the properties.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from flockmq_broker.mqtt.user_properties.timestamp import TIME_PROPERTY
 __all__ = ["are_equal", "without_times"]
 
 EXPIRY_DIFFERENCE_MS: Final = 5_000
-"""Values that expire within this time of each other count as equal. Guess."""
+"""Values that expire within this time of each other count as equal. The value is an estimate."""
 
 
 def without_times(properties: bytes) -> bytes:
-    """Return the properties but for expiry and time, ordered by type."""
+    """Return the properties without expiry and timestamp, ordered by type."""
     if not properties:
         return b""
-    each = [
-        one
-        for one in split_properties(properties)
-        if one[0] != MESSAGE_EXPIRY and not one.startswith(TIME_PROPERTY)
+    remaining = [
+        encoded
+        for encoded in split_properties(properties)
+        if encoded[0] != MESSAGE_EXPIRY and not encoded.startswith(TIME_PROPERTY)
     ]
-    each.sort(key=lambda one: one[0])
-    return b"".join(each)
+    remaining.sort(key=lambda encoded: encoded[0])
+    return b"".join(remaining)
 
 
 def are_equal(ours: bytes, theirs: bytes) -> bool:

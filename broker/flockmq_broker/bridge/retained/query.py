@@ -1,14 +1,15 @@
-"""Asks a foreign broker which values it retains, over a short connection of its own.
+"""Queries the retained values of a foreign broker, over a short-lived connection of its own.
 
-The only way to ask in MQTT is to subscribe. On the bridge's own connection, the answers could not be distinguished from
-live messages, and Mosquitto sends only the first thousand at QoS 1. So the query uses another client id and QoS 0. The
-answer to a ping after the SUBSCRIBE shows that all values have arrived.
+The only way to query in MQTT is to subscribe. On the bridge's own connection, the answers could not be distinguished
+from live messages, and Mosquitto sends only the first thousand at QoS 1. So the query uses another client id and QoS 0.
+The answer to a ping after the SUBSCRIBE shows that all values have arrived.
 
-Some brokers replace the client id, for example by the user name. The query then gets the bridge's session, and the
-bridge loses its connection. So with MQTT 5 a query does not start with a clean session, and leaves one that it finds as
-it is until the bridge would have noticed.
+Some brokers replace the client id, for example by the user name. The query then takes over the bridge's session, and
+the bridge loses its connection. So with MQTT 5 a query does not start a clean session, and if it finds an existing
+session, it waits long enough for the bridge to notice before it subscribes.
 
-The broker must answer in order, or at most QUIET_S late. If a query raises `OSError`, the bridge continues without.
+The broker must answer in order, or at most QUIET_S late. If a query raises `OSError`, the bridge continues without its
+result.
 """
 
 from __future__ import annotations
@@ -31,15 +32,15 @@ if TYPE_CHECKING:
 __all__ = ["RetainedQuery"]
 
 QUIET_S: Final = 0.1
-"""The query ends when no value has arrived for this time after the answer to the last ping. Guess."""
+"""The query ends when no value has arrived for this time after the answer to the last ping. An estimate."""
 ANSWER_S_MAX: Final = 30.0
 """Time for the values of one SUBSCRIBE: 32 MiB at 10 Mbit/s."""
 FILTERS_MAX: Final = 200
 """Topic filters in one SUBSCRIBE, so that the values fit in Mosquitto's queue of 1,000 messages per client."""
 HEAD_BYTES: Final = 8
-"""The length of a SUBSCRIBE without its filters, at most."""
+"""The maximum length of a SUBSCRIBE without its filters."""
 BYTES_MAX: Final = 32 * 1024 * 1024
-"""Topics and payloads in one result: as much as the mesh retains."""
+"""Maximum size of the topics and payloads in one result: as much as the mesh retains."""
 
 
 class RetainedQuery:
@@ -48,8 +49,8 @@ class RetainedQuery:
     Args:
         lookup: Where the broker listens.
         tls: What its certificate must satisfy; None for plain MQTT.
-        connect_packet: Returns the CONNECT packet of MQTT 3.1.1 or 5, with a clean session and without the bridge bit,
-            so that live messages arrive without RETAIN.
+        connect_packet: Returns the CONNECT packet of MQTT 3.1.1 or 5. It must not set the bridge bit, so that live
+            messages arrive without RETAIN.
     """
 
     def __init__(
@@ -72,7 +73,7 @@ class RetainedQuery:
     async def run(self, filters: Sequence[str]) -> dict[str, bytes | None]:
         """Return the retained payloads on all topics that match one of the filters.
 
-        A payload is None if it is too large for the mesh, or finds no room in BYTES_MAX.
+        A payload is None if it is too large for the mesh, or if the result would exceed BYTES_MAX.
 
         Raises:
             OSError: The broker cannot be reached, rejects a subscription, or does not answer in time.
@@ -112,16 +113,16 @@ class RetainedQuery:
             try:
                 resolve = NO_ALIASES.resolve if self._mqtt5 and kind == packets.PUBLISH else None
                 topic, payload, _, properties = packets.read_publish(flags, body, resolve)
-            except packets.UnfitPublish as unfit:
-                if not unfit.topic:
-                    return  # the mesh has no such topic
-                kind, topic, payload = packets.OVERSIZED, unfit.topic, b""
+            except packets.UnfitPublish as error:
+                if not error.topic:
+                    return  # the mesh cannot carry this topic
+                kind, topic, payload = packets.OVERSIZED, error.topic, b""
             if kind == packets.OVERSIZED:
                 self.too_long.add(topic)
-            room = BYTES_MAX - self._bytes - len(topic)
-            if room >= 0:
+            free_bytes = BYTES_MAX - self._bytes - len(topic)
+            if free_bytes >= 0:
                 size_bytes = len(payload) + len(properties)
-                fits = kind == packets.PUBLISH and size_bytes <= room
+                fits = kind == packets.PUBLISH and size_bytes <= free_bytes
                 self._values[topic] = payload if fits else None
                 self._bytes += len(topic) + (size_bytes if fits else 0)
                 if properties and fits:

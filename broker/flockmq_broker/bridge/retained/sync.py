@@ -1,15 +1,15 @@
-"""Makes the mesh and a foreign broker agree on their retained values, at the start of each connection.
+"""Reconciles the retained values of the mesh and a foreign broker, at the start of each connection.
 
-First the messages arrive that the broker has queued for this device, in order. Then the bridge queries what the broker
-retains (`query.py`). `inbound/receiver.py` decides which value wins: the mesh's if the broker has not received it yet,
-else the broker's. If the broker has no value at all and the topic is sent out, it gets the mesh's. This does not apply
-to topics that cross in both directions if the broker has kept this device's session, and so its data, since it got the
-value: that was then deleted there.
+First the bridge receives the messages that the broker has queued for this device, in order. Then it queries the
+broker's retained values (`query.py`). `inbound/receiver.py` decides which value wins: the mesh's if the broker has not
+received it yet, otherwise the broker's. If the broker has no value for an outbound topic, it gets the mesh's. The
+exception is a two-way topic when the broker has kept this device's session, and thus its data, since it got the value:
+the value must then have been deleted at the broker.
 
-While this device stays active and its session is kept, the broker has everything that was sent. Then only values that
-enter are queried, since the broker queues no QoS 0 messages for an absent client, and only a limited number of others.
+While this device stays active and its session survives, the broker has everything that was sent. Then only inbound
+topics are queried, since the broker queues no QoS 0 messages for an absent client, and only a limited number of others.
 
-Only the active device does this. A broker that cannot be queried gets all values.
+Only the active gateway reconciles. A broker that cannot be queried is sent all values.
 """
 
 from __future__ import annotations
@@ -37,25 +37,27 @@ __all__ = ["RetainedSync"]
 logger = get_logger(__name__)
 
 QUIET_S: Final = 0.3
-"""The broker has sent all queued messages when none has arrived for this time and it has answered a ping. Guess."""
+"""The broker's queue counts as drained when it has answered a ping and no message has arrived for this time. The value
+is an estimate."""
 QUEUED_S_MAX: Final = 10.0
-"""If messages never pause, those after this time count as new. Guess."""
+"""If messages never pause, the queue counts as drained after this time. The value is an estimate."""
 TOPICS_S: Final = 5.0
-"""Interval at which single topics are compared. Guess."""
+"""Interval at which individual topics are reconciled. The value is an estimate."""
 ALL_S: Final = 30.0
-"""Shortest time between queries for all values that enter, however often the connection breaks. Guess."""
+"""Shortest time between queries of all inbound topics, however often the connection breaks. An estimate."""
 SLICE: Final = 500
 """Values compared in one turn of the event loop: about a millisecond."""
 ATTEMPTS: Final = 3
-"""Queries to a broker that does not answer."""
-THROWN_OUT_MAX: Final = 2
-"""A broker that stops also closes the connection during a query, but not twice."""
+"""Attempts to query a broker that does not answer."""
+DISCONNECTIONS_MAX: Final = 2
+"""Disconnections during queries before querying is given up. A stopping broker also disconnects, but not twice."""
 RETRY_S: Final = 1.0
-"""Time between them. If the broker is stopping, the connection closes meanwhile, which ends the comparison."""
+"""Time between query attempts. If the broker is stopping, the connection closes meanwhile, which ends reconciliation.
+"""
 
 
 class SyncOwner(Protocol):
-    """What the comparison needs of the node."""
+    """The part of the node's interface that reconciliation uses."""
 
     def retained_value(self, topic: str) -> bytes | None:
         """Return the retained payload, empty if it was deleted, or None if there never was one."""
@@ -68,13 +70,13 @@ class SyncOwner(Protocol):
 
 
 class RetainedSync:
-    """Compares the retained values of the mesh with those of one broker.
+    """Reconciles the retained values of the mesh with those of one broker.
 
     Args:
-        filters: What crosses the bridge.
+        filters: Selects the topics that cross the bridge.
         owner: The node.
-        inward: Takes values that the broker has and the mesh has not.
-        outward: Sends values that the mesh has and the broker has not.
+        inward: Publishes values that only the broker has.
+        outward: Sends values that only the mesh has.
         query: Returns the broker's values.
     """
 
@@ -92,24 +94,24 @@ class RetainedSync:
         self._outward = outward
         self._query = query
         self._broker_has_all = False
-        """Whether the broker has received all values of the mesh, except those that `Outward` has still to send."""
+        """Whether the broker has received all values of the mesh, except those that `outward` has yet to send."""
         self.may_query = True
         """Whether the broker allows a second connection."""
-        self._is_asking = False
-        self._thrown_out = 0
+        self._is_querying = False
+        self._disconnections = 0
         """How often in a row the connection has ended during a query."""
         self._last_query_s = -ALL_S
-        """When all values that enter were last queried."""
+        """When all inbound topics were last queried."""
 
     def on_other_active(self) -> None:
         """Compare all values next time: the broker may have missed changes while another device was active."""
         self._broker_has_all = False
 
     def on_lost(self, client: Client) -> None:
-        """Notice if a query has ended the bridge's connection. Without MQTT 5, that is certain the second time."""
-        if self._is_asking and client.closed_by_broker | client.is_taken_over:
-            self._thrown_out += 1
-            self.may_query = not client.is_taken_over and self._thrown_out < THROWN_OUT_MAX
+        """Detect whether a query has displaced the bridge's connection. Without MQTT 5, this takes two occurrences."""
+        if self._is_querying and client.closed_by_broker | client.is_taken_over:
+            self._disconnections += 1
+            self.may_query = not client.is_taken_over and self._disconnections < DISCONNECTIONS_MAX
             if not self.may_query:
                 logger.warning(
                     "the foreign broker allows one connection for each login, so its retained values cannot be queried"
@@ -124,7 +126,7 @@ class RetainedSync:
 
     async def _run(self, client: Client) -> None:
         loop = asyncio.get_running_loop()
-        # If the broker answers now and disconnects later, it does so because of what it is sent.
+        # Ping first: if the broker answers now and disconnects later, a message must be the cause.
         await client.wait_for_replies()
         self._outward.open(client)
         self._outward.remember_acknowledged(enabled=True)
@@ -154,10 +156,10 @@ class RetainedSync:
             await asyncio.sleep(QUIET_S)
 
     async def _compare_all(self, client: Client) -> None:
-        """Take all values from the broker that are newer there, and send it those that it may lack."""
+        """Adopt all values that are newer at the broker, and send the broker the values that it may lack."""
         # As a member of a shared subscription, the query would take messages from the others.
         entering = [matched_filter(entry.topic_filter) for entry in self._filters.inward]
-        values = await self._take_newer(entering)
+        values = await self._adopt_newer(entering)
         if self._broker_has_all:
             return
         sent = self._filters.outward_qos
@@ -171,7 +173,7 @@ class RetainedSync:
         ]
         answers = await self._run_query(topics) or {}
         async for topic in _in_slices(topics):
-            # Newer values wait already, or were sent meanwhile.
+            # Skip topics whose newer value is already queued, or was sent meanwhile.
             if not self._outward.has_newer(topic) and self._differs(client, topic, answers):
                 self._outward.send_retained(topic)
         self._outward.flush()
@@ -193,30 +195,30 @@ class RetainedSync:
         return not are_equal(self._owner.retained_properties(topic), theirs)
 
     async def _compare_topics(self) -> None:
-        """Take the broker's values of topics on which it has just sent a message; no value means a deletion."""
+        """Adopt the broker's values of topics on which it has just sent a message; no value means a deletion."""
         conflicts = list(self._outward.conflicts)
         topics = list(self._inward.to_query | self._outward.conflicts)
         self._inward.to_query.clear()
         self._outward.conflicts.clear()
         answers = await self._run_query(topics)
-        if answers is None:  # so the broker gets the mesh's values
+        if answers is None:  # the query failed, so the mesh's values win
             for topic in conflicts:
                 self._outward.send_retained(topic)
             self._outward.flush()
             return
         for topic in topics:
-            self._take(topic, answers.get(topic, b""))
+            self._adopt(topic, answers.get(topic, b""))
 
-    async def _take_newer(self, filters: Sequence[str]) -> dict[str, bytes | None]:
-        """Take the broker's values where they are newer, and return all of them."""
+    async def _adopt_newer(self, filters: Sequence[str]) -> dict[str, bytes | None]:
+        """Adopt the broker's values where they are newer, and return the whole query result."""
         values = await self._run_query(filters) or {}
         async for topic in _in_slices(list(values)):
             if not self._outward.queue.is_rejected(topic):
-                self._take(topic, values[topic])
+                self._adopt(topic, values[topic])
         return values
 
-    def _take(self, topic: str, payload: bytes | None) -> None:
-        """Take the broker's value if it is newer. If it was deleted or is too long, the mesh's value is outdated."""
+    def _adopt(self, topic: str, payload: bytes | None) -> None:
+        """Adopt the broker's value if it is newer. If it was deleted or is too long, delete the mesh's value."""
         if payload is None:
             if topic not in self._query.too_long:
                 return
@@ -234,16 +236,16 @@ class RetainedSync:
         self._outward.remember_acknowledged(enabled=True)
         self._inward.remember_received(enabled=True)
         for left in reversed(range(ATTEMPTS)):
-            self._is_asking = True
+            self._is_querying = True
             try:
                 answers = await self._query.run(filters)
             except OSError as error:
                 problem = error_text(error)
             else:
-                self._thrown_out = 0
+                self._disconnections = 0
                 return answers
             finally:
-                self._is_asking = False
+                self._is_querying = False
             if left:
                 await asyncio.sleep(RETRY_S)
         logger.info("cannot query the retained values of the foreign broker: %s", problem)

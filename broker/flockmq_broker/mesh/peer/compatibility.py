@@ -1,11 +1,11 @@
 """Adapts bundles for neighbours that run release 0.1.0.
 
-A retained value that replaces one from a fast clock gets a stamp ahead of the present, and a bundle of its own. Release
-0.1.0 delays such a bundle and everything after it on the lane. It is therefore sent an expired bundle with a present
-stamp, which only fills the place in the sequence. The value itself follows when the two devices compare their retained
-maps.
+A retained value that replaces a value from a fast clock gets a stamp in the future, and a bundle of its own. Release
+0.1.0 delays such a bundle and everything after it on the lane. Such a neighbour is therefore sent an expired bundle
+with a current stamp, which only fills the position in the sequence. The value itself follows when the two devices
+reconcile their retained maps.
 
-Neighbours that have not sent a BOOT_ID run that release.
+A neighbour that has not sent a BOOT_ID is assumed to run release 0.1.0.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Handles control records from neighbours: hellos, pings, digests and requests.
 
 All other records are ignored before the hello. The hello carries the protocol version, the highest incarnation of this
-device that the neighbour knows, and its clock. The incarnation reveals that this device lost its disk. The clock sets
-that of a device without the time, such as a Raspberry Pi that starts in 1970.
+device that the neighbour knows, and the neighbour's clock. The incarnation reveals whether this device has lost its
+disk. The clock sets the time on a device that does not know it, such as a Raspberry Pi that starts in 1970.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class ControlHandler:
         """Handle a control record.
 
         Raises:
-            FrameInvalid: It is malformed, or exceeds the neighbour's work budget.
+            InvalidFrameError: It is malformed, or exceeds the neighbour's work budget.
         """
         if kind == frame.HELLO:
             self._on_hello(peer, body, now_ns)
@@ -123,9 +123,9 @@ class ControlHandler:
         """Queue the requested bundles that are in the log."""
         for origin, lane, *numbers in ranges:
             after, upto = (numbers[0], numbers[1]), (numbers[2], numbers[3])
-            found = self._state.log.positions((origin, lane), after, upto)
-            peer.work_budget.charge(1 + WORK_RESEND * len(found), "bundle requests", now_ns)
-            peer.queue_resends([((origin, lane), position) for position in found])
+            positions = self._state.log.positions((origin, lane), after, upto)
+            peer.work_budget.charge(1 + WORK_RESEND * len(positions), "bundle requests", now_ns)
+            peer.queue_resends([((origin, lane), position) for position in positions])
 
     def send_hello(self, peer: Peer, now_ns: int) -> None:
         """Send this device's hello to a neighbour."""
@@ -143,7 +143,7 @@ class ControlHandler:
         )
 
     def on_clock_corrected(self, behind_ms: int, now_ns: int) -> None:
-        """Correct the stamps given so far if the clock was behind, and send the new time to the neighbours."""
+        """Correct the stamps issued so far if the clock was behind, and send the new time to the neighbours."""
         if not behind_ms:
             return
         restamp(self._state, behind_ms, now_ns)
@@ -228,7 +228,7 @@ class ControlHandler:
         ]
 
     def _held_by_neighbours(self, stream: Stream) -> Position:
-        """Return up to where neighbours have one of this device's streams, within the incarnations it remembers."""
+        """Return the highest position that a neighbour has in an own stream, ignoring forgotten incarnations."""
         mine = self._state.kept[stream].position
         positions = (
             peer.progress.entries[stream][0]
@@ -241,7 +241,7 @@ class ControlHandler:
         state = self._state
         for origin, lane, passed, sequence, held, held_sequence in digest.entries:
             if not (
-                ((origin, lane) in state.kept or _may_be_kept(origin, lane))
+                ((origin, lane) in state.kept or _is_valid_kept_stream(origin, lane))
                 and 0 <= passed < 2 * INCARNATION_KNOWN_MAX
                 and 0 <= held < 2 * INCARNATION_KNOWN_MAX
                 and 0 <= sequence < INTEGER_MAX
@@ -281,7 +281,7 @@ class ControlHandler:
             state.joining = False
 
     def _adopt_history(self, stream: Stream, position: Position, now_ns: int) -> None:
-        """Take what a neighbour has delivered of a stream as history; newer bundles may already wait behind it."""
+        """Treat a stream up to a neighbour's position as history. Newer bundles may already be waiting."""
         state = self._state
         mine = state.kept.get(stream)
         if not state.has_room(stream) or (mine is not None and mine.position > START):
@@ -299,8 +299,8 @@ class ControlHandler:
     def _on_own_stream_held(self, stream: Stream, peer: Peer) -> None:
         """Handle a neighbour's position in one of this device's own streams.
 
-        Stored bundles that a neighbour has may be deleted. The newest stay on disk all the same, since the neighbour's
-        copy may be the only one, and in memory only.
+        Stored bundles that a neighbour has may be deleted. The newest ones stay on disk anyway, since the neighbour's
+        copy may be the only one and may be in memory only.
         """
         state = self._state
         position = peer.progress.entries[stream][0]
@@ -315,6 +315,6 @@ class ControlHandler:
                 state.changes.own_held[stream[1]] = upto
 
 
-def _may_be_kept(origin: str, lane: int) -> bool:
-    """Return whether this is a valid name for a kept stream."""
+def _is_valid_kept_stream(origin: str, lane: int) -> bool:
+    """Return whether origin and lane are valid for a reliable stream."""
     return is_device_id(origin) and 0 <= lane < PRIORITIES * 2 and lane & KEPT != 0

@@ -1,23 +1,23 @@
-"""Searches the mesh for another device with the same name.
+"""Detects duplicate node ids: searches the mesh for another device with the same name.
 
-Each process has a boot number, which grows with its start time and ends in random bits. Before a neighbour accepts a
-link from a device, it searches the mesh for another device of that name.
+Each process has a boot number, which increases with its start time and ends in random bits. Before a neighbour accepts
+a link from a device, it searches the mesh for another device of that name.
 
-The query is a unicast bundle to the name that has already expired, so it delivers nothing. Its number is the boot
-number of the device that wants the link. A device with that name answers as it does to any late bundle. Only the
-process with that same boot number, which may have other links already, answers that the bundle was in time. So devices
-of release 0.1.0 relay and answer queries correctly without knowing of them.
+The query is an already expired unicast bundle addressed to the name, so it delivers nothing. Its sequence number is the
+boot number of the device that requests the link. A device with that name answers as it does to any expired bundle. Only
+the process with the same boot number, which may have other links already, answers that the bundle was in time. So
+devices of release 0.1.0 relay and answer queries correctly without knowing about name searches.
 
 A query follows the routes to the name. Without a route it is flooded: each device forwards it to its other neighbours,
-and reports that the name is free once all of them have (diffusing computation, Dijkstra and Scholten, 1980). A device
-that has already seen the query reports so at once, so the search ends in a graph with loops.
+and reports that the name is free once all of them have done so (diffusing computation, Dijkstra and Scholten, 1980). A
+device that has already seen the query reports the name as free at once, so the search terminates in a graph with loops.
 
-When two parts of a fleet meet, each may have a device of one name. Such a device receives bundles under its own name
-that it did not publish, and then searches for its own name. The process that started first keeps the name.
+When two partitions of a fleet merge, each may have a device with the same name. Such a device receives bundles under
+its own name that it did not publish, and then searches for its own name. The process that started first keeps the name.
 
-`flockmq_broker/server/links/name_check.py` decides about links. Boot numbers are at least BOOT_MIN, so they cannot be
-confused with numbers of ordinary unicast bundles. A lost answer is not repeated; the device that started the search has
-a time-out.
+`flockmq_broker/server/links/name_check.py` decides whether a link is accepted. Boot numbers are at least BOOT_MIN, so
+they cannot be confused with the numbers of ordinary unicast bundles. A lost answer is not repeated; the device that
+started the search has a time-out.
 """
 
 from __future__ import annotations
@@ -49,9 +49,10 @@ if TYPE_CHECKING:
 __all__ = ["BOOT_MIN", "BOOT_RANDOM_BITS", "NameSearch", "boot_frame", "decode_boot", "new_boot"]
 
 BOOT_MIN: Final = 1 << 62
-"""Numbers of ordinary unicast bundles count from 1 and never reach this."""
+"""The smallest boot number. Numbers of ordinary unicast bundles count from 1 and never reach it."""
 BOOT_RANDOM_BITS: Final = 28
-"""Two devices with cloned SD cards may start in the same second; one pair in 200 million then has equal numbers."""
+"""Random bits in a boot number. Two devices with cloned SD cards may start in the same second; one such pair in 200
+million then has equal numbers."""
 _URGENT: Final = 1
 _LIFETIME_MS: Final = 1
 """The shortest lifetime of a unicast bundle."""
@@ -127,7 +128,7 @@ class NameSearch:
         """Handle a neighbour's boot number, or its notice that this device's name is taken.
 
         Raises:
-            FrameInvalid: The record does not decode.
+            InvalidFrameError: The record does not decode.
         """
         boot_id = decode_control(frame.BOOT_ID, body)
         assert isinstance(boot_id, BootId)
@@ -166,7 +167,7 @@ class NameSearch:
         self._queries.pop((self._state.device, self._state.origin.incarnation, device, boot), None)
 
     def search_own_name(self, now_ns: int) -> None:
-        """Search for another device with this one's name, after a bundle from such a device."""
+        """Search for another device with this device's name, after receiving a bundle from such a device."""
         self._state.suspects_duplicate_name = False
         if self.boot and now_ns >= self._next_own_search_ns:
             self._next_own_search_ns = now_ns + OWN_NAME_SEARCH_MS * MS
@@ -180,7 +181,8 @@ class NameSearch:
             return
         name_taken = header.sequence != self.boot
         if name_taken:
-            # Between two devices of one name, the later one must leave. Other searchers only need to know it exists.
+            # Of two devices with the same name, the one that started later must leave. Any other searcher only needs to
+            # know that the name is taken.
             later = header.origin == header.to and self.boot > header.sequence
             self._state.events.append(DuplicateName(peer.name, must_leave=later))
             name_taken = not later

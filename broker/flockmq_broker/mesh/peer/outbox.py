@@ -1,19 +1,18 @@
-"""What waits to be sent to one neighbour (`Outbox`), how much it accepts (`Credit`), and how that becomes frames.
+"""The send path to one neighbour: its queue (`Outbox`), flow control (`Credit`) and framing (`FrameBuilder`).
 
-Control records go first, then urgent bundles, requested bundles, records that reconcile retained values, and the rest.
-Every few records a less urgent bundle takes precedence, so that none starves. Answers to requests are encoded only when
-there is room in a frame, so a neighbour that sends requests without reading has a bounded cost. A record larger than a
-frame is sent in parts, which precede everything but control records and urgent bundles.
+Control records are sent first, then urgent bundles, requested bundles, records that reconcile retained values, and the
+rest. Every few records a less urgent bundle takes precedence, so that no priority starves. Answers to requests are
+encoded only when there is space in a frame, so a neighbour that sends requests without reading has a bounded cost. A
+record larger than a frame is sent in parts, which precede everything but control records and urgent bundles. Without
+credit, no bundles are sent, except for the remaining parts of a bundle that was started.
 
-Without credit, no bundles are sent, except for the remaining parts of a started one.
+An urgent bundle can only overtake data that is still queued here. So after a few pieces of large messages, further
+pieces wait until the neighbour has answered a ping, which shows that it has processed the earlier pieces.
 
-An urgent bundle can only overtake what is still queued here. So after a few pieces of large messages, their next
-pieces wait until the neighbour has answered a ping, and thus processed the ones before.
-
-A steady link (`flockmq_broker/server/links/padding.py`) takes little at a time, so its frames are short and longer
-records are sent in parts. Two kinds go out whole, beside the rhythm, where they can be seen: records that are too long
-for PARTS_MAX parts, which are counted, and those of priority bulk. The latter are models, which many requests with
-deadlines fetch.
+A steady link uses constant-rate padding (`flockmq_broker/server/links/padding.py`) and accepts little data at a time,
+so its frames are short and longer records are sent in parts. Two kinds of record are sent whole, outside the constant
+rate, where an observer can see them: records that are too long for PARTS_MAX parts, which are counted, and records of
+priority bulk. Bulk records carry models, which are fetched by many requests with deadlines.
 """
 
 from __future__ import annotations
@@ -62,22 +61,24 @@ __all__ = ["Credit", "FrameBuilder", "Outbox"]
 _URGENT_PRIORITIES: Final = (0, 1)
 _NORMAL_PRIORITY: Final = (2,)
 _OTHER_PRIORITIES: Final = (2, 3, 4)
-_ROOM_BYTES: Final = FRAME_BYTES_MAX - frame.HEAD_BYTES
-"""For the records of a frame."""
+_RECORDS_BYTES_MAX: Final = FRAME_BYTES_MAX - frame.HEAD_BYTES
+"""Space for records in one frame."""
 _CYCLE: Final = 32
-"""Of 32 bundle records, one prefers bulk, two telemetry, and four normal priority. Guess."""
+"""Length of the scheduling cycle: of 32 bundle records, one prefers bulk, two telemetry, and four normal priority.
+An estimate, not measured."""
 _PREFERRED: Final = {0: (4,), 8: (3,), 24: (3,), 4: (2,), 12: (2,), 20: (2,), 28: (2,)}
 
 Slot: TypeAlias = "list[Stored]"
-"""A place in a queue: a list of one bundle, which a newer fresh one can replace."""
+"""A queue slot: a list of one bundle, which a newer best-effort bundle can replace in place."""
 
 
 class Outbox:
-    """Queues the bundles for one neighbour, ordered by priority and bounded.
+    """A bounded priority queue of the bundles for one neighbour.
 
-    While the neighbour is behind, a fresh bundle replaces an older one of its stream if it covers the same topics
-    (conflation). Expired fresh bundles are dropped. When the queue is full, the least urgent bundle is dropped. That is
-    safe: a fresh bundle may be skipped, repair fetches a kept one, and the origin of a unicast bundle retransmits it.
+    While the neighbour is behind, a best-effort bundle replaces an older one of its stream if it covers the same topics
+    (conflation). Expired best-effort bundles are dropped. When the queue is full, the least urgent bundle is dropped.
+    That is safe: a best-effort bundle may be skipped, repair fetches a reliable bundle, and the origin of a unicast
+    bundle retransmits it.
     """
 
     __slots__ = (
@@ -100,12 +101,12 @@ class Outbox:
         self.count = 0
         """How many bundles are queued."""
         self.is_behind = False
-        """Whether the neighbour was behind when it was last sent what it accepts."""
+        """Whether more than BEHIND_BYTES remained queued after frames were last built."""
         self.conflated = 0
         self.dropped = 0
 
     def add(self, stored: Stored) -> None:
-        """Queue a bundle; the least urgent one is dropped when there is no room.
+        """Queue a bundle. If the queue is full, the least urgent bundle is dropped.
 
         A retransmitted unicast bundle is ignored while its first copy is still queued.
         """
@@ -124,13 +125,14 @@ class Outbox:
         self.size_bytes += stored.weight_bytes
         self.count += 1
         while self.size_bytes > OUTBOX_BYTES_MAX or self.count > OUTBOX_BUNDLES_MAX:
-            self.pop(reversed(range(PRIORITIES)), 0)  # at a time when none had expired
+            self.pop(reversed(range(PRIORITIES)), 0)  # at time 0 no bundle counts as expired
             self.dropped += 1
 
     def pop(self, priorities: Iterable[int], now_ns: int, *, pieces: bool = True) -> Stored | None:
-        """Return the next bundle to send, or None. Skips expired fresh bundles; expired kept ones go as headers.
+        """Return the next bundle to send, or None.
 
-        Without `pieces`, a piece of a large message stays, and what follows it in its priority.
+        Expired best-effort bundles are skipped; expired reliable bundles are returned, to be sent as headers. If
+        `pieces` is False, a piece of a large message stays queued and blocks the rest of its priority.
         """
         for priority in priorities:
             queue = self._queues[priority]
@@ -156,7 +158,7 @@ class Outbox:
         self.size_bytes = self.count = 0
 
     def _conflate(self, stored: Stored) -> bool:
-        """Replace the queued fresh bundle of the same stream, if this one covers its topics. Returns whether it did."""
+        """Replace the stream's queued best-effort bundle if `stored` covers its topics. Return whether it did."""
         slot = self._fresh.get(stored.stream)
         if slot is None:
             return False
@@ -170,13 +172,14 @@ class Outbox:
 
 
 class Credit:
-    """Counts and limits the bundle bytes on one link, in both directions, with cumulative byte counts.
+    """Credit-based flow control for both directions of one link, with cumulative byte counts.
 
     Only bundle records count. Control records need no credit, so requests, repair and credit itself always get through.
     The receiver grants more when a bundle is logged, not when it has been forwarded, so a cycle of links cannot
     deadlock. Credit is withheld only while another neighbour that still reads has a long queue.
 
-    Counts start at `link_up`. Each ping repeats the sender's count, which corrects the receiver's after a lost record.
+    Counts start at `link_up`. Each ping repeats the sender's count, which corrects the receiver's count after a lost
+    record.
     """
 
     __slots__ = (
@@ -191,13 +194,13 @@ class Credit:
         self.sent_bytes = 0
         """Bytes sent to the neighbour."""
         self.send_limit_bytes = CREDIT_BYTES
-        """Bytes that this device may send in total, as granted by the neighbour. The last record may exceed that."""
+        """Bytes that this device may send in total, as granted by the neighbour. The last record may exceed this."""
         self.received_bytes = 0
         """Bytes received from the neighbour and logged."""
         self.granted_bytes = CREDIT_BYTES
         """Bytes that the neighbour may send in total."""
         self.low_at_bytes = CREDIT_BYTES // 2
-        """Once this much was received, the neighbour has used half of its credit."""
+        """Low watermark: at this value of `received_bytes` the neighbour has used half of its credit."""
 
     def raise_send_limit(self, granted_bytes: int) -> None:
         """Apply a grant from the neighbour; an older one that arrives late changes nothing."""
@@ -208,16 +211,16 @@ class Credit:
         if spent_bytes <= self.granted_bytes + CREDIT_BYTES:
             self.received_bytes = spent_bytes
 
-    def should_grant(self, room_bytes: int) -> bool:
-        """Return whether the neighbour has used half of its credit and there is room to grant more."""
+    def should_grant(self, free_bytes: int) -> bool:
+        """Return whether the neighbour has used half of its credit and there is capacity to grant more."""
         if self.received_bytes < self.low_at_bytes:
             return False
         left_bytes = self.granted_bytes - self.received_bytes
-        return min(CREDIT_BYTES, room_bytes) - left_bytes >= CREDIT_STEP_BYTES
+        return min(CREDIT_BYTES, free_bytes) - left_bytes >= CREDIT_STEP_BYTES
 
-    def grant(self, room_bytes: int) -> None:
-        """Raise the neighbour's limit as far as there is room."""
-        self.granted_bytes = self.received_bytes + min(CREDIT_BYTES, room_bytes)
+    def grant(self, free_bytes: int) -> None:
+        """Raise the neighbour's limit as far as the free capacity allows."""
+        self.granted_bytes = self.received_bytes + min(CREDIT_BYTES, free_bytes)
         self.low_at_bytes = self.granted_bytes - CREDIT_BYTES // 2
 
 
@@ -225,11 +228,11 @@ class FrameBuilder:
     """Fills frames for one neighbour.
 
     Args:
-        outbox: The bundles queued for it.
-        resends: The bundles that it requested, by stream and position.
-        exchange: The records that reconcile retained values with it.
-        credit: The flow control of its link.
-        steady_bytes: The longest frame in the rhythm of a steady link; 0 for other links.
+        outbox: The bundles queued for the neighbour.
+        resends: The bundles that the neighbour requested, by stream and position.
+        exchange: The records that reconcile retained values with the neighbour.
+        credit: The flow control of the link.
+        steady_bytes: The longest frame that fits the constant rate of a steady link; 0 for other links.
     """
 
     __slots__ = (
@@ -274,7 +277,7 @@ class FrameBuilder:
         self.adapt_bundle: Callable[[Stored, int], Stored] | None = None
         """Adapts a bundle for a neighbour that runs release 0.1.0; None for newer ones."""
         self.packs = False
-        """Whether the neighbour takes packed bundles."""
+        """Whether the neighbour accepts packed bundles."""
         self._control_bytes = 0
         self._parts: deque[bytes] = deque()
         self._part_number = 0
@@ -282,23 +285,23 @@ class FrameBuilder:
         """The record that did not fit into the last frame, if any."""
         own = (self.control, self._parts, self._left_over, resends)
         self.queues: list[Sized] = [*own, *exchange.queues]
-        """All that may wait to be sent, beside the outbox."""
+        """All queues other than the outbox that may hold data to send."""
         self._cycle_position = 0
         self._pieces_bytes = 0
-        """Pieces of large messages that were sent since the last ping for them."""
+        """Bytes of pieces sent since the last pacing ping."""
         self._is_near = False
         """Whether the neighbour has answered the last ping within PIECES_NEAR_MS."""
         self._pieces_ping_ns = 0
-        """When that was sent, if it is not answered; else 0."""
+        """When the unanswered pacing ping was sent; 0 if there is none."""
         self.frames_sent = self.bytes_sent = self.bundles_sent = 0
         self._steady_bytes = min(steady_bytes, FRAME_BYTES_MAX)
         self._record_bytes_max = (self._steady_bytes or FRAME_BYTES_MAX) - frame.HEAD_BYTES
         """Longer records are split, if possible."""
         self.exceeded = 0
-        """Records that were too long for a steady link, bulk apart."""
+        """The number of records, other than bulk, that were too long for a steady link."""
 
     def on_pong(self, sent_ns: int, now_ns: int) -> None:
-        """Send further pieces, since the neighbour has answered a ping."""
+        """Allow further pieces to be sent, since the neighbour has answered a ping."""
         if sent_ns >= self._pieces_ping_ns:
             self._pieces_ping_ns = 0
         self._is_near = now_ns - sent_ns < PIECES_NEAR_MS * MS
@@ -321,8 +324,8 @@ class FrameBuilder:
         has_more = True
         while has_more and budget_bytes > 0:
             filled: list[bytes] = []
-            room = budget_bytes if self._steady_bytes else _ROOM_BYTES
-            while room > 0 and len(filled) < RECORDS_MAX:
+            free_bytes = budget_bytes if self._steady_bytes else _RECORDS_BYTES_MAX
+            while free_bytes > 0 and len(filled) < RECORDS_MAX:
                 record: bytes | None = None
                 if self._left_over:
                     record = self._left_over.pop()
@@ -333,11 +336,11 @@ class FrameBuilder:
                 if record is None:
                     has_more = False
                     break
-                if len(record) > room and filled:
+                if len(record) > free_bytes and filled:
                     self._left_over.append(record)
                     break
                 filled.append(record)
-                room -= len(record)
+                free_bytes -= len(record)
             if filled:
                 data = frame.encode_frame(filled)
                 frames.append(data)
@@ -347,7 +350,7 @@ class FrameBuilder:
         return frames
 
     def _split(self, record: bytes) -> bool:
-        """Queue a long record in parts. Returns False if a steady link sends it whole, beside its rhythm."""
+        """Queue a long record in parts. Returns False if a steady link sends it whole, outside its constant rate."""
         part_bytes = PART_BYTES
         if self._steady_bytes:
             if record[0] == frame.PART:
@@ -358,7 +361,7 @@ class FrameBuilder:
                 part_bytes = shortest
             else:
                 self.exceeded += not bulk
-                if len(record) <= _ROOM_BYTES:
+                if len(record) <= _RECORDS_BYTES_MAX:
                     return False
         self._part_number = (self._part_number + 1) & 0xFFFFFFFF
         self._parts.extend(split_record(record, self._part_number, part_bytes))
@@ -372,15 +375,16 @@ class FrameBuilder:
         if self._credit.sent_bytes >= self._credit.send_limit_bytes:
             return self._parts.popleft() if self._parts else self._exchange.next_record(retained)
         self._cycle_position = (self._cycle_position + 1) % _CYCLE
-        asked_ns = self._pieces_ping_ns
+        ping_ns = self._pieces_ping_ns
         wait_ms = PIECES_NEAR_WAIT_MS if self._is_near else PIECES_WAIT_MS
-        pieces = not asked_ns or now_ns - asked_ns > wait_ms * MS
+        pieces = not ping_ns or now_ns - ping_ns > wait_ms * MS
         preferred = _PREFERRED.get(self._cycle_position, _URGENT_PRIORITIES)
         stored = self._outbox.pop(preferred, now_ns, pieces=pieces)
         if stored is None and not (pieces and preferred is _URGENT_PRIORITIES):
             stored = self._outbox.pop(_URGENT_PRIORITIES, now_ns)
         if stored is None and self._parts:
-            if self._steady_bytes and self._cycle_position & 1:  # they take seconds there
+            # Parts take seconds on a steady link, so normal bundles are interleaved with them.
+            if self._steady_bytes and self._cycle_position & 1:
                 stored = self._outbox.pop(_NORMAL_PRIORITY, now_ns, pieces=pieces)
             if stored is None:
                 return self._parts.popleft()
@@ -396,7 +400,7 @@ class FrameBuilder:
         return None if stored is None else self._bundle(stored, stored.hops, now_ns)
 
     def _next_resend(self, log: Log, *, pieces: bool) -> Stored | None:
-        """Return the next requested bundle that is still in the log. Without `pieces`, none of a large message."""
+        """Return the next requested bundle that is still in the log. If `pieces` is False, stop at a piece."""
         while self._resends:
             requested = next(iter(self._resends))
             stored = log.get(*requested)
@@ -415,7 +419,7 @@ class FrameBuilder:
         remaining_ms = NO_EXPIRY if stored.expires_ns is None else stored.remaining_ms(now_ns)
         head, body = stored.head, stored.body if remaining_ms else b""
         kind = frame.UNICAST if stored.header.to else frame.BUNDLE
-        # Not what was requested: that may be thousands, each for one neighbour.
+        # Resent bundles are not packed: there may be thousands of them, each for only one neighbour.
         if (
             self.packs
             and hops != RESENT

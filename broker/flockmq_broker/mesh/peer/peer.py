@@ -71,13 +71,13 @@ class PeerStatistics:
 class PeerProgress:
     """The version vector of one neighbour, and how much of this device's vector was sent to it.
 
-    A digest lists the streams that changed since the previous one, with a hash over all of them. If the hash does not
-    match, a digest was lost. Between digests, announcements and bundles show further progress.
+    A digest lists the streams that changed since the previous digest, with a hash over all streams. If the hash does
+    not match, a digest was lost. Between digests, announcements and bundles show further progress.
 
     In the other direction, a stamp marks the state of this device's vector that the neighbour was last sent. If the
-    neighbour reports a mismatch, the last digests are sent again, and a full one if that does not help.
+    neighbour reports a mismatch, the last digests are sent again, and a full digest if that does not help.
 
-    Claims of a neighbour are untrusted. They are bounded, and only cause requests to it.
+    A neighbour's claims are untrusted. Their number is bounded, and they only cause requests to that neighbour.
     """
 
     __slots__ = (
@@ -92,21 +92,21 @@ class PeerProgress:
 
     def __init__(self) -> None:
         self.entries: dict[Stream, tuple[Position, Position]] = {}
-        """By stream, from its digests: its position, and the floor above which its log is complete."""
+        """By stream, from digests: the neighbour's position, and the floor above which its log is complete."""
         self.hash = 0
         """The hash over `entries`."""
         self._announced: dict[Stream, Position] = {}
-        """By stream: a later position, known from announcements and bundles since its last digest."""
+        """By stream: a later position, known from announcements and bundles since the last digest."""
         self.digests_received = 0
         """Complete digests received since the link came up."""
         self.sent_stamp = 0
-        """The state of this device's vector that it was last sent; 0: none, so the next digest is a full one."""
+        """The stamp of this device's vector in the last digest sent; 0 if the next digest must be a full one."""
         self.earlier_stamps: deque[int] = deque(maxlen=DIGESTS_RESENT_MAX)
         """The values of `sent_stamp` before each of the last digests."""
         self._resent = False
 
     def on_link_down(self) -> None:
-        """Keep only the contents of its digests, for when the link returns."""
+        """Keep only the contents of the neighbour's digests, for when the link returns."""
         self._announced.clear()
         self.digests_received = 0
         self._resent = False
@@ -114,15 +114,16 @@ class PeerProgress:
     # The neighbour's vector.
 
     def position(self, stream: Stream) -> Position:
-        """Return its latest known position in a stream."""
+        """Return the neighbour's latest known position in a stream."""
         known = self.entries.get(stream)
         announced = self._announced.get(stream, START)
         return announced if known is None or known[0] < announced else known[0]
 
     def advance(self, stream: Stream, position: Position, before: Position = START) -> None:
-        """Note a position that it has reached. Claims about too many streams are ignored.
+        """Record a position that the neighbour has reached. Claims about too many streams are ignored.
 
-        A kept bundle that it sent proves a position only if it is known to have everything `before`.
+        A reliable bundle from the neighbour proves a position only if the neighbour is known to have everything up to
+        `before`.
         """
         known, announced = self.entries.get(stream), self._announced.get(stream, START)
         here = announced if known is None or known[0] < announced else known[0]
@@ -134,7 +135,7 @@ class PeerProgress:
     def apply_digest(
         self, digest: Digest, streams: dict[Stream, KeptStream], names: dict[Stream, Stream]
     ) -> bool:
-        """Apply its digest. Returns False if the hash does not match, because an earlier digest was lost.
+        """Apply the neighbour's digest. Returns False if the hash does not match, because a digest was lost.
 
         Args:
             digest: The digest.
@@ -157,7 +158,7 @@ class PeerProgress:
                 self.hash -= entry_hash(stream, *known)
             mine = streams.get(stream)
             if mine is not None and mine.position == position:
-                position = mine.position  # share it: most devices have the same position
+                position = mine.position  # share the tuple: most devices have the same position
             self.entries[names.setdefault(stream, stream)] = (position, held)
             self.hash = (self.hash + entry_hash(stream, position, held)) & HASH_MASK
         if digest.more:
@@ -166,14 +167,14 @@ class PeerProgress:
         return self.hash & HASH_MASK == digest.vector_hash
 
     def clear(self) -> None:
-        """Forget the contents of its digests."""
+        """Forget the contents of the neighbour's digests."""
         self.entries = {}
         self.hash = 0
 
-    # Digests sent to it.
+    # Digests sent to the neighbour.
 
     def mark_digest_sent(self, stamp: int) -> None:
-        """Note that a digest brings it up to this state of the vector."""
+        """Record that a digest brings the neighbour up to this stamp of the vector."""
         if self.earlier_stamps:
             self._resent = False
         self.earlier_stamps.append(self.sent_stamp)
@@ -193,7 +194,7 @@ class Peer:
     def __init__(self, name: str, now_ns: int, steady_bytes: int = 0) -> None:
         self.name = name
         self.steady_bytes = steady_bytes
-        """The longest frame in the rhythm of a steady link, which takes a second; 0 for other links."""
+        """The bytes that a steady link carries in one second, which is its longest frame; 0 for other links."""
         self.hello: Hello | None = None
         self.outbox = Outbox()
         self.part_assembler = PartAssembler()
@@ -201,27 +202,27 @@ class Peer:
         self.next_ping_ns = now_ns + PING_INTERVAL_MS * MS
         self.rtt_ns: int | None = None
         self._last_pong_ns = now_ns
-        """When it last answered a ping."""
+        """When the neighbour last answered a ping."""
         self.bad_frames: deque[int] = deque(maxlen=BAD_FRAMES_MAX)
         """When the last bad frames arrived."""
         self.closing = False
-        """Whether its link is about to be closed; its frames are ignored."""
+        """Whether the link is about to be closed, so that the neighbour's frames are ignored."""
         self.raised_incarnation = False
-        """Whether its digest has made this device raise its incarnation; allowed once per link."""
+        """Whether the neighbour's digest has made this device raise its incarnation; allowed once per link."""
         self.frames_in = self.bytes_in = 0
         self.credit = Credit()
         self.suspended = False
-        """Whether it has accepted nothing for STALL_MS; no bundles are queued for it until it does."""
+        """Whether the neighbour has accepted nothing for STALL_MS. No bundles are queued until it reads again."""
         self.suspensions = 0
         self.stalled_ns: int | None = None
-        """Since when it has accepted nothing although bundles are queued; None if it reads."""
+        """Since when the neighbour has accepted nothing although bundles are queued; None if it reads."""
         # Plumtree messages to send.
         self.ihave_due_ns: int | None = None
         """When to send the queued announcements (IHAVE) if nothing else is sent before."""
         self._ihave_ready_ns: int | None = None
-        """From when on they are added to frames that are sent anyway."""
+        """The earliest time at which the announcements may piggyback on another frame."""
         self.ihave_due = False
-        """Whether they are due, and wait only for room in a frame."""
+        """Whether the announcements are due, and wait only for space in a frame."""
         self._ihaves: dict[Stream, int] = {}
         """The streams to announce, with the hops of their newest bundles."""
         self.tree_changes: dict[str, bool] = {}
@@ -229,14 +230,14 @@ class Peer:
         # Anti-entropy.
         self.progress = PeerProgress()
         self.last_resend_ns = now_ns
-        """When it last sent a requested bundle."""
+        """When the neighbour last resent a requested bundle."""
         self.digest_due = False
         self.digest_request_ns: int | None = None
-        """When to request its digest again, unless a consistent one arrives first."""
-        # Its requests.
+        """When to request the neighbour's digest again, unless a consistent digest arrives first."""
+        # Requests from the neighbour.
         self.work_budget = WorkBudget(WORK_MAX, WORK_MS, now_ns)
         self.resends: dict[tuple[Stream, Position], None] = {}
-        """Bundles that it requested."""
+        """The bundles that the neighbour has requested."""
         self.exchange = Exchange(now_ns)
         self.frame_builder = FrameBuilder(
             self.outbox, self.resends, self.exchange, self.credit, steady_bytes
@@ -244,12 +245,12 @@ class Peer:
 
     @property
     def established(self) -> bool:
-        """Return whether its hello has arrived."""
+        """Return whether the neighbour's hello has arrived."""
         return self.hello is not None
 
     @property
     def accepts_bundles(self) -> bool:
-        """Return whether bundles may be queued for it: its hello has arrived, and it reads."""
+        """Return whether bundles may be queued: the neighbour's hello has arrived, and it is not suspended."""
         return self.hello is not None and not self.suspended
 
     def on_pong(self, sent_ns: int, now_ns: int) -> None:
@@ -266,27 +267,27 @@ class Peer:
 
     @property
     def ping_due_ns(self) -> int:
-        """Return when to ping it next. Received frames show that it is alive, so it is then pinged only to measure."""
+        """Return when to send the next ping. While frames arrive, pings only serve to measure the round trip."""
         if self.rtt_ns is None or self.stalled_ns is not None:  # a ping restores lost credit
             return self.next_ping_ns
         quiet_ns = self.last_received_ns + 2 * PING_INTERVAL_MS * MS
         return max(self.next_ping_ns, min(quiet_ns, self._last_pong_ns + RTT_INTERVAL_MS * MS))
 
-    # Messages to it.
+    # Messages to the neighbour.
 
     def await_digest(self, now_ns: int) -> None:
-        """Start the timer for its next consistent digest; when it ends, the digest is requested."""
+        """Start the time-out for the next consistent digest. When it expires, a digest is requested."""
         self.digest_request_ns = now_ns + DIGEST_INTERVAL_MAX_MS * MS
 
     def request_digest(self, now_ns: int) -> None:
-        """Request its digest, and again until a consistent one arrives."""
+        """Request the neighbour's digest, and keep requesting until a consistent digest arrives."""
         self.await_digest(now_ns)
         self.send_record(frame.encode_record(DIGEST_REQUEST, b""))
 
     def queue_ihave(self, stream: Stream, hops: int, ready_ns: int, due_ns: int) -> None:
         """Queue the announcement (IHAVE) of a stream's newest bundle.
 
-        From `ready_ns` on it is added to a frame that is sent anyway; at `due_ns` it is sent alone.
+        From `ready_ns` on the announcement piggybacks on any other frame; at `due_ns` it is sent alone.
         """
         self._ihaves[stream] = hops
         if self.ihave_due:
@@ -308,7 +309,7 @@ class Peer:
         return taken
 
     def queue_resends(self, requested: list[tuple[Stream, Position]]) -> None:
-        """Queue the bundles it requested. A suspended neighbour requests them again when it reads."""
+        """Queue requested bundles. A suspended neighbour requests them again when it resumes reading."""
         if not self.suspended:
             for each in requested[: max(0, LOG_BUNDLES_MAX - len(self.resends))]:
                 self.resends[each] = None
@@ -321,7 +322,7 @@ class Peer:
     # Flow control.
 
     def update_stall(self, budget_bytes: int, now_ns: int) -> bool:
-        """Note whether it accepts data now. Returns True if it was suspended and has resumed."""
+        """Record whether the neighbour accepts data now. Returns True if it was suspended and has resumed."""
         credit = self.credit
         if budget_bytes > 0 and credit.sent_bytes < credit.send_limit_bytes:
             self.stalled_ns = None
@@ -335,14 +336,14 @@ class Peer:
 
     @property
     def suspend_at_ns(self) -> int | None:
-        """Return when to suspend it if it accepts nothing until then; None if it reads or is suspended."""
+        """Return when to suspend the neighbour if it stays stalled; None if it reads or is already suspended."""
         if self.suspended or self.stalled_ns is None:
             return None
         return self.stalled_ns + STALL_MS * MS
 
-    def next_due_ns(self, room_bytes: int, next_ns: int) -> int:
-        """Return when its next timer ends, but at most `next_ns`; 0 if more credit can be granted now."""
-        if self.credit.should_grant(room_bytes):
+    def next_due_ns(self, free_bytes: int, next_ns: int) -> int:
+        """Return when this neighbour's next timer expires, at most `next_ns`; 0 if credit can be granted now."""
+        if self.credit.should_grant(free_bytes):
             return 0
         # Compared one by one for speed: this runs for every neighbour after every turn.
         if self.next_ping_ns < next_ns:  # no ping is due before that
@@ -358,7 +359,7 @@ class Peer:
         return next_ns
 
     def suspend(self) -> None:
-        """Drop its queue, and queue no bundles until it reads again."""
+        """Drop the queue, and queue no bundles until the neighbour reads again."""
         self.suspended = True
         self.suspensions += 1
         self.outbox.clear()
@@ -373,7 +374,7 @@ class Peer:
         )
 
     def is_due(self, now_ns: int) -> bool:
-        """Return whether there is anything to send to it now, or it must be checked whether it reads."""
+        """Return whether there is anything to send now, or whether a stalled neighbour must be polled."""
         return bool(
             self.outbox.count
             or any(self.frame_builder.queues)
@@ -453,7 +454,7 @@ class FormerPeers:
     def add(self, peer: Peer, ahead: list[Stream]) -> None:
         """Store a neighbour's state when its link goes down; `ahead` are the streams in which it was ahead."""
         if peer.hello is None:
-            return  # it sent nothing new; an older state stays valid
+            return  # no hello was received, so any older state stays valid
         self._known.pop(peer.name, None)
         if len(self._known) >= FORMER_PEERS_MAX:
             del self._known[next(iter(self._known))]

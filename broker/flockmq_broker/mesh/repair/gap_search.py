@@ -1,8 +1,8 @@
 """Selects the neighbour that is asked to fill a gap in a stream.
 
-Neighbours that claim to hold the missing bundles are asked first, one after another. One that has left
-REQUESTS_UNANSWERED_MAX requests unanswered is skipped. If none claims to, all are asked in turn, because one may hold
-the bundles behind a gap of its own. A false claim costs requests and nothing else.
+Neighbours that claim to hold the missing bundles are asked first, one after another. A neighbour that has left
+REQUESTS_UNANSWERED_MAX requests unanswered is skipped. If no neighbour claims to hold the bundles, all are asked in
+turn, because one may hold them behind a gap of its own. A false claim costs requests and nothing else.
 """
 
 from __future__ import annotations
@@ -49,20 +49,19 @@ class OpenGap:
         self.requested_ns = 0
         self.requested_upto = START
         self.position = START
-        """The stream's position at the last request. When it changes, `failed_requests` starts again."""
+        """The stream's position at the last request. When it changes, `failed_requests` is reset."""
         self.resent_upto = START
-        """Requested bundles have arrived up to here. What is still missing before it was lost on the way."""
+        """The highest position of a resent bundle. Earlier bundles that are still missing were lost in transit."""
         self.unanswered_upto = START
         """Everything up to here was requested together with an earlier gap that has been given up."""
         self.failed_requests: Counter[str] = Counter()
-        """By neighbour asked at this position: unanswered requests for bundles that it claimed to hold, which may be 0.
-        """
+        """By neighbour asked at this position: its unanswered requests (possibly 0) for bundles it claimed to hold."""
         self.unfillable_since_ns: int | None = None
         """Since when no neighbour has claimed to hold the missing bundles."""
 
 
 class Search:
-    """Selects a neighbour for one gap, by where each of them stands in the stream now."""
+    """Selects a neighbour for one gap, by each neighbour's current position in the stream."""
 
     __slots__ = ("_peers", "ahead", "gap", "mine", "position", "stream")
 
@@ -76,7 +75,7 @@ class Search:
         self.position = mine.position if mine else START
         self._peers = peers
         self.ahead: dict[str, tuple[Position, Position]] = {}
-        """By neighbour that is further: its position and floor in the stream; it holds everything between them."""
+        """By neighbour that is ahead: its position and floor in the stream. It holds everything between them."""
         for name, peer in peers.items():
             reached = peer.progress.position(stream)
             if reached > self.position:
@@ -110,8 +109,8 @@ class Search:
     def fallbacks(self) -> list[str]:
         """Return the neighbours to ask if none claims to hold the missing bundles.
 
-        If nothing of the stream has arrived, these are only the neighbours that passed bundles which they no longer
-        hold.
+        If nothing of the stream has arrived, only neighbours that once had the bundles but no longer hold them are
+        returned.
         """
         if self.mine is not None:
             return [name for name, peer in self._peers.items() if peer.established]

@@ -1,8 +1,9 @@
-"""Requests the history that this device lost, after a boot or when it joins a fleet.
+"""Requests the history that this device lacks after a boot, or when it joins a fleet.
 
 History is everything before a stream's position: this device has passed it, but may no longer hold it. A neighbour's
-digest shows which part that neighbour can send, from its floor to its position. The gaps in that part are requested, at
-most once in REBUILD_RETRY_MS for each stream. A neighbour that holds more on either side is asked for the rest at once.
+digest shows the range that the neighbour can send, from its floor to its position. The gaps in that range are requested
+at most once in REBUILD_RETRY_MS for each stream. A neighbour that holds more at either end of the range is asked for
+the additional bundles at once.
 
 If an answer is lost, the gap shows again at the next digest. Bundles that the log evicts meanwhile look like gaps too,
 so each stream is requested at most REBUILD_REQUESTS_MAX times.
@@ -34,7 +35,7 @@ class _Request(NamedTuple):
     after: Position
     upto: Position
     times: int
-    """How often anything was requested."""
+    """The number of requests made for the stream so far."""
 
 
 class Rebuild:
@@ -58,7 +59,7 @@ class Rebuild:
         self._requests.clear()
 
     def forget_peer(self, name: str) -> None:
-        """Allow other neighbours to be asked at once for what was requested from a lost one."""
+        """Forget the requests to a lost neighbour, so that other neighbours can be asked at once."""
         self._requests = {s: last for s, last in self._requests.items() if last.name != name}
 
     def ranges(self, peer: Peer, now_ns: int) -> list[BundleRange]:

@@ -1,18 +1,18 @@
-"""Repairs gaps in kept streams: requests missing bundles, and declares them lost if no neighbour has them.
+"""Repairs gaps in reliable streams: requests missing bundles, and declares them lost if no neighbour has them.
 
 This is the anti-entropy part of the protocol. The broadcast trees deliver bundles quickly; digests and requests ensure
 that none is missed.
 
-There is a gap if a neighbour is further in a stream than this device (`peer/peer.py`), or if a bundle waits for an
-earlier one. It is requested after a short delay, since the missing bundle may only be late or come over another link;
-on a new link it is requested at once. Each part is requested from one neighbour at a time, and from another one
+There is a gap if a neighbour is ahead of this device in a stream (`peer/peer.py`), or if a bundle waits for an earlier
+one. A gap is requested after a short delay, since the missing bundle may only be late or come over another link; on a
+new link it is requested at once. Each range is requested from one neighbour at a time, and from another neighbour
 (`gap_search.py`) if nothing arrives within REPAIR_RETRY_MS.
 
-A gap that no neighbour can fill is declared lost. If the origin is a neighbour, this is certain after GAP_TIMEOUT_MS.
-Otherwise it takes GAP_TIMEOUT_AWAY_MS, because the origin may return after a network split. Meanwhile all neighbours
-are asked in turn, since one may hold the bundles behind a gap of its own.
+A gap that no neighbour can fill is declared lost. If the origin is a neighbour, the loss is certain after
+GAP_TIMEOUT_MS. Otherwise the time-out is GAP_TIMEOUT_AWAY_MS, because the origin may return after a network split.
+Meanwhile all neighbours are asked in turn, since one may hold the bundles behind a gap of its own.
 
-Links deliver in order or go down. If one loses records all the same, the hash in the digests shows it.
+Links deliver in order or go down. If a link loses records anyway, the hash in the digests reveals the loss.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Due(NamedTuple):
     lost: list[tuple[Stream, Position]]
     """Streams that must continue at a position, because everything before it is lost."""
     grafts: list[tuple[str, str]]
-    """(origin, neighbour): whom to send a GRAFT, because the origin's tree is broken."""
+    """(origin, neighbour) pairs: send the neighbour a GRAFT, because the origin's tree is broken."""
 
 
 class Repair:
@@ -73,7 +73,7 @@ class Repair:
         self._gaps: dict[Stream, OpenGap] = {}
         self.wants = 0
         self.found = 0
-        """Gaps that only a digest has shown, and no later bundle."""
+        """The number of gaps that were revealed by a digest rather than by a later bundle."""
 
     def note_waiting(self, stream: Stream, source: str, now_ns: int) -> None:
         """Record that a bundle from `source` waits for an earlier one."""
@@ -85,8 +85,8 @@ class Repair:
     def on_resent(self, stream: Stream, position: Position, now_ns: int) -> None:
         """Record that a requested bundle has arrived.
 
-        The neighbour can fill the gap, so it is not given up. Bundles are resent in order, so what is still missing
-        before this one was lost.
+        The neighbour can fill the gap, so the gap is not given up. Bundles are resent in order, so earlier bundles that
+        are still missing were lost in transit.
         """
         gap = self._gaps.get(stream)
         if gap is None:
@@ -99,23 +99,23 @@ class Repair:
     def on_digest_rows(
         self, peer: Peer, streams: Iterable[Stream], now_ns: int, *, at_once: bool
     ) -> None:
-        """Record the gaps that a digest shows: streams in which the neighbour is further."""
+        """Record the gaps that a digest reveals: streams in which the neighbour is ahead."""
         delay_ns = 0 if at_once else max(REPAIR_DELAY_MS * MS, 3 * (peer.rtt_ns or 0))
         for stream in streams:
             mine = self._streams.get(stream)
             if peer.progress.entries[stream][0] > (mine.position if mine else START):
                 self.found += stream not in self._gaps and not at_once
-                self._note(stream, now_ns + delay_ns, graft=not at_once)
+                self._open_gap(stream, now_ns + delay_ns, graft=not at_once)
 
     def note_announced(self, peer: Peer, stream: Stream, now_ns: int, *, resent: bool) -> None:
         """Record that a neighbour has announced bundles that are missing here.
 
-        Bundles that were resent to it are never pushed, so they are requested at once.
+        The neighbour never pushes bundles that were resent to it, so these are requested at once.
         """
         delay_ns = 0 if resent else max(GRAFT_TIMEOUT_MS * MS, 3 * (peer.rtt_ns or 0))
-        self._note(stream, now_ns + delay_ns, graft=not resent)
+        self._open_gap(stream, now_ns + delay_ns, graft=not resent)
 
-    def _note(self, stream: Stream, due_ns: int, *, graft: bool) -> None:
+    def _open_gap(self, stream: Stream, due_ns: int, *, graft: bool) -> None:
         gap = self._gaps.get(stream)
         if gap is None:
             if stream not in self._streams and len(self._gaps) >= STREAMS_MAX:
@@ -125,7 +125,7 @@ class Repair:
         gap.graft = gap.graft or graft
 
     def ahead_in(self, peer: Peer) -> list[Stream]:
-        """Return the streams with a gap in which the neighbour's digests show it further than this device."""
+        """Return the streams with a gap in which the neighbour's digests show it ahead of this device."""
         return [
             stream
             for stream in self._gaps
@@ -134,14 +134,14 @@ class Repair:
         ]
 
     def forget_peer(self, name: str) -> None:
-        """Ask other neighbours at once for what was requested from a lost one."""
+        """Forget the requests to a lost neighbour, so that other neighbours are asked at once."""
         for gap in self._gaps.values():
             if gap.requested_from == name:
                 gap.requested_from, gap.due_ns = "", 0
             del gap.failed_requests[name]
 
     def forget(self, stream: Stream) -> None:
-        """Drop the gap in a stream for which there is no room."""
+        """Drop the gap of a stream that cannot be tracked because the stream limit is reached."""
         self._gaps.pop(stream, None)
 
     def next_ns(self) -> int | None:
@@ -151,8 +151,8 @@ class Repair:
         return min(gap.due_ns for gap in self._gaps.values())
 
     def due(self, now_ns: int) -> Due:
-        """Return the actions for all gaps whose timers have ended."""
-        todo = Due({}, [], [])
+        """Return the actions for all gaps whose timers have expired."""
+        actions = Due({}, [], [])
         for stream in [s for s, gap in self._gaps.items() if gap.due_ns <= now_ns]:
             gap, mine = self._gaps[stream], self._streams.get(stream)
             search = Search(stream, gap, mine, self._peers)
@@ -161,14 +161,14 @@ class Repair:
                     del self._gaps[stream]
                 gap.due_ns = now_ns + REPAIR_RETRY_MS * MS  # a neighbour may return
                 continue
-            loss = _loss(search, now_ns)
+            loss = _position_after_loss(search, now_ns)
             if loss is not None:
-                todo.lost.append((stream, loss))
+                actions.lost.append((stream, loss))
                 gap.due_ns, gap.unfillable_since_ns = now_ns, None
                 gap.unanswered_upto = max(gap.unanswered_upto, gap.requested_upto)
                 continue
-            self._request(search, now_ns, todo)
-        return todo
+            self._request(search, now_ns, actions)
+        return actions
 
     def pages(self, rows: list[BundleRange]) -> list[BundleRequest]:
         """Split ranges into request records."""
@@ -178,8 +178,8 @@ class Repair:
             for at in range(0, len(rows), REQUEST_RANGES_MAX)
         ]
 
-    def _request(self, search: Search, now_ns: int, todo: Due) -> None:
-        """Request what was not requested yet; or everything again, from another neighbour, if no answer came."""
+    def _request(self, search: Search, now_ns: int, actions: Due) -> None:
+        """Request the ranges not requested yet. After a time-out, request everything from another neighbour."""
         stream, gap, mine = search.stream, search.gap, search.mine
         after = position = search.position
         if position != gap.position:
@@ -214,13 +214,13 @@ class Repair:
         if after > position:
             rows += [(a, min(b, resent_upto)) for a, b in gaps if a < resent_upto]
         if rows:
-            ranges = todo.ranges.setdefault(peer.name, [])
+            ranges = actions.ranges.setdefault(peer.name, [])
             ranges += [(*stream, *a, *b) for a, b in rows]
             gap.requested_upto = max(after, *(b for _, b in rows))
             gap.requested_ns = now_ns
             if gap.graft:
                 gap.graft = False
-                todo.grafts.append((stream[0], peer.name))
+                actions.grafts.append((stream[0], peer.name))
         # A stream of which nothing has arrived may be a false claim, so it is requested seldom.
         seldom = mine is None and gap.unfillable_since_ns is not None
         gap.due_ns = now_ns + (GAP_TIMEOUT_MS * MS if seldom else _answer_timeout_ns(peer))
@@ -231,7 +231,7 @@ def _answer_timeout_ns(peer: Peer) -> int:
     return max(REPAIR_RETRY_MS * MS, 4 * (peer.rtt_ns or 0))
 
 
-def _loss(search: Search, now_ns: int) -> Position | None:
+def _position_after_loss(search: Search, now_ns: int) -> Position | None:
     """Return the position at which to continue if everything before it is lost, else None."""
     gap, position, ahead = search.gap, search.position, search.ahead
     if search.holders():
@@ -239,10 +239,10 @@ def _loss(search: Search, now_ns: int) -> Position | None:
         return None
     if gap.unfillable_since_ns is None:
         gap.unfillable_since_ns = now_ns
-    # Even then, wait a while: a neighbour may be giving up an earlier gap right now, and can then fill this one.
+    # Wait even if the loss is certain: a neighbour may be about to give up an earlier gap, and can then fill this one.
     certain = search.stream[0] in ahead or position < gap.unanswered_upto
-    patience_ms = GAP_TIMEOUT_MS if certain else GAP_TIMEOUT_AWAY_MS
-    if now_ns - gap.unfillable_since_ns < patience_ms * MS:
+    timeout_ms = GAP_TIMEOUT_MS if certain else GAP_TIMEOUT_AWAY_MS
+    if now_ns - gap.unfillable_since_ns < timeout_ms * MS:
         return None
     fallbacks = search.fallbacks()
     if not (fallbacks or ahead):
@@ -255,7 +255,7 @@ def _loss(search: Search, now_ns: int) -> Position | None:
         floors.append(first.header.previous)
     loss = min((floor for floor in floors if floor > position), default=None)
     if loss is None:
-        # All neighbours that are further claim to hold the bundles. The claims are false, or frames were lost, so
+        # All neighbours that are ahead claim to hold the bundles. Either the claims are false or frames were lost, so
         # all are asked again.
         gap.failed_requests.clear()
         gap.unfillable_since_ns = None

@@ -1,13 +1,14 @@
-"""Restores the mesh from its stored state after a boot. All of it is history: it feeds the world, but is not news.
+"""Restores the mesh from its stored state after a boot.
 
-The device has its stream positions and its retained map at once. Its own bundles return to the log, for neighbours that
-lack them. If the relay log is on disk, so do the bundles of other devices, and the floors show how much is complete.
+Restored messages are history: they feed the world, but are not delivered as new messages. Stream positions and the
+retained map are restored at once. The device's own bundles return to the log, for neighbours that lack them. If the
+relay log is on disk, so do the bundles of other devices, and the floors show how much of each stream is complete.
 
 - A stored bundle that does not decode is counted and skipped.
 - Own bundles whose tags are missing or use an old key get new tags.
 - Pieces of an own message that was not complete when the device was killed are dropped.
-- The disk is trusted, except for what other devices would refuse. From before the fleet had identities there may be
-  values that their origins must not publish, and about which the maps would never agree.
+- The disk is trusted, except for data that other devices would refuse. Values stored before the fleet had identities
+  may violate their origin's permissions, and the maps would never agree on them.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def restore(state: State, guard: Guard, restored: Restored, now_ns: int) -> None
     """Fill a new mesh with the stored state."""
     for stream, position in restored.passed.items():
         state.start_stream(stream, position)
-    # An incarnation that could not be stored is committed with the next turn that can be.
+    # An incarnation that could not be stored at boot is added to the next commit.
     state.changes = Changes(incarnation=None if restored.is_stored else restored.incarnation)
     for topic, entry in restored.retained.items():
         if not guard.may_publish(entry.origin, topic, entry.payload, entry.rank):
@@ -51,7 +52,7 @@ def restore(state: State, guard: Guard, restored: Restored, now_ns: int) -> None
             state.deliver(entry.origin, 0, [message], rebuild=True, made_ns=made_ns)
         if (proof := restored.proofs.get(topic)) is not None:
             state.retained.prove(topic, entry.version, proof)
-    # A bundle whose stamp was corrected is stored twice, and the later one is right.
+    # A bundle whose stamp was corrected is stored twice, and the later copy is the valid one.
     stored = list({(own.lane, own.position): own for own in restored.own}.values())
     complete = without_unfinished(stored)
     if len(complete) < len(stored):
@@ -81,7 +82,9 @@ def _restore_relayed(state: State, relayed: RelayedBundle, now_ns: int) -> Strea
         )
         if fault is not None and fault.blamed:
             state.counters["tags_refused"] += 1
-            return None  # from before the fleet used its present tags: no neighbour would accept it
+            return (
+                None  # tagged before the fleet used its current tags: no neighbour would accept it
+            )
     expires_ns = now_ns if not relayed.body else None
     if relayed.expires and relayed.body:
         left_ms = wall_ms_of(relayed.expires) - wall_ms_of(state.clock.read(now_ns))
@@ -89,7 +92,7 @@ def _restore_relayed(state: State, relayed: RelayedBundle, now_ns: int) -> Strea
     stored = Stored(header, relayed.head, relayed.body, expires_ns, RESENT)
     stream = state.kept.get(header.stream)
     if stream is None or stream.knows(header.position) or header.position > stream.position:
-        return None  # it was waiting behind a gap, and will be fetched again with what is missing
+        return None  # the bundle was waiting behind a gap, and is fetched again when the gap is repaired
     stream.accept(stored)
     for lost in state.log.add(stored):
         state.vector.changed[lost] = None
@@ -121,12 +124,12 @@ class Recall:
     """Delivers the messages in the restored log to this device's programs, as history.
 
     Decoded, the bundles would take ten times the memory. So only a few are decoded and delivered in each turn, while
-    the device already works. Each was decoded once before it entered the log, so decoding cannot fail here.
+    the device is already running. Each bundle was decoded once before it entered the log, so decoding cannot fail here.
 
     Args:
         state: The mesh's state, with its log restored.
         intake: Delivers the messages.
-        guard: Checks what their origins may publish.
+        guard: Checks the permissions of the origins.
         now_ns: When the device booted.
     """
 
@@ -142,7 +145,7 @@ class Recall:
         """Whether messages remain, for this turn or a later one."""
 
     def deliver_some(self) -> None:
-        """Deliver the next bundles with messages that have not expired, as many as one turn may bring."""
+        """Deliver the next unexpired bundles, until the turn's limit of RECALL_MESSAGES_MAX is reached."""
         left = RECALL_MESSAGES_MAX
         while left > 0:
             stored = next(self._bundles, None)
@@ -152,7 +155,7 @@ class Recall:
             if stored.remaining_ms(self._now_ns):
                 messages = decode_body(stored.header, stored.body)
                 if is_hidden(messages[0]):
-                    continue  # retained values are stored whole, and other large messages are no history
+                    continue  # retained values are stored whole; other large messages are not restored
                 left -= len(messages)
                 stored.messages = self._guard.permitted(stored.header, messages)
                 self._intake.deliver_bundle(stored, self._now_ns, rebuild=True)

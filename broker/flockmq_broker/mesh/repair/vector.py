@@ -1,4 +1,4 @@
-"""This device's version vector: its position in every kept stream, as digests report it.
+"""This device's version vector: its position in every reliable stream, as digests report it.
 
 For each stream the vector has a position (everything up to it has passed) and a floor (everything after it is in the
 log). A digest contains the entries that changed since the last digest to the same neighbour, and all entries on a new
@@ -37,7 +37,7 @@ class Vector:
         self.changed: dict[Stream, None] = {}
         """The streams whose position or floor has changed since the last digest."""
         self._stamps: dict[Stream, int] = {}
-        """When each stream has changed, the last one last."""
+        """By stream: the stamp of its last change, the most recent last."""
         self._hashes: dict[Stream, int] = {}
         self.hash = 0
         self.stamp = 1
@@ -57,7 +57,7 @@ class Vector:
         return rows
 
     def update(self) -> int:
-        """Stamp what has changed, and return the hash of all entries."""
+        """Stamp the changed streams, and return the hash of all entries."""
         for stream in self.changed:
             self.stamp += 1
             self._stamps.pop(stream, None)
@@ -69,7 +69,7 @@ class Vector:
         return self.hash
 
     def digests(self, peer: Peer, retained: RetainedMap, *, settled: bool) -> list[Digest]:
-        """Return the digest records for a neighbour, and record that it has them."""
+        """Return the digest records for a neighbour, and record them as sent."""
         vector_hash, full = self.update(), peer.progress.sent_stamp == 0
         rows = self.since(peer.progress.sent_stamp)
         peer.progress.mark_digest_sent(self.stamp)

@@ -1,7 +1,8 @@
-"""Counts what the values of a retained map take, and decides whether another one fits where it is published.
+"""Quotas of the retained map: tracks the usage, and decides at publish time whether another value fits.
 
-Each topic belongs to a share of the map: programs, flockmq's own topics, or control. Only the topic's name decides,
-since all devices must evict the same values (`retained_map.py`). These names are all that the core knows of topics.md.
+Each topic belongs to a share of the map: user programs, flockmq's own topics, or control. The share depends only on the
+topic name, since all devices must evict the same values (`retained_map.py`). These names are all that the mesh core
+knows of topics.md.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ PROGRAMS: Final = 0
 OWN: Final = 1
 CONTROL: Final = 2
 """The shares, in the order of eviction."""
-_NAMES: Final = {
+_SHARES_BY_CLASS: Final = {
     "status": (CONTROL, 5),
     "model": (CONTROL, 5),
     "certificate": (CONTROL, 5),
@@ -47,25 +48,27 @@ _NAMES: Final = {
     "alert": (OWN, 7),
     "wanted": (OWN, 5),
 }
-"""By the fourth level of a topic: its share, and its number of levels. Lessons count as programs' values, since what
-people teach must not keep out a status."""
-_SHOWN: Final = ("local/flockmq/", "$")
-"""Topics on which a device shows its own state, and which never leave it."""
+"""By the fourth level of a topic: its share, and its number of levels. Lessons count as program values, so that
+examples taught by people cannot crowd out a status."""
+_LOCAL_PREFIXES: Final = ("local/flockmq/", "$")
+"""Prefixes of the topics on which a device reports its own state, and which never leave the device."""
 _OWN_CHARACTERS_MAX: Final = 200
-"""None of flockmq's own topics is longer, and others would fill the cache."""
+"""Upper bound on the length of flockmq's own topics. Longer topics skip the cache, which they would fill."""
 
 
 def share_of(topic: str) -> int:
     """Return the share of a valid topic."""
     if topic.startswith("flock/v1/"):
         return _share_of(topic) if len(topic) <= _OWN_CHARACTERS_MAX else PROGRAMS
-    return OWN if topic.startswith(_SHOWN) else PROGRAMS
+    return OWN if topic.startswith(_LOCAL_PREFIXES) else PROGRAMS
 
 
 @lru_cache(maxsize=8_192)
 def _share_of(topic: str) -> int:
     levels = topic.split("/")
-    share, count = _NAMES.get(levels[3], (PROGRAMS, 0)) if len(levels) > 3 else (PROGRAMS, 0)
+    share, count = (
+        _SHARES_BY_CLASS.get(levels[3], (PROGRAMS, 0)) if len(levels) > 3 else (PROGRAMS, 0)
+    )
     fits = len(levels) == count and is_device_id(levels[2]) and all(map(is_device_id, levels[4:]))
     return share if fits else PROGRAMS
 
@@ -89,7 +92,7 @@ def _limits(share: int) -> tuple[int, int]:
 
 
 class Room:
-    """What the values of one map take: by share, and within each by the device that has published them."""
+    """Tracks the usage of one retained map by share, and within each share by the publishing device."""
 
     __slots__ = ("_bytes", "_topics", "_writers")
 
@@ -100,22 +103,22 @@ class Room:
         """By share and device: topics and bytes."""
 
     def count(self, topic: str, origin: str, size: int, sign: int) -> None:
-        """Count a value that was added (1) or removed (-1); `size` is its signed length with its topic."""
+        """Count a value that was added (1) or removed (-1); `size` is the signed length of value and topic."""
         share = share_of(topic)
         self._topics[share] += sign
         self._bytes[share] += size
-        topics, taken = self._writers.pop((share, origin), (0, 0))
+        topics, used_bytes = self._writers.pop((share, origin), (0, 0))
         if topics + sign:
-            self._writers[share, origin] = topics + sign, taken + size
+            self._writers[share, origin] = topics + sign, used_bytes + size
 
     def fits(self, topic: str, size: int, present_size: int | None, writer: str) -> bool:
-        """Return whether a value may be published, by the limits of its share. One that is no longer always may.
+        """Return whether a value fits the quotas of its share. A replacement that is not larger always fits.
 
         Args:
-            topic: Its topic.
-            size: Its length, with its properties.
-            present_size: The length of the value that it replaces; None: there is none.
-            writer: The device that publishes it, if others have to keep it, too.
+            topic: The value's topic.
+            size: The length of the value, with its properties.
+            present_size: The length of the value that it replaces; None if there is none.
+            writer: The publishing device, if other devices have to store the value too.
         """
         share = share_of(topic)
         topics_max, bytes_max = _limits(share)
@@ -128,14 +131,14 @@ class Room:
                 return False
         if growth <= 0:
             return True
-        topics, taken = self._writers.get((share, writer), (0, 0))
-        topics, taken = topics + (present_size is None), taken + growth
+        topics, used_bytes = self._writers.get((share, writer), (0, 0))
+        topics, used_bytes = topics + (present_size is None), used_bytes + growth
         if share == PROGRAMS:
-            has_room = taken + topics * RETAINED_TOPIC_BYTES <= RETAINED_WRITER_BYTES_MAX
+            within_quota = used_bytes + topics * RETAINED_TOPIC_BYTES <= RETAINED_WRITER_BYTES_MAX
         else:
             has_topic = present_size is not None or topics <= RETAINED_WRITER_OWN_TOPICS_MAX
-            has_room = has_topic and taken <= RETAINED_WRITER_OWN_BYTES_MAX
-        return has_room and self._bytes[share] + growth <= bytes_max
+            within_quota = has_topic and used_bytes <= RETAINED_WRITER_OWN_BYTES_MAX
+        return within_quota and self._bytes[share] + growth <= bytes_max
 
     def usage(self, share: int) -> Share:
         """Return the usage of a share."""

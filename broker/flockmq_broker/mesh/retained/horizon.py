@@ -1,17 +1,18 @@
-"""Decides how long tombstones are kept, and whether this device has seen all deletions.
+"""Tombstone garbage collection: decides how long tombstones are kept, and whether this device has seen all deletions.
 
-A tombstone is removed after TOMBSTONE_MS, like one in Cassandra after `gc_grace_seconds`, but at the full hour, so that
-all devices remove it at about the same time. The *floor* is the clock below which a device has removed tombstones; each
-digest contains it. If a device lacks a value older than its floor, the value was deleted there or never arrived, and no
-device can tell which. So other devices drop the value too. Only its origin publishes it again.
+A tombstone is removed after TOMBSTONE_MS, as in Cassandra after `gc_grace_seconds`, but on the full hour, so that all
+devices remove it at about the same time. The *floor* is the clock below which a device has removed tombstones; each
+digest contains it. If a device lacks a value older than its floor, the value was either deleted there or never arrived,
+and no device can tell which. So other devices drop the value too, except for its origin, which publishes it again.
 
-This is valid only for a device that has seen all deletions. One that was off for longer than TOMBSTONE_MS, or has no
-stored state, is *stale*. Its floor is 0: it removes no tombstone, and what it lacks proves nothing. It also republishes
-nothing. It stops being stale when its map equals that of a neighbour that is not stale, or after it has taken part for
-TOMBSTONE_MS. The store keeps since when it has taken part, so a device that is killed while it still syncs stays stale.
+That rule is valid only for a device that has seen all deletions. A device that was off for longer than TOMBSTONE_MS, or
+has no stored state, is *stale*. Its floor is 0: it removes no tombstones, and a value that it lacks is not treated as
+deleted. It also republishes nothing. It stops being stale when its map equals the map of a neighbour that is not stale,
+or after it has taken part in the mesh for TOMBSTONE_MS. The start of that period is persisted, so a device that is
+killed while it is still syncing stays stale.
 
-The wall clock may be wrong at first. So the time of the boot is computed again from the present clock until the device
-has agreed with a neighbour.
+The wall clock may be wrong at first. So the boot time is recomputed from the current clock until the device's map has
+agreed with a neighbour's.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class Horizon:
     """Tracks whether this device may have missed deletions.
 
     Args:
-        known_since: The stored value; None without stored state.
+        known_since: The stored value of the attribute `known_since`; None without stored state.
         bound: The stored clock bound, which shows when this device last ran.
         born_ns: When the process started, on the monotonic clock.
     """
@@ -68,6 +69,6 @@ class Horizon:
         return 0 if self.stale else horizon_of(clock)
 
     def agree(self, floor: int, clock: int) -> None:
-        """Record that this device's map equals that of a neighbour with this floor."""
+        """Record that this device's map equals the map of a neighbour whose tombstone floor is `floor`."""
         if floor + _HOUR >= horizon_of(clock) > 0:
             self._agreed, self.stale, self.known_since = True, False, _AGREED

@@ -1,12 +1,13 @@
-"""Times the reconciliation of retained maps with one neighbour, and queues what is to be sent.
+"""Schedules the reconciliation of retained maps with one neighbour, and queues the records to send.
 
-The maps are compared by the difference of their hashes. It is constant while the same entries differ, and changes while
-updates are on their way. Reconciliation starts once the difference has been constant for RECONCILE_SOON_MS. If it keeps
-changing, or a log can still supply what is missing, it starts after RECONCILE_LATE_MS. The pause before the next start
-doubles each time the difference has not settled or not changed, and is reset when the maps agree.
+The maps are compared by the difference of their hashes. The difference is constant while the same entries differ, and
+changes while updates are in transit. Reconciliation starts once the difference has been constant for RECONCILE_SOON_MS.
+If it keeps changing, or a log can still supply the missing entries, reconciliation starts after RECONCILE_LATE_MS. The
+back-off before the next start doubles each time the difference has not settled or has not changed, and is reset when
+the maps agree.
 
-The queues hold ranges, topics and topic hashes, each at most once and at most RECONCILE_DUE_MAX of a kind. Records are
-built from the map's present content when a frame has room.
+The queues hold ranges, topics and topic hashes, without duplicates and at most RECONCILE_DUE_MAX of each kind. Records
+are built from the map's current content when a frame has space.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class Exchange:
         self.floor: int | None = None
         """The neighbour's tombstone floor (`horizon.py`), from its digest; None before the first one."""
         self.difference = 0
-        """The hash of the neighbour's map minus that of this device's, when they were last compared."""
+        """The hash of the neighbour's map minus the hash of this device's map, at the last comparison."""
         self._differs_since_ns = self._steady_since_ns = now_ns
         self.recheck_ns: int | None = None
         """When to compare again, by sending a digest."""
@@ -118,9 +119,9 @@ class Exchange:
             self.recheck_ns = now_ns + self._recheck_after_ms * MS
             self._recheck_after_ms = min(2 * self._recheck_after_ms, RECONCILE_LATE_MS)
 
-    def start_if_due(self, now_ns: int, *, log_reaches: bool, at_once: bool) -> bool:
+    def start_if_due(self, now_ns: int, *, logs_can_repair: bool, at_once: bool) -> bool:
         """Start reconciliation if it is due. Returns whether it has started."""
-        steady = at_once or (now_ns - self._steady_since_ns >= _STEADY_NS and not log_reaches)
+        steady = at_once or (now_ns - self._steady_since_ns >= _STEADY_NS and not logs_can_repair)
         late = now_ns - self._differs_since_ns >= RECONCILE_LATE_MS * MS
         new = steady and self.difference != self._started_difference
         after_ns = self._quiet_until_ns if new else self._start_after_ns
@@ -189,7 +190,7 @@ class Exchange:
 
 
 def enqueue(due: dict[_Key, None], more: list[_Key]) -> None:
-    """Queue items, as far as there is room. The next digest will show what was left out."""
+    """Queue items up to RECONCILE_DUE_MAX. The next digest reveals any that were left out."""
     for each in more[: RECONCILE_DUE_MAX - len(due)]:
         due[each] = None
 

@@ -1,11 +1,11 @@
 """Requests the large retained values that this device lacks, and answers such requests.
 
-When maps are compared, a large value is represented by a placeholder (`retained_map.py`). A device that has one asks
-others for the value, one at a time: its neighbours, then the value's origin, then any. Requests and answers pass
-through devices of earlier releases, which may be its only neighbours.
+In reconciliation, a large value is represented by a placeholder (`retained_map.py`). A device that has a placeholder
+asks other devices for the value, one at a time: its neighbours, then the value's origin, then any device. Requests and
+answers can be relayed by devices of earlier releases, which may be the device's only neighbours.
 
-Only the device that was asked last may answer. A value counts only if it has the version of the placeholder, and, where
-values need proofs, its digest.
+Only the device that was asked last may answer. A value is accepted only if it has the placeholder's version and, where
+values need proofs, the placeholder's digest.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ _BULK: Final = 4
 
 
 class _Request(msgspec.Struct, array_like=True, frozen=True):
-    """Asks one device for the first of these values that it has."""
+    """Asks one device to send the first of the listed values that it has."""
 
     device: str
     topics: Annotated[list[int], msgspec.Meta(max_length=RANGES_MAX)]
@@ -76,7 +76,7 @@ class MissingValues:
     """Requests and sends large retained values."""
 
     __slots__ = (
-        "_asked",
+        "_asked_device",
         "_clock",
         "_due_ns",
         "_guard",
@@ -92,19 +92,19 @@ class MissingValues:
         self._state = state
         self._intake = intake
         self._guard = guard
-        self._asked = ""
+        self._asked_device = ""
         """The device that was asked last."""
         self._refused: set[str] = set()
-        """Topics of missing values that it has sent, but not as they were published."""
+        """Topics for which the device that was asked last sent a value that was not accepted."""
         self._due_ns = 0
-        """When to ask the next one."""
+        """When to ask the next device."""
         self._tries = 0
         """How many devices were asked since the last value arrived."""
         self._pause_ms = VALUE_PAUSE_MS
         self._clock = 0
-        """The stamp of the value that arrives at present."""
+        """The stamp of the value that is being received."""
         self._pieces: dict[int, Piece] = {}
-        """Its pieces, by place."""
+        """The received pieces of that value, by index."""
 
     # Requests.
 
@@ -113,7 +113,7 @@ class MissingValues:
         self._due_ns = self._tries = 0
 
     def on_timer(self, now_ns: int) -> None:
-        """Ask the next device if values are missing and the last one is silent."""
+        """Ask the next device if values are missing and the last request has timed out."""
         if self._state.retained.missing and self._state.peers and now_ns >= self._due_ns:
             self._tries += 1
             self._refused.clear()
@@ -136,7 +136,7 @@ class MissingValues:
 
     def _ask(self, device: str, now_ns: int) -> None:
         state = self._state
-        self._asked, self._pieces = device, {}
+        self._asked_device, self._pieces = device, {}
         self._due_ns = now_ns + VALUE_ANSWER_MS * MS
         missing = [topic for topic in state.retained.missing if topic not in self._refused]
         topics = [text_hash(topic) for topic in missing[:RANGES_MAX]]
@@ -147,8 +147,8 @@ class MissingValues:
         state.origin.add_hidden(lane, REQUESTS_TOPIC, request, PIECES_FRESH_MS, clock)
 
     def receive(self, sender: str, message: Message, now_ns: int) -> None:
-        """Process a piece that a device has sent to this one."""
-        if sender != self._asked:
+        """Process a piece that was sent to this device by unicast."""
+        if sender != self._asked_device:
             self._state.counters["pieces_unrequested"] += 1
             return
         self._due_ns = now_ns + VALUE_PIECE_MS * MS
@@ -175,7 +175,7 @@ class MissingValues:
             self._due_ns = now_ns
 
     def _accept(self, value: Message, now_ns: int) -> bool:
-        """Store and deliver a value, if it is the one that is missing."""
+        """Store and deliver a value if it matches its placeholder. Return whether it was accepted."""
         state, topic = self._state, value.topic
         held = state.retained.get(topic) if topic in state.retained.missing else None
         if held is None or (held.rank, held.clock) != (value.rank, value.clock):
@@ -189,7 +189,7 @@ class MissingValues:
         if not self._intake.retain(held.origin, value, made_ns, reconciled=True):
             return False
         if (proof := state.retained.proof(topic)) is not None:
-            state.changes.proofs[topic] = proof  # the store drops it with the placeholder
+            state.changes.proofs[topic] = proof  # the store drops the proof with the placeholder
         if not is_known and not state.has_expired(value, now_ns):
             state.deliver(held.origin, 0, [value], made_ns=made_ns)
         return True
@@ -231,6 +231,6 @@ class MissingValues:
                 size = estimate_body_bytes(PIECES_TOPIC, payload, b"")
                 state.flights.add(to, _BULK, piece, size, now_ns)
         except MeshFull:
-            state.counters["values_refused"] += 1  # it will ask another device
+            state.counters["values_refused"] += 1  # the requester will ask another device
         else:
             state.counters["values_sent"] += 1

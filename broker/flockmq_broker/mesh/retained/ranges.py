@@ -42,7 +42,7 @@ def contains(within: Range, key: int) -> bool:
 
 
 class _Node:
-    """One range: its rows, or sixteen narrower ranges once there are more rows than a list may have."""
+    """A range in the tree: holds its rows, or sixteen subranges once it has more than RANGE_LIST_MAX rows."""
 
     __slots__ = ("children", "count", "rows", "total")
 
@@ -111,7 +111,7 @@ class RangeTree:
                 node.children = None
 
     def sums_below(self, within: Range) -> list[int]:
-        """Return the fingerprints of the sixteen ranges one digit longer."""
+        """Return the fingerprints of a range's sixteen subranges."""
         node, exact = self._locate(within)
         if exact and node.children is not None:
             return [child.total for child in node.children]
@@ -131,7 +131,7 @@ class RangeTree:
         return rows if len(rows) <= RANGE_LIST_MAX else None
 
     def items(self, within: Range) -> list[tuple[int, str]]:
-        """Return the (key, topic) pairs in a range, in no certain order."""
+        """Return the (key, topic) pairs in a range, in no particular order."""
         return [(key, topic) for key, (topic, _) in self._rows(within)]
 
     def _path(self, key: int) -> list[_Node]:

@@ -1,23 +1,24 @@
-"""Anti-entropy for retained values: reconciles two maps by sending only what differs.
+"""Anti-entropy for retained values: reconciles two maps by sending only their differences.
 
 This is range-based set reconciliation (`ranges.py`). Each digest contains a hash of the whole map. If a difference
-persists (`map_exchange.py`), the device with the smaller id starts, or at once a device that is joining. The other one
-repeats its digest until the maps agree.
+persists (`map_exchange.py`), the device with the smaller id starts; a device that is joining starts at once. The other
+device repeats its digest until the maps agree.
 
 - The first record has the fingerprints of the sixteen widest ranges, or the whole map as a list if it is small.
-- The answer to fingerprints is, for each range that differs, narrower fingerprints or a list of versions.
-- The answer to a list is the values that are newer or only here, and a request for those that are newer or only there.
+- Fingerprints are answered, for each range that differs, with narrower fingerprints or a list of versions.
+- A list is answered with the values that the sender lacks or has in an older version, and with a request for the values
+  that the receiver lacks or has in an older version.
 
 No answer depends on an earlier one. Entries may change meanwhile, both sides may start, and links may fail at any time;
-the next digest shows what still differs. New values are forwarded to the other neighbours at once.
+the next digest shows any remaining difference. New values are forwarded to the other neighbours at once.
 
 If a neighbour lacks an entry older than its tombstone floor, the entry may have been deleted there, and is not simply
 sent: `horizon.py` explains what happens. Each record contains its sender's floor, so records may overtake each other.
 
 A dishonest neighbour can cause at most RECONCILE_WORK_MAX steps of work in each time window. Where values need a proof
-(`Authenticator.needs_proof`), it can only send what their origins have published. Other values it can invent, in the
-name of devices that may publish them. By claiming to lack values, it can delete those that are older than the horizon
-and whose origin is gone.
+(`Authenticator.needs_proof`), it can only send values that their origins have published. It can forge other values, in
+the name of devices that may publish them. By claiming to lack values, it can delete values that are older than the
+horizon and whose origin is gone.
 """
 
 from __future__ import annotations
@@ -105,13 +106,15 @@ class Reconciler:
             if before:
                 peer.digest_due = True
         elif state.joining or state.device < peer.name:
-            reaches = self._logs_reach(peer)
-            if exchange.start_if_due(now_ns, log_reaches=reaches, at_once=state.joining):
+            logs_can_repair = self._logs_can_repair(peer)
+            if exchange.start_if_due(
+                now_ns, logs_can_repair=logs_can_repair, at_once=state.joining
+            ):
                 state.counters["reconciliations"] += 1
         else:
             exchange.schedule_recheck(now_ns)
 
-    def _logs_reach(self, peer: Peer) -> bool:
+    def _logs_can_repair(self, peer: Peer) -> bool:
         """Return whether one side lacks bundles that the other's log can still supply."""
         state = self._state
         for stream, (position, held) in peer.progress.entries.items():
@@ -152,7 +155,7 @@ class Reconciler:
         """Process a record from a neighbour.
 
         Raises:
-            FrameInvalid: It is invalid, or the neighbour sends too many.
+            InvalidFrameError: It is invalid, or the neighbour sends too many.
         """
         exchange = peer.exchange
         exchange.postpone(now_ns)
@@ -202,12 +205,12 @@ class Reconciler:
         if not all(contains(within, row[0]) for row in rows):
             raise FrameInvalid("range list with entries outside its range")
         exchange = peer.exchange
-        found = self._state.retained.compare(within, rows)
-        exchange.work.charge(len(found.newer_here) + len(found.only_here), _WORK, now_ns)
-        enqueue(exchange.entries_due, found.newer_here)
-        self._send_missing(peer, floor, found.only_here, now_ns)
-        enqueue(exchange.newer, found.newer_there)
-        enqueue(exchange.unknown, found.only_there)
+        comparison = self._state.retained.compare(within, rows)
+        exchange.work.charge(len(comparison.newer_here) + len(comparison.only_here), _WORK, now_ns)
+        enqueue(exchange.entries_due, comparison.newer_here)
+        self._send_missing(peer, floor, comparison.only_here, now_ns)
+        enqueue(exchange.newer, comparison.newer_there)
+        enqueue(exchange.unknown, comparison.only_there)
 
     def _receive_entries(
         self, peer: Peer, rows: list[EntryRow], properties: dict[str, bytes], now_ns: int
@@ -258,7 +261,7 @@ class Reconciler:
         version = (message.rank, message.clock, origin)
         held, proof = self._state.retained.get(topic), self._state.retained.proof(topic)
         if held is not None and (held.version, proof is not None) >= (version, True):
-            # Nothing changes, so save the check of the tag, which costs more than everything else here.
+            # Nothing would change, so skip verifying the tag, which costs more than everything else here.
             self._dequeue(peer, topic, version)
             return
         record_body = encode_control_body(Proofs([(topic, head, body)]))
@@ -285,7 +288,7 @@ class Reconciler:
         if accepted:
             state.counters["reconciled"] += 1
             if topic in state.retained.missing or is_copy(before, state.retained.get(topic)):
-                pass  # it is delivered once it arrives, or was already
+                pass  # the value is delivered once it arrives, or was delivered already
             elif before is not None and _has_same_content(before, state.retained.get(topic)):
                 self._intake.expect_duplicate(topic, clock)
             elif not state.has_expired(message, now_ns):
@@ -300,7 +303,7 @@ class Reconciler:
             peer.exchange.entries_due.pop(topic, None)
 
     def _forward(self, peer: Peer, topic: str, clock: int) -> None:
-        """Forward a new value to the other neighbours, except to those that may have deleted it."""
+        """Forward a new value to the other neighbours, except to neighbours that may have deleted it."""
         for other in self._state.peers.values():
             floor = other.exchange.floor
             if other is peer or floor is None:
@@ -313,10 +316,10 @@ class Reconciler:
     # Values that a neighbour lacks.
 
     def _send_missing(self, peer: Peer, floor: int, topics: list[str], now_ns: int) -> None:
-        """Send values that a neighbour lacks, except those that it may have deleted: they are below `floor`."""
+        """Send the values that a neighbour lacks, except values below `floor`, which it may have deleted."""
         state = self._state
         state.purge_tombstones(now_ns)
-        # A neighbour whose clock is ahead has too high a floor, so it is limited by this device's clock.
+        # A neighbour whose clock is ahead has too high a floor, so the floor is capped by this device's clock.
         floor = min(floor, horizon_of(state.clock.read(now_ns)))
         before = state.retained.hash
         for topic in topics:
@@ -364,7 +367,7 @@ class Reconciler:
 
 
 def _has_same_content(before: Entry, after: Entry | None) -> bool:
-    """Return whether only the clock has changed: its origin corrected it, or published the same value again."""
+    """Return whether only the stamp has changed, because the origin corrected it or republished the value."""
     return after is not None and after._replace(clock=before.clock) == before
 
 

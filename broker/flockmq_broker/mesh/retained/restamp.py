@@ -1,12 +1,12 @@
 """Corrects the clock stamps of a device that learns that its clock was behind.
 
-A Raspberry Pi has no battery for its clock, and boots with an old time. When it learns the right one, its retained
+A Raspberry Pi has no battery for its clock, and boots with an old time. When it learns the correct time, its retained
 values and deletions since power-on get the stamps that they should have had. They then win against older values only. A
 corrected value is a new version with the same content. It is sent to neighbours, but not delivered again by devices
-that have the value (`reconcile.py`). Bundles that expire get new headers that show when they were made.
+that have the value (`reconcile.py`). Bundles that expire get new headers that show when they were created.
 
-The clock is assumed to have run evenly since power-on. Earlier values keep their stamps, since it is unknown for how
-long the device was off. A value whose proof is gone keeps its stamp until it is published again.
+The clock is assumed to have run at a constant rate since power-on. Earlier values keep their stamps, since it is
+unknown how long the device was off. A value whose proof was evicted keeps its stamp until it is published again.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ __all__ = ["restamp"]
 
 def restamp(state: State, behind_ms: int, now_ns: int) -> None:
     """Correct all stamps since power-on by `behind_ms`."""
-    first, more = state.clock.since, behind_ms << LOGICAL_BITS
-    last = state.clock.read(now_ns) - more
+    first, correction = state.clock.since, behind_ms << LOGICAL_BITS
+    last = state.clock.read(now_ns) - correction
     for topic, entry in list(state.retained.items()):
         if entry.origin == state.device and first <= entry.clock <= last:
-            _correct_value(state, topic, entry._replace(clock=entry.clock + more), now_ns)
+            _correct_value(state, topic, entry._replace(clock=entry.clock + correction), now_ns)
     bundles = [flight.stored for flight in state.flights.in_flight() if flight.stored is not None]
     for lane in range(KEPT, 2 * PRIORITIES, 2):
         if (own := state.kept.get((state.device, lane))) is not None:
@@ -42,7 +42,7 @@ def restamp(state: State, behind_ms: int, now_ns: int) -> None:
     for stored in bundles:
         header = stored.header
         if header.lifetime_ms and stored.body and first <= header.clock <= last:
-            header = header._replace(clock=header.clock + more)
+            header = header._replace(clock=header.clock + correction)
             stored.header, stored.head = with_tag(header, stored.body, state.authenticator)
             if not header.to:
                 state.log.replace_header(stored)

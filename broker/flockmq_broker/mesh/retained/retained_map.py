@@ -2,15 +2,16 @@
 
 The greatest (rank, clock, origin) wins. An empty payload is a deletion, and stays as a tombstone, so that an older
 value which arrives late does not return. Rank comes first because some topics have an order of their own, such as a
-model manifest's counter, and the map must agree with it. Tombstones older than the floor are removed (`horizon.py`).
+model manifest's counter, and the map must agree with that order. Tombstones older than the floor are removed
+(`horizon.py`).
 
-The map has three shares: programs, flockmq's own topics, and control. So no program can keep out a revocation or a
-status. The limits of the shares apply where a message is published. A map that merges two parts of a fleet may hold
-more. Beyond a much higher limit the oldest values are evicted, those of programs first and those of control last. The
-rule is the same everywhere, so two maps that have seen the same entries are equal.
+The map has three shares, each with its own quota: user programs, flockmq's own topics, and control. So no program can
+crowd out a revocation or a status. The quotas are enforced where a message is published. A map that merges two
+partitions of a fleet may hold more. Beyond a much higher limit the oldest values are evicted, program values first and
+control values last. The rule is the same everywhere, so two maps that have seen the same entries are equal.
 
 Entries with equal versions are assumed to have equal values, because a version identifies one publish. Only a large
-value may be missing: its place is held by a tombstone with the same version until the value arrives.
+value may be missing: a tombstone with the same version serves as its placeholder until the value arrives.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ class Entry(NamedTuple):
     payload: bytes
     qos: int
     properties: bytes = b""
-    """Its MQTT 5 properties; see `Message.properties`."""
+    """The value's MQTT 5 properties; see `Message.properties`."""
 
     @property
     def size_bytes(self) -> int:
@@ -81,19 +82,19 @@ class Entry(NamedTuple):
 
     @property
     def version(self) -> Version:
-        """What orders entries of the same topic."""
+        """The sort key among entries of the same topic."""
         return (self.rank, self.clock, self.origin)
 
 
 def entry_of(origin: str, message: Message) -> Entry:
-    """Return the entry that a retained message makes."""
+    """Convert a retained message to a map entry."""
     return Entry(
         message.rank, message.clock, origin, message.payload, message.qos, message.properties
     )
 
 
 def retained_message(topic: str, entry: Entry) -> Message:
-    """Return the retained message that makes an entry."""
+    """Convert a map entry to a retained message."""
     flags = entry.qos << QOS_SHIFT | FLAG_RETAINED
     return message_of(entry.clock, flags, 0, entry.rank, topic, entry.payload, entry.properties)
 
@@ -121,7 +122,7 @@ def _mark(topic: str, entry: Entry) -> int:
 
 
 def _eviction_row(topic: str, entry: Entry) -> tuple[int, Version, str]:
-    """Return what orders entries for eviction, the first one first: tombstones, then values by share and version."""
+    """Return an entry's sort key for eviction: tombstones come first, then values by share and version."""
     return (1 + share_of(topic) if entry.payload else 0, entry.version, topic)
 
 
@@ -159,8 +160,8 @@ class RetainedMap:
         "_expiring",
         "_oldest",
         "_proofs",
+        "_quotas",
         "_ranges",
-        "_room",
         "_sorted",
         "discarded",
         "floor",
@@ -171,11 +172,11 @@ class RetainedMap:
     def __init__(self) -> None:
         self._entries: dict[str, Entry] = {}
         self._ranges = RangeTree()
-        self._room = Room()
-        """Bytes of values by share. Tombstones only count in `_bytes`."""
+        self._quotas = Room()
+        """Usage of the values by share. Tombstones only count in `_bytes`."""
         self._bytes = 0
         self._proofs = (_Proofs(), _Proofs())
-        """Those of control topics, and all others."""
+        """The proofs of control topics, and the proofs of all other topics."""
         self._expiring: dict[str, int] = {}
         """By topic: when its value expires, on the monotonic clock."""
         self._evicted: list[str] = []
@@ -188,10 +189,10 @@ class RetainedMap:
         self.floor = 0
         """Tombstones with a clock below it have been removed."""
         self.live = 0
-        """The number of entries that are no tombstones."""
+        """The number of entries that are not tombstones."""
         self.missing: dict[str, bytes] = {}
-        """Topics whose large value has not arrived, so their entries are placeholders. With the digest of the previous
-        value, since perhaps only the clock is new."""
+        """Topics whose large value has not arrived, so that their entries are placeholders. Each maps to the digest of
+        the previous value, since only the stamp may have changed."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -225,30 +226,31 @@ class RetainedMap:
     def has_room(
         self, topic: str, payload: bytes, properties: bytes = b"", writer: str = ""
     ) -> bool:
-        """Return whether a message may be published: see `Room.fits`. Deletions always may."""
+        """Return whether a message fits the quotas (`RetainedQuotas.fits`). A deletion always does."""
         present, size = self._entries.get(topic), len(payload) + len(properties)
         present_size = present.size_bytes if present is not None and present.payload else None
-        return not payload or self._room.fits(topic, size, present_size, writer)
+        return not payload or self._quotas.fits(topic, size, present_size, writer)
 
     def drops_when_full(self, topic: str) -> bool:
-        """Return whether a topic's value must be deleted if there is no room for a newer one.
+        """Return whether a topic's value must be deleted if a newer value exceeds the quota.
 
-        A program's old value must be, or late subscribers would take it for the present one. On flockmq's own topics an
-        old value is better than none: counts are merged, and an old revocation list still names revoked devices.
+        A program's old value must be deleted, or late subscribers would mistake it for the current value. On flockmq's
+        own topics an old value is better than none: counts are merged, and an old revocation list still names revoked
+        devices.
         """
         present = self._entries.get(topic)
         return present is not None and bool(present.payload) and share_of(topic) == PROGRAMS
 
     def shares(self) -> tuple[Share, Share, Share]:
         """Return the usage of each share: programs, flockmq's own topics, control."""
-        usage = self._room.usage
+        usage = self._quotas.usage
         return usage(PROGRAMS), usage(OWN), usage(CONTROL)
 
     def merge(self, topic: str, entry: Entry) -> bool:
-        """Store an entry if it is newer than the present one, or the missing value. Returns whether it was stored.
+        """Store an entry if it is newer than the current one or fills a placeholder. Return whether it was stored.
 
         If the map is too full, the oldest tombstones are evicted, then the oldest values of the first share that has
-        any. This may be the new entry itself.
+        any. The new entry itself may be evicted.
         """
         present = self._entries.get(topic)
         fills = False
@@ -292,9 +294,9 @@ class RetainedMap:
         self._count(topic, entry, -1)
 
     def schedule_expiry(self, topic: str, made_ns: int) -> None:
-        """Let a topic's value expire, if it has an expiry interval.
+        """Schedule the expiry of a topic's value, if the value has an expiry interval.
 
-        `made_ns` is when it was published, on the monotonic clock: its stamp may be wrong by years.
+        `made_ns` is when the value was published, on the monotonic clock: its stamp may be wrong by years.
         """
         entry = self._entries.get(topic)
         if entry is not None and (lifetime_ms := expiry_ms(entry.properties)):
@@ -305,21 +307,21 @@ class RetainedMap:
         return self._expiring.get(topic)
 
     def current_properties(self, topic: str, now_ns: int) -> bytes:
-        """Return the properties of a topic's value, with what is left of its expiry interval."""
+        """Return the properties of a topic's value, with the expiry interval reduced to the remaining time."""
         properties = self._entries[topic].properties
         if (expires_ns := self._expiring.get(topic)) is None:
             return properties
         return reduce_expiry(properties, expiry_ms(properties) - (expires_ns - now_ns) // MS)
 
     def pass_time(self, ms: int) -> None:
-        """Let values expire earlier by the time that the machine was suspended, which monotonic time does not count."""
+        """Bring all expiry times forward by the time the machine was suspended, which monotonic time omits."""
         for topic in self._expiring:
             self._expiring[topic] -= ms * MS
 
     def expire(self, now_ns: int) -> list[str]:
-        """Turn the values that have expired into tombstones. Returns their topics.
+        """Turn expired values into tombstones, and return their topics.
 
-        The versions stay, so maps agree although each device does this by itself.
+        The versions stay the same, so the maps agree although each device expires values independently.
         """
         if not self._expiring:
             return []
@@ -329,7 +331,7 @@ class RetainedMap:
             self._count(topic, entry, -1)
             self._entries[topic] = entry = entry._replace(payload=b"", properties=b"")
             self._count(topic, entry, 1)
-            self.missing.pop(topic, None)  # no other device has it either
+            self.missing.pop(topic, None)  # the value has expired on all other devices too
             if self._oldest is not None:
                 heapq.heappush(self._oldest, _eviction_row(topic, entry))
         return expired
@@ -369,7 +371,7 @@ class RetainedMap:
     # Reconciliation.
 
     def sums_below(self, within: Range) -> list[int]:
-        """Return the fingerprints of the sixteen ranges one digit longer."""
+        """Return the fingerprints of a range's sixteen subranges."""
         return self._ranges.sums_below(within)
 
     def rows(self, within: Range) -> list[Row] | None:
@@ -402,9 +404,9 @@ class RetainedMap:
     # Internals.
 
     def _resolve_hash_collision(self, key: int, topic: str, entry: Entry) -> bool:
-        """Return whether a new topic may be stored, even if another one has the same hash.
+        """Return whether a new topic may be stored, even if another topic has the same hash.
 
-        Two topics share a hash only on purpose; the one with the greater version is kept.
+        Hash collisions occur only if they are crafted; the topic with the greater version is kept.
         """
         other = self._ranges.find(key)
         if other is None:
@@ -423,14 +425,14 @@ class RetainedMap:
             self._expiring.pop(topic, None)
         if entry.payload:
             self.live += sign
-            self._room.count(topic, entry.origin, size_bytes, sign)
+            self._quotas.count(topic, entry.origin, size_bytes, sign)
         elif entry.clock & LARGE_MARK == LARGE_MARK:
             if sign > 0:
                 self.missing[topic] = b""
             else:
                 self.missing.pop(topic, None)
 
-    def _is_over(self) -> bool:
+    def _is_over_limit(self) -> bool:
         """Return whether entries must be evicted."""
         tombstones = len(self._entries) - self.live
         return (
@@ -440,7 +442,7 @@ class RetainedMap:
         )
 
     def _evict(self) -> None:
-        while self._is_over():
+        while self._is_over_limit():
             if self._oldest is None:
                 self._oldest = [_eviction_row(*item) for item in self._entries.items()]
                 heapq.heapify(self._oldest)

@@ -1,1 +1,1 @@
-"""How bundles travel from their origin to every device (broadcast trees) or to a single one (unicast)."""
+"""Dissemination of bundles: from their origin to every device (broadcast trees) or to a single device (unicast)."""

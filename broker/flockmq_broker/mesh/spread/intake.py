@@ -1,7 +1,7 @@
 """Receives bundles: drops duplicates, logs and forwards what is new, and delivers each stream in order.
 
-A kept bundle is decoded before it counts as received. If a relay has damaged the body, the frame is rejected, and the
-next copy can still be accepted.
+A reliable bundle is decoded before it counts as received. If a relay has damaged the body, the frame is rejected, and
+the next copy can still be accepted.
 """
 
 from __future__ import annotations
@@ -61,14 +61,14 @@ class Intake:
         self._guard = guard
         self.wills = PublishedWills(state)
         self._expected: OrderedDict[str, int] = OrderedDict()
-        """By topic: the clock of a value that was reconciled but not delivered, since only its clock had changed. The
-        bundle that published it is still delivered when it arrives."""
+        """By topic: the stamp of a value that was reconciled but not delivered, since only its stamp had changed. The
+        bundle that published the value is still delivered when it arrives."""
 
     def receive_bundle(self, peer: Peer, data: bytes, now_ns: int) -> None:
         """Process a BUNDLE record.
 
         Raises:
-            FrameInvalid: It is not a bundle, the body does not match the header, or the integrity tag is wrong.
+            InvalidFrameError: It is not a bundle, the body does not match the header, or the integrity tag is wrong.
         """
         state, guard = self._state, self._guard
         header, head, body, remaining_ms, hops = frame.decode_bundle(data)
@@ -125,14 +125,15 @@ class Intake:
         state.deliver(state.device, header.incarnation, messages, made_ns=made_ns, header=header)
 
     def _complete_value(self, message: Message) -> list[Message]:
-        """Store a large retained value of this device, whose last piece is on its way. Returns what to deliver."""
+        """Store a large retained value of this device once its last piece is sent. Return the messages to deliver."""
         state, topic = self._state, message.topic
         held = state.retained.get(topic)
         if held is None or held.payload is message.payload:
             if held is not None:
                 state.changes.retain(topic, held)
             return [message]
-        # It is outdated. A newer value of this device waits behind it, except at QoS 0; others were delivered already.
+        # The value is superseded. Deliver it only if the newer value is this device's and is queued behind it, which a
+        # small QoS 0 value is not. Any other newer value was delivered already.
         waits = held.origin == state.device and (held.qos or is_large(held.payload))
         return [message] if waits else []
 
@@ -154,7 +155,7 @@ class Intake:
         self.deliver_bundle(stored, now_ns)
 
     def _is_duplicate(self, peer: Peer, stored: Stored) -> bool:
-        """Record that the neighbour has a bundle. Returns whether it is a duplicate, or too old if it is fresh.
+        """Record that the neighbour has a bundle. Return whether it is a duplicate, or best-effort and too old.
 
         The sender of a duplicate is another route to the origin, and need not push the origin's bundles.
         """
@@ -182,7 +183,7 @@ class Intake:
         if stream is None:
             stream = state.kept[name] = KeptStream()
         incarnation, sequence = stream.position
-        follows = stored.position <= (incarnation, sequence + 1)  # nothing before it is missing
+        follows = stored.position <= (incarnation, sequence + 1)  # no earlier bundle is missing
         if not follows and state.waiting_bytes + stored.weight_bytes > WAITING_BYTES_MAX:
             state.counters["waiting_full"] += 1
             return
@@ -213,7 +214,7 @@ class Intake:
             if state.log.lower_floor(name):
                 state.vector.changed[name] = None
                 for other in state.peers.values():
-                    other.digest_due = True  # they may be waiting for a neighbour that has it
+                    other.digest_due = True  # others may be waiting for a source of this history
             self.deliver_bundle(stored, now_ns, rebuild=True)
         else:
             state.counters["waiting_full"] += 1
@@ -241,7 +242,7 @@ class Intake:
         self._state.mark_advanced(name)
 
     def skip_gap(self, name: Stream, to: Position, now_ns: int) -> None:
-        """Give up what is missing of a stream up to `to`, report the loss, and continue from there."""
+        """Give up the missing bundles of a stream up to `to`, report the loss, and continue from there."""
         state = self._state
         stream = state.kept.get(name)
         if stream is None:
@@ -272,7 +273,7 @@ class Intake:
         if messages is None:
             messages = guard.permitted(header, decode_body(header, stored.body))
         if stored.is_hidden and messages:
-            self._receive_hidden(stored, messages[0], now_ns, rebuild=rebuild)
+            self._receive_internal(stored, messages[0], now_ns, rebuild=rebuild)
             return
         if guard.checks and header.lane & KEPT:
             rebuild = rebuild or guard.predates_join(header, now_ns)
@@ -286,7 +287,7 @@ class Intake:
             or stored.hops == RESENT
             or (messages and messages[-1].clock != header.clock)  # a will
         ):
-            messages = self._current(stored, messages, now_ns, rebuild=rebuild)
+            messages = self._current_messages(stored, messages, now_ns, rebuild=rebuild)
         state.deliver(
             header.origin,
             header.incarnation,
@@ -297,10 +298,10 @@ class Intake:
             header=header,
         )
 
-    def _current(
+    def _current_messages(
         self, stored: Stored, messages: list[Message], now_ns: int, *, rebuild: bool
     ) -> list[Message]:
-        """Return the messages that have neither expired nor been superseded, and retain those that ask for it."""
+        """Return the messages that have neither expired nor been superseded, and merge the retained ones."""
         state, header, current = self._state, stored.header, messages
         if not messages:
             return messages
@@ -332,10 +333,10 @@ class Intake:
         state.store_proofs(stored, messages)
         return [as_published(m, header.clock) for m in current] if by_will else current
 
-    def _receive_hidden(
+    def _receive_internal(
         self, stored: Stored, message: Message, now_ns: int, *, rebuild: bool
     ) -> None:
-        """Process a message that is for the mesh itself: a piece, or a request for large values."""
+        """Process a mesh-internal message: a piece of a large message, or a request for large values."""
         state, header = self._state, stored.header
         if message.topic == REQUESTS_TOPIC:
             if not rebuild and len(state.value_requests) < VALUE_ASKERS_MAX:
@@ -364,25 +365,25 @@ class Intake:
             )
 
     def _published_ns(self, stored: Stored, message: Message, now_ns: int, *, rebuild: bool) -> int:
-        """Return when a retained message was published. Its stamp decides only if nothing else shows it."""
+        """Return when a retained message was published. Its stamp is used only if nothing else shows the time."""
         if stored.expires_ns is not None:
             return _made_ns(stored)
         is_late = rebuild or stored.hops == RESENT
         return self._state.made_ns(message, now_ns) if is_late else now_ns
 
     def next_clock(self, topic: str, payload: bytes, rank: int, now_ns: int) -> int:
-        """Return the clock for a retained value of this device. It is greater than that of the value to be replaced.
+        """Return the stamp for a retained value of this device, greater than the stamp of the value it replaces.
 
-        On a new topic it is above the lowest tombstone floor of all neighbours. Otherwise each of them would take the
-        value for one whose deletion it has forgotten. Neighbours whose clocks are ahead have too high a floor, and get
-        the value when the maps are compared.
+        On a new topic the stamp is above the lowest tombstone floor of all neighbours. Otherwise each neighbour would
+        assume that the value had been deleted and its tombstone purged. Neighbours whose clocks are ahead have too high
+        a floor, and get the value when the maps are reconciled.
         """
         state = self._state
         held = state.retained.get(topic)
         if held is not None:
             before = held.clock if held.rank == rank else 0
             if held.origin != state.device or is_will(before):
-                before |= LARGE_MARK  # so that it is above the will that a third device may publish
+                before |= LARGE_MARK  # also exceed any will that a third device may publish
         else:
             floors = (peer.exchange.floor for peer in state.peers.values())
             before = min((floor for floor in floors if floor), default=0)
@@ -401,11 +402,11 @@ class Intake:
     ) -> bool:
         """Merge a retained message into the map. Returns whether to deliver it, which is False if it is superseded.
 
-        `made_ns` is when it was published, on the monotonic clock; it matters only if the value expires.
+        `made_ns` is when the message was published, on the monotonic clock; it matters only if the value expires.
 
-        A value below the floor on an unknown topic may have been deleted, and the tombstone forgotten. It is accepted
-        only from a neighbour that has compared its map with this one (`reconciled`). A large value of this device is
-        not stored before it is `complete`.
+        A value below the floor on an unknown topic may have been deleted, and its tombstone purged. Such a value is
+        accepted only from a neighbour that has compared its map with this device's map (`reconciled`). A large value of
+        this device is not persisted before it is `complete`.
         """
         state = self._state
         if (
@@ -422,24 +423,24 @@ class Intake:
         ):
             is_known = is_copy(state.retained.get(message.topic), entry)
             replaced = self.wills.replaced(message)
-        taken = state.retained.merge(message.topic, entry)
-        if taken:
+        accepted = state.retained.merge(message.topic, entry)
+        if accepted:
             if message.properties:
                 state.retained.schedule_expiry(message.topic, made_ns)
             if complete:
                 state.changes.retain(message.topic, entry)
             if replaced is not None:
                 state.events.append(replaced)
-            taken = reconciled or not is_known
+            accepted = reconciled or not is_known
         elif not reconciled and self._expected.get(message.topic) == message.clock:
             del self._expected[message.topic]
-            taken = state.retained.get(message.topic) == entry
+            accepted = state.retained.get(message.topic) == entry
         else:
             state.counters["superseded"] += 1
         for topic in state.retained.take_evicted():
             state.counters["retained_evicted"] += 1
             state.changes.retain(topic, None)
-        return taken
+        return accepted
 
     def retain_own(self, message: Message, now_ns: int) -> bool:
         """Merge a retained message that this device publishes. A large one is stored with its last piece."""
@@ -459,7 +460,7 @@ class Intake:
             self._expected.popitem(last=False)
 
     def _is_newest(self, header: Header, message: Message) -> bool:
-        """Return whether a fresh message is newer than the origin's last one on the topic.
+        """Return whether a best-effort message is newer than the origin's last one on the topic.
 
         Messages of different origins are not compared, because their clocks differ.
         """
@@ -476,5 +477,5 @@ class Intake:
 
 
 def _made_ns(stored: Stored) -> int:
-    """Return when a bundle was made, on this device's monotonic clock; 0 if it does not expire."""
+    """Return when a bundle was created, on this device's monotonic clock; 0 if it does not expire."""
     return 0 if stored.expires_ns is None else stored.expires_ns - stored.header.lifetime_ms * MS

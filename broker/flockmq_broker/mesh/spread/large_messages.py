@@ -1,7 +1,7 @@
-"""Decides which messages may be large, and joins their pieces, whose bundles follow each other in a stream.
+"""Checks message sizes, and reassembles large messages from their pieces, which are consecutive bundles of a stream.
 
-The log holds all kept bundles anyway, so nothing else is stored until the last piece arrives. If the log has lost one
-by then, so is the message, and that is reported as a gap.
+The log holds all reliable bundles anyway, so nothing else is stored until the last piece arrives. If the log has
+evicted a piece by then, the message is lost, and the loss is reported as a gap.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ __all__ = [
 
 
 def check_size(topic: str, payload: bytes, *, may_be_large: bool) -> None:
-    """Raise MessageTooLong if a message is too long. Messages that others must not wait behind may not be large."""
+    """Raise MessageTooLongError if topic or payload is too long.
+
+    `may_be_large` is False for messages that must not make other messages wait behind them.
+    """
     bytes_max = LARGE_MESSAGE_BYTES_MAX if may_be_large else MESSAGE_BYTES_MAX
     if len(payload) > bytes_max or len(topic) > TOPIC_CHARACTERS_MAX:
         raise MessageTooLong(
@@ -51,7 +54,7 @@ def join_pieces(
         state: The mesh's state.
         stored: The bundle of the piece, which is in the log.
         payload: The piece.
-        in_order: Whether it was just passed in its stream. Pieces that are fetched again as history come in any order.
+        in_order: Whether the piece is delivered in stream order. Pieces fetched as history come in any order.
     """
     header = stored.header
     incarnation, sequence = header.position
@@ -72,14 +75,15 @@ def join_pieces(
         return join(read_pieces(bundles))
     except BundleInvalid:
         state.counters["large_incomplete"] += 1
-        # Otherwise its first piece was in a gap, or came before this device joined.
+        # Report a gap only if the first piece was seen. Otherwise that piece was in an earlier gap, or was sent before
+        # this device joined.
         if upto == header.position:
             state.events.append(Gap(header.origin, header.lane, after, upto))
         return None
 
 
 def drop_unfinished(state: State, first: Header) -> None:
-    """Drop the pieces of a message that its origin did not complete before the incarnation that begins with `first`."""
+    """Drop the pieces of a message left unfinished by the incarnation before the one that begins with `first`."""
     stream = state.kept[first.stream]
     before, last = stream.large
     if first.previous < last < first.position and not first.closes_lost:
@@ -88,12 +92,12 @@ def drop_unfinished(state: State, first: Header) -> None:
 
 
 def without_unfinished(own: list[OwnBundle]) -> list[OwnBundle]:
-    """Return this device's stored bundles without the pieces of messages that were not complete when it was killed.
+    """Return this device's stored bundles without the pieces of messages that were unfinished when it was killed.
 
-    Nobody was told that those messages are published.
+    These messages were never acknowledged to their publishers.
     """
     newest = {bundle.lane: bundle for bundle in sorted(own, key=_position)}
-    begun: dict[int, Position] = {}  # by lane: the first piece
+    first_pieces: dict[int, Position] = {}  # by lane: the first piece
     for lane, bundle in newest.items():
         if seems_piece(bundle.body):
             try:
@@ -103,12 +107,12 @@ def without_unfinished(own: list[OwnBundle]) -> list[OwnBundle]:
                 continue  # another topic, or damaged
             incarnation, sequence = bundle.position
             if piece.place + 1 < piece.total:
-                begun[lane] = (incarnation, sequence - piece.place)
-    return [b for b in own if b.lane not in begun or b.position < begun[b.lane]]
+                first_pieces[lane] = (incarnation, sequence - piece.place)
+    return [b for b in own if b.lane not in first_pieces or b.position < first_pieces[b.lane]]
 
 
 def bundles_after(log: Log, stream: Stream, position: Position) -> list[Stored]:
-    """Return the bundles of an incarnation after a position, from the first piece of a large message on."""
+    """Return an incarnation's bundles after a position, extended back to the first piece of a large message."""
     incarnation, sequence = position
     end = (incarnation + 1, 0)
     bundles = log.between(stream, position, end)

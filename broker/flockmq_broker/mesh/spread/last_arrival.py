@@ -1,4 +1,4 @@
-"""Finds the last message on a topic that has reached this device, in what the mesh remembers anyway."""
+"""Finds the last messages received on a topic, using only state that the mesh keeps anyway."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Arrival(NamedTuple):
 
     origin: str
     clock: int
-    """The hybrid clock at which it was published."""
+    """The hybrid clock at which the message was published."""
     rank: int = 0
     qos: int = 0
     retained: bool = False
@@ -29,9 +29,10 @@ class Arrival(NamedTuple):
 
 
 def last_arrivals(state: State, topic: str) -> Iterator[Arrival | None]:
-    """Yield the last message of each device at QoS 0, then the last one in each bundle, the newest first, or None.
+    """Yield each device's last QoS 0 message on a topic, then the last match in each logged bundle, newest first.
 
-    The caller decides how far to search, and when others may run.
+    Yields None for a bundle without a match, so that the caller can decide how far to search and when to let other
+    tasks run.
     """
     for origin, incarnation in list(state.incarnations.items()):
         clock = state.newest_clocks.get((shortened(topic), origin, incarnation))

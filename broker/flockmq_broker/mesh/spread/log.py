@@ -1,11 +1,11 @@
-"""The bounded log of kept bundles, from which neighbours are sent what they missed.
+"""The bounded log of reliable bundles, from which missed bundles are resent to neighbours.
 
-Beyond the limit in bytes or bundles, the oldest bundle is removed first. An expired bundle keeps its header, because
-the header alone fills its place in the stream. Digests contain the *floor* of each stream, above which it is complete
-here.
+Beyond the limit in bytes or bundles, the oldest bundle is evicted first. An expired bundle keeps its header, because
+the header alone fills its position in the stream. Digests contain the *floor* of each stream: the position above which
+this log holds the stream completely.
 
 A full log holds mostly headers of expired bundles. So bundles are held as encoded bytes, and headers are decoded on
-demand: decoded ones took two thirds of the log's memory (measured).
+demand: decoded headers took two thirds of the log's memory (measured).
 """
 
 from __future__ import annotations
@@ -72,10 +72,10 @@ class Stored:
         self.messages: list[Message] | None = None
         """The decoded body, if the bundle is delivered within this turn."""
         self.is_hidden = False
-        """Whether its message is for the mesh itself, such as a piece of a large one. Their pace is limited, so this is
-        also set on pieces that are sent again or to one device."""
+        """Whether the bundle holds a mesh-internal message, such as a piece of a large message. Pieces are paced, so
+        the flag is also set on pieces that are resent or sent by unicast."""
         self.weight_bytes = len(head) + header.body_bytes
-        """Its size in queues. Does not change when the body is dropped."""
+        """The size that the bundle counts for in queues. Does not change when the body is dropped."""
         self._is_packed = False
         self._packed: tuple[bytes, bytes] | None = None
 
@@ -94,7 +94,7 @@ class Stored:
         return self._packed
 
 
-class _Held:
+class _LogEntry:
     """A bundle in the log, as encoded bytes and the few fields needed to find it."""
 
     __slots__ = ("body", "closes", "expires_ns", "head", "hops", "position", "stream")
@@ -105,7 +105,7 @@ class _Held:
         self.closes = stored.header.closes
         self.head = stored.head
         self.body = stored.body
-        """Empty once it has expired."""
+        """The encoded body; empty once the bundle has expired."""
         self.expires_ns = stored.expires_ns
         self.hops = stored.hops
 
@@ -116,18 +116,18 @@ class _Held:
 
     @property
     def before(self) -> Position:
-        """The position before it in its stream."""
+        """The position that precedes this bundle in its stream."""
         incarnation, sequence = self.position
         return (incarnation, sequence - 1) if sequence > 1 else self.closes or START
 
     @property
     def size_bytes(self) -> int:
-        """Its present size in memory."""
+        """The bundle's current size in memory."""
         return len(self.head) + len(self.body)
 
     @property
     def weight_bytes(self) -> int:
-        """Its size on disk, where the body remains."""
+        """The bundle's size on disk, where an expired body is not removed."""
         return len(self.head) + (len(self.body) or read_body_bytes(self.head))
 
 
@@ -151,14 +151,14 @@ def gaps_between(
     return gaps
 
 
-class _Row:
-    """The bundles of one stream, in order of their positions.
+class _StreamLog:
+    """The logged bundles of one stream, in order of their positions.
 
-    Two lists instead of a mapping, which would take 5 MB for 50,000 bundles.
+    Uses two lists instead of a mapping, which would take 5 MB for 50,000 bundles.
 
-    Nearly always the oldest is removed. It is only skipped at first, and the lists are compacted once a sixteenth is
-    gone. Compacting them each time doubled the cost of a publish with a log of 50,000 bundles (measured); a skipped
-    position takes 100 bytes.
+    Nearly every removal is of the oldest bundle. Its entry is only skipped at first, and the lists are compacted once a
+    sixteenth of the entries is skipped. Compacting on every removal doubled the cost of a publish with a log of 50,000
+    bundles (measured); a skipped position takes 100 bytes.
     """
 
     __slots__ = ("_first", "bundles", "positions", "stream", "weight_bytes")
@@ -166,33 +166,33 @@ class _Row:
     def __init__(self, stream: Stream) -> None:
         self.stream = stream
         self.positions: list[Position] = []
-        self.bundles: list[_Held | None] = []
+        self.bundles: list[_LogEntry | None] = []
         """The bundle of each position; None if it was removed."""
         self._first = 0
         """Index of the first position that is not removed."""
         self.weight_bytes = 0
-        """Of its bundles, with the bodies that have expired."""
+        """The total size of the stream's bundles, including expired bodies."""
 
-    def oldest(self) -> _Held | None:
+    def oldest(self) -> _LogEntry | None:
         """Return the first bundle; None if there is none."""
         return self.bundles[self._first] if self._first < len(self.bundles) else None
 
-    def insert(self, held: _Held) -> bool:
+    def insert(self, entry: _LogEntry) -> bool:
         """Insert a bundle that is not the last one. Return False if it is here already."""
-        position, positions = held.position, self.positions
+        position, positions = entry.position, self.positions
         at = bisect_left(positions, position, self._first)
         if at < len(positions) and positions[at] == position:
             return False
         positions.insert(at, position)
-        self.bundles.insert(at, held)
+        self.bundles.insert(at, entry)
         return True
 
-    def get(self, position: Position) -> _Held | None:
+    def get(self, position: Position) -> _LogEntry | None:
         """Return the bundle at a position, or None if it is not here."""
         positions, first = self.positions, self._first
         if first == len(positions):
             return None
-        at = len(positions) - 1 - positions[-1][1] + position[1]  # if none is missing in between
+        at = len(positions) - 1 - positions[-1][1] + position[1]  # the index if there is no gap
         if not first <= at < len(positions) or positions[at] != position:
             at = bisect_left(positions, position, first)
             if at == len(positions) or positions[at] != position:
@@ -200,7 +200,7 @@ class _Row:
         return self.bundles[at]
 
     def remove(self, position: Position) -> None:
-        """Remove the bundle at a position where there is one."""
+        """Remove the bundle at a position, which must be present."""
         if position != self.positions[self._first]:
             at = bisect_left(self.positions, position, self._first)
             del self.positions[at], self.bundles[at]
@@ -211,31 +211,31 @@ class _Row:
             del self.positions[: self._first], self.bundles[: self._first]
             self._first = 0
 
-    def between(self, after: Position, upto: Position) -> list[_Held]:
+    def between(self, after: Position, upto: Position) -> list[_LogEntry]:
         """Return the bundles with positions in (after, upto], in order."""
         first = bisect_right(self.positions, after, self._first)
         end = bisect_right(self.positions, upto, first)
-        return [held for held in self.bundles[first:end] if held is not None]
+        return [entry for entry in self.bundles[first:end] if entry is not None]
 
-    def newest_first(self) -> Iterator[_Held]:
+    def newest_first(self) -> Iterator[_LogEntry]:
         """Yield all bundles, the newest first."""
-        return (held for held in reversed(self.bundles) if held is not None)
+        return (entry for entry in reversed(self.bundles) if entry is not None)
 
 
 class Log:
-    """Holds kept bundles by stream and position."""
+    """Holds reliable bundles by stream and position."""
 
     __slots__ = ("_bytes", "_expiry", "_order", "_rows", "evicted", "floors")
 
     def __init__(self) -> None:
-        self._rows: dict[Stream, _Row] = {}
-        self._order: deque[_Held] = deque()
-        self._expiry: dict[int, dict[_Held, None]] = {}
-        """By tick: the bundles that expire in it. Not a heap, because removed bundles must free their memory at once.
-        """
+        self._rows: dict[Stream, _StreamLog] = {}
+        self._order: deque[_LogEntry] = deque()
+        self._expiry: dict[int, dict[_LogEntry, None]] = {}
+        """By tick: the bundles that expire in that tick. Not a heap, because removed bundles must free their memory at
+        once."""
         self._bytes = 0
         self.floors: dict[Stream, Position] = {}
-        """By stream: its last position that is no longer held. Everything passed after it is here."""
+        """By stream: the last position that is no longer held. The log has every passed bundle after it."""
         self.evicted = 0
 
     def __len__(self) -> int:
@@ -250,44 +250,46 @@ class Log:
         """Add a bundle. Returns the streams from which old bundles were removed."""
         row = self._rows.get(stored.stream)
         if row is None:
-            row = self._rows[stored.stream] = _Row(stored.stream)
-        held = _Held(stored, row.stream, stored.position)
-        if not row.positions or held.position > row.positions[-1]:  # as nearly always
-            row.positions.append(held.position)
-            row.bundles.append(held)
-        elif not row.insert(held):
+            row = self._rows[stored.stream] = _StreamLog(stored.stream)
+        entry = _LogEntry(stored, row.stream, stored.position)
+        if not row.positions or entry.position > row.positions[-1]:  # the common case
+            row.positions.append(entry.position)
+            row.bundles.append(entry)
+        elif not row.insert(entry):
             return []
-        self._order.append(held)
-        size = len(held.head) + len(held.body)
+        self._order.append(entry)
+        size = len(entry.head) + len(entry.body)
         self._bytes += size
-        row.weight_bytes += size if held.body else held.weight_bytes
-        if held.expires_ns is not None and held.body:
-            self._expiry.setdefault(held.expires_ns // _TICK_NS, {})[held] = None
+        row.weight_bytes += size if entry.body else entry.weight_bytes
+        if entry.expires_ns is not None and entry.body:
+            self._expiry.setdefault(entry.expires_ns // _TICK_NS, {})[entry] = None
         lost: list[Stream] = []
         while len(self._order) > LOG_BUNDLES_MAX or self._bytes > LOG_BYTES_MAX:
             lost.append(self._evict_oldest())
         return lost
 
-    def is_heavy(self, stream: Stream) -> bool:
-        """Return whether a stream has more than LOG_STREAM_BYTES_MAX."""
+    def is_over_quota(self, stream: Stream) -> bool:
+        """Return whether a stream exceeds its quota, LOG_STREAM_BYTES_MAX."""
         return self._bytes > LOG_STREAM_BYTES_MAX < self._rows[stream].weight_bytes
 
-    def lighten(self, stream: Stream, upto: Position) -> None:
-        """Remove the oldest bundles of a stream while it is heavy, but none after a position."""
+    def trim(self, stream: Stream, upto: Position) -> None:
+        """Evict a stream's oldest bundles while the stream exceeds its quota, but none after `upto`."""
         row = self._rows[stream]
-        while self.is_heavy(stream):
-            held = row.oldest()
-            if held is None or held.position > upto:
+        while self.is_over_quota(stream):
+            entry = row.oldest()
+            if entry is None or entry.position > upto:
                 break
-            self._evict(held)
-            held.head = held.body = b""  # `_order` has it until it is the oldest of all
+            self._evict(entry)
+            entry.head = entry.body = (
+                b""  # `_order` keeps the entry until it is the oldest in the log
+            )
 
     def lower_floor(self, stream: Stream) -> bool:
-        """Lower a stream's floor over the older bundles that were added. Returns whether it changed."""
+        """Lower a stream's floor to include older bundles that were added. Return whether the floor changed."""
         floor = before = self.floors.get(stream, START)
         row = self._rows.get(stream)
-        while row is not None and (held := row.get(floor)) is not None:
-            below = held.before
+        while row is not None and (entry := row.get(floor)) is not None:
+            below = entry.before
             if below >= floor:
                 break  # inconsistent headers: ignore them
             floor = below
@@ -297,118 +299,120 @@ class Log:
     def expire(self, now_ns: int) -> None:
         """Drop the bodies of expired bundles, at most a tick late. The headers remain."""
         for tick in [tick for tick in self._expiry if (tick + 1) * _TICK_NS <= now_ns]:
-            for held in self._expiry.pop(tick):
-                self._bytes -= len(held.body)
-                held.body = b""
+            for entry in self._expiry.pop(tick):
+                self._bytes -= len(entry.body)
+                entry.body = b""
 
     def drop_bodies(self, stream: Stream, after: Position, upto: Position) -> None:
         """Drop the bodies of the bundles in (after, upto], as if they had expired."""
-        for held in self._between(stream, after, upto):
-            self._forget_expiry(held)
-            self._bytes -= len(held.body)
-            held.body, held.expires_ns = b"", 0
+        for entry in self._between(stream, after, upto):
+            self._forget_expiry(entry)
+            self._bytes -= len(entry.body)
+            entry.body, entry.expires_ns = b"", 0
 
     def all(self) -> Iterator[Stored]:
         """Yield all present bundles, the oldest first, each decoded when it is reached."""
-        return (held.stored for held in list(self._order) if held.head)
+        return (entry.stored for entry in list(self._order) if entry.head)
 
     def search(self, text: bytes) -> Iterator[Stored | None]:
-        """Yield each bundle that may contain a text, the last one to arrive first, and None for the others."""
-        for held in reversed(list(self._order)):
-            is_candidate = text in held.body or (held.body and is_compressed(held.head))
-            yield held.stored if is_candidate else None
+        """Yield each bundle that may contain `text`, and None for every other bundle, the latest arrival first."""
+        for entry in reversed(list(self._order)):
+            is_candidate = text in entry.body or (entry.body and is_compressed(entry.head))
+            yield entry.stored if is_candidate else None
 
     def positions(self, stream: Stream, after: Position, upto: Position) -> list[Position]:
         """Return the positions of a stream in (after, upto], in order."""
-        return [held.position for held in self._between(stream, after, upto)]
+        return [entry.position for entry in self._between(stream, after, upto)]
 
     def between(self, stream: Stream, after: Position, upto: Position) -> list[Stored]:
         """Return the bundles of a stream in (after, upto], in order."""
-        return [held.stored for held in self._between(stream, after, upto)]
+        return [entry.stored for entry in self._between(stream, after, upto)]
 
     def encoded(self, stream: Stream, after: Position, upto: Position) -> list[tuple[bytes, bytes]]:
         """Return header and body of the bundles in (after, upto] that have not expired, in order."""
-        return [(held.head, held.body) for held in self._between(stream, after, upto) if held.body]
+        return [
+            (entry.head, entry.body) for entry in self._between(stream, after, upto) if entry.body
+        ]
 
     def gaps(
         self, stream: Stream, after: Position, upto: Position
     ) -> list[tuple[Position, Position]]:
         """Return the gaps of a stream in (after, upto]."""
-        found = self._between(stream, after, upto)
-        return gaps_between(((held.before, held.position) for held in found), after, upto)
+        entries = self._between(stream, after, upto)
+        return gaps_between(((entry.before, entry.position) for entry in entries), after, upto)
 
     def tail_start(self, stream: Stream, bytes_max: int, bundles_max: int) -> Position:
         """Return the position after which a stream's newest bundles fit within both limits."""
         row = self._rows.get(stream)
         if row is None:
             return START
-        for held in row.newest_first():
-            bytes_max -= held.weight_bytes
+        for entry in row.newest_first():
+            bytes_max -= entry.weight_bytes
             bundles_max -= 1
             if bytes_max < 0 or bundles_max < 0:
-                return held.position
+                return entry.position
         return START
 
     def get(self, stream: Stream, position: Position) -> Stored | None:
         """Return a bundle, or None if it is not held."""
-        held = self._get(stream, position)
-        return held.stored if held is not None else None
+        entry = self._get(stream, position)
+        return entry.stored if entry is not None else None
 
     def hops(self, stream: Stream, position: Position) -> int | None:
         """Return the number of links that a bundle has crossed, or None if it is not held."""
-        held = self._get(stream, position)
-        return held.hops if held is not None else None
+        entry = self._get(stream, position)
+        return entry.hops if entry is not None else None
 
     def replace_header(self, stored: Stored) -> None:
         """Replace the header of a bundle that is held."""
-        held = self._get(stored.stream, stored.position)
-        assert held is not None
-        self._bytes += len(stored.head) - len(held.head)
-        self._rows[held.stream].weight_bytes += len(stored.head) - len(held.head)
-        held.head = stored.head
+        entry = self._get(stored.stream, stored.position)
+        assert entry is not None
+        self._bytes += len(stored.head) - len(entry.head)
+        self._rows[entry.stream].weight_bytes += len(stored.head) - len(entry.head)
+        entry.head = stored.head
 
     def replace(self, stream: Stream, old: list[Stored], new: list[Stored]) -> None:
         """Replace bundles of a stream by others."""
         if old:
-            found = [self._get(stream, stored.position) for stored in old]
-            gone = {held for held in found if held is not None}
-            for held in gone:
-                self._rows[stream].remove(held.position)
-                self._release(held)
-            self._order = deque(held for held in self._order if held not in gone)
+            entries = [self._get(stream, stored.position) for stored in old]
+            removed = {entry for entry in entries if entry is not None}
+            for entry in removed:
+                self._rows[stream].remove(entry.position)
+                self._release(entry)
+            self._order = deque(entry for entry in self._order if entry not in removed)
         for stored in new:
             self.add(stored)
 
-    def _get(self, stream: Stream, position: Position) -> _Held | None:
+    def _get(self, stream: Stream, position: Position) -> _LogEntry | None:
         row = self._rows.get(stream)
         return row.get(position) if row is not None else None
 
-    def _between(self, stream: Stream, after: Position, upto: Position) -> list[_Held]:
+    def _between(self, stream: Stream, after: Position, upto: Position) -> list[_LogEntry]:
         row = self._rows.get(stream)
         return row.between(after, upto) if row is not None else []
 
     def _evict_oldest(self) -> Stream:
-        held = self._order.popleft()
-        if held.head:
-            self._evict(held)
-        return held.stream
+        entry = self._order.popleft()
+        if entry.head:
+            self._evict(entry)
+        return entry.stream
 
-    def _evict(self, held: _Held) -> None:
-        stream, position = held.stream, held.position
+    def _evict(self, entry: _LogEntry) -> None:
+        stream, position = entry.stream, entry.position
         self._rows[stream].remove(position)
-        self._release(held)
+        self._release(entry)
         self.floors[stream] = max(position, self.floors.get(stream, START))
         self.evicted += 1
 
-    def _release(self, held: _Held) -> None:
-        self._bytes -= held.size_bytes
-        self._rows[held.stream].weight_bytes -= held.weight_bytes
-        self._forget_expiry(held)
+    def _release(self, entry: _LogEntry) -> None:
+        self._bytes -= entry.size_bytes
+        self._rows[entry.stream].weight_bytes -= entry.weight_bytes
+        self._forget_expiry(entry)
 
-    def _forget_expiry(self, held: _Held) -> None:
-        if held.expires_ns is not None:
-            tick = held.expires_ns // _TICK_NS
+    def _forget_expiry(self, entry: _LogEntry) -> None:
+        if entry.expires_ns is not None:
+            tick = entry.expires_ns // _TICK_NS
             expiring = self._expiry.get(tick, {})
-            expiring.pop(held, None)
+            expiring.pop(entry, None)
             if not expiring:
                 self._expiry.pop(tick, None)

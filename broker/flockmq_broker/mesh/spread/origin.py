@@ -3,12 +3,12 @@
 Bundles are numbered per lane within an incarnation, and finished early if they grow too large. The first bundle of a
 stream in an incarnation names the stream's previous position, so that receivers can close the old incarnation.
 
-The pieces of a large message are finished over several turns, so that others need not wait for all of them. Later
-messages of its lane wait behind it. A new incarnation in between starts it again, since receivers join pieces of one
-incarnation only.
+The pieces of a large message are finished over several turns, so that other lanes need not wait for all of them. Later
+messages of the same lane wait behind the large message. If a new incarnation begins meanwhile, the message restarts
+from its first piece, since receivers only join pieces of the same incarnation.
 
-The incarnation must be stored before the first bundle is sent. If a neighbour knows a higher one, this device has lost
-its disk. `restart_above` then renumbers the bundles that no neighbour has.
+The incarnation must be stored before the first bundle is sent. If a neighbour knows a higher incarnation, this device
+has lost its disk. `restart_above` then renumbers the bundles that no neighbour has.
 """
 
 from __future__ import annotations
@@ -61,16 +61,16 @@ __all__ = ["Origin"]
 
 
 class Finished(NamedTuple):
-    """A bundle of this device."""
+    """A numbered and encoded bundle of this device, ready to be sent."""
 
     stored: Stored
     messages: list[Message]
-    """What this device delivers itself."""
+    """The messages to deliver to local subscribers."""
     following: int = 0
     """How many pieces of the same large message follow."""
 
 
-class _Open:
+class _OpenBundle:
     """The open bundle of a lane."""
 
     __slots__ = ("age_ms", "clock", "delivered", "lifetime_ms", "messages", "size", "turn")
@@ -80,16 +80,16 @@ class _Open:
         self.size = 0
         self.lifetime_ms = 0
         self.age_ms = 0
-        """How much of its lifetime has passed when it is finished."""
+        """How much of the lifetime counts as elapsed when the bundle is finished."""
         self.clock = 0
-        """When it was made, if its message has an earlier stamp."""
+        """The bundle's creation stamp, if its message has an earlier stamp."""
         self.delivered = self.messages
-        """What this device delivers itself."""
+        """The messages to deliver to local subscribers."""
         self.turn = 0
-        """The turn that it was published in, if it waits behind a large message."""
+        """The turn in which the bundle was published, if it waits behind a large message."""
 
 
-class _Large:
+class _LargeMessage:
     """A large message, of which some pieces may be finished."""
 
     __slots__ = ("clock", "digest", "lifetime_ms", "message", "place", "size", "turn")
@@ -98,14 +98,15 @@ class _Large:
         self.message = message
         self.lifetime_ms = lifetime_ms
         self.clock = clock
-        """A present stamp when it was published."""
+        """The newest stamp of this device when the message was published."""
         self.digest = start_digest(message.properties)
-        """Of the pieces so far, if neighbours need it as a proof. Of all at once it would take 3 ms (measured)."""
+        """Running digest of the pieces so far, if neighbours need it as a proof. Hashing the whole message at once
+        would take 3 ms (measured)."""
         self.place = 0
-        """The next piece."""
+        """The index of the next piece."""
         self.size = len(message.payload)
         self.turn = 0
-        """The turn that it was published in, if it is not complete."""
+        """The turn in which the message was published, while it is unfinished."""
 
 
 class Origin:
@@ -137,15 +138,15 @@ class Origin:
         self.incarnation = incarnation
         self.lost = False
         """Whether there were earlier incarnations whose last positions are unknown."""
-        self.open: dict[int, _Open] = {}
+        self.open: dict[int, _OpenBundle] = {}
         """The open bundle of each lane."""
-        self.full: list[tuple[int, _Open | _Large]] = []
-        """What is finished before the open bundles: full ones and large messages, the oldest first."""
+        self.full: list[tuple[int, _OpenBundle | _LargeMessage]] = []
+        """Full bundles and large messages, the oldest first. They are finished before the open bundles."""
         self._next: dict[int, int] = {}
         self.piece_due_ns = 0
         """When further pieces of large messages may be finished."""
         self.pauses = True
-        """Whether there are pauses between the pieces of large messages. Not when the device stops."""
+        """Whether to pause between the pieces of large messages. False while the device shuts down."""
 
     @property
     def unfinished_turn(self) -> int:
@@ -164,9 +165,9 @@ class Origin:
     def add(self, lane: int, message: Message, size: int) -> None:
         """Add a message of about `size` bytes to its lane's open bundle.
 
-        Messages that expire never share a bundle with ones that do not. A retained value that needs a proof has a
+        Messages that expire never share a bundle with messages that do not. A retained value that needs a proof gets a
         bundle of its own, because the bundle is sent along with the value from then on. So does a value stamped ahead
-        of the clock, because its stamp becomes the bundle's.
+        of the clock, because its stamp becomes the bundle's stamp.
         """
         if size > BUNDLE_BYTES_MAX and is_large(message.payload):
             self._add_large(lane_of(lane >> 1, kept=True), message)
@@ -186,7 +187,7 @@ class Origin:
         ):
             if bundle is not None:
                 self.full.append((lane, bundle))
-            bundle = self.open[lane] = _Open()
+            bundle = self.open[lane] = _OpenBundle()
         bundle.messages.append(message)
         bundle.size += size
         if lifetime_ms > bundle.lifetime_ms:  # noqa: PLR1730 - `max` costs each message 0.25 us more
@@ -195,10 +196,10 @@ class Origin:
             self.full.append((lane, self.open.pop(lane)))
 
     def add_will(self, lane: int, will: Message, published: Message) -> None:
-        """Add a will in a bundle of its own, which shows when it was `published`; its own stamp may be far older."""
+        """Add a will in a bundle of its own, stamped like `published`, since the will's stamp may be far older."""
         if (before := self.open.pop(lane, None)) is not None:
             self.full.append((lane, before))
-        bundle = _Open()
+        bundle = _OpenBundle()
         bundle.messages.append(will)
         bundle.delivered = [published]
         bundle.lifetime_ms = will.lifetime_ms
@@ -213,22 +214,25 @@ class Origin:
             lifetime_ms = PIECES_FRESH_MS if is_fresh else LIFETIME_MS_MAX
         if (before := self.open.pop(lane, None)) is not None:
             self.full.append((lane, before))
-        self.full.append((lane, _Large(message, lifetime_ms, self._clock.last)))
+        self.full.append((lane, _LargeMessage(message, lifetime_ms, self._clock.last)))
 
     def add_hidden(
         self, lane: int, topic: str, payload: bytes, lifetime_ms: int, clock: int
     ) -> None:
-        """Add a message that all devices forward and none delivers. `clock` is a present stamp."""
+        """Add a mesh-internal message, which all devices forward and none delivers. `clock` is a current stamp."""
         if (before := self.open.pop(lane, None)) is not None:
             self.full.append((lane, before))
-        self.full.append((lane, self._hidden(topic, payload, lifetime_ms, clock)))
+        self.full.append((lane, self._internal_bundle(topic, payload, lifetime_ms, clock)))
 
-    def _hidden(self, topic: str, payload: bytes, lifetime_ms: int, clock: int) -> _Open:
-        """Return a bundle with a message that is a second old and has expired, although the bundle has not."""
-        # Not before the boot: if the clock was behind, only stamps from then on are corrected (`retained/restamp.py`).
+    def _internal_bundle(
+        self, topic: str, payload: bytes, lifetime_ms: int, clock: int
+    ) -> _OpenBundle:
+        """Return an unexpired bundle with a message that is backdated by a second and has therefore expired."""
+        # Never backdate to before the boot: if the clock was behind, only stamps since the boot are corrected
+        # (`retained/restamp.py`).
         earliest = max(min(self._clock.since, clock), 1)
         clock = max(clock - (PIECE_AGE_MS << LOGICAL_BITS), earliest)
-        bundle = _Open()
+        bundle = _OpenBundle()
         bundle.messages.append(Message(clock, 1 << QOS_SHIFT, 1, 0, topic, payload))
         bundle.lifetime_ms = min(lifetime_ms + PIECE_AGE_MS, LIFETIME_MS_MAX)
         bundle.age_ms = PIECE_AGE_MS
@@ -238,27 +242,27 @@ class Origin:
     def finish(self, kept: dict[Stream, KeptStream], now_ns: int, turn: int = 0) -> list[Finished]:
         """Finish all open bundles, but only a few pieces of large messages.
 
-        The first one of a kept stream states the stream's last position, which is in `kept`. `turn` is the number of
-        this turn, for `unfinished_turn`.
+        The first bundle of a reliable stream names the stream's last position, which is looked up in `kept`. `turn` is
+        the number of this turn, for `unfinished_turn`.
         """
         bundles = self.full
         bundles += self.open.items()
         self.full, self.open = [], {}
         finished: list[Finished] = []
-        held: set[int] = set()  # lanes in which a large message is not complete
-        room = PIECES_TURN_MAX if now_ns >= self.piece_due_ns or not self.pauses else 0
+        blocked_lanes: set[int] = set()  # lanes in which a large message is not complete
+        pieces_left = PIECES_TURN_MAX if now_ns >= self.piece_due_ns or not self.pauses else 0
         for lane, bundle in bundles:
-            if lane in held:
+            if lane in blocked_lanes:
                 self.full.append((lane, bundle))
-            elif isinstance(bundle, _Large):
-                pieces = self._finish_pieces(lane, bundle, room, kept, now_ns)
+            elif isinstance(bundle, _LargeMessage):
+                pieces = self._finish_pieces(lane, bundle, pieces_left, kept, now_ns)
                 finished += pieces
                 if pieces:
-                    room -= len(pieces)
+                    pieces_left -= len(pieces)
                     self.piece_due_ns = now_ns + PIECES_PAUSE_MS * MS
                 if not pieces or pieces[-1].following:
                     self.full.append((lane, bundle))
-                    held.add(lane)
+                    blocked_lanes.add(lane)
             else:
                 finished.append(self._finish(lane, bundle, kept, now_ns))
         for _, bundle in self.full:
@@ -266,7 +270,12 @@ class Origin:
         return finished
 
     def _finish_pieces(
-        self, lane: int, large: _Large, at_most: int, kept: dict[Stream, KeptStream], now_ns: int
+        self,
+        lane: int,
+        large: _LargeMessage,
+        at_most: int,
+        kept: dict[Stream, KeptStream],
+        now_ns: int,
     ) -> list[Finished]:
         """Finish the next pieces of a large message. If it is retained, its placeholder follows the last one."""
         message, total = large.message, pieces_of(large.message)
@@ -275,7 +284,7 @@ class Origin:
         finished: list[Finished] = []
         while len(finished) < at_most and large.place < total:
             payload = cut_piece(message, large.place)
-            bundle = self._hidden(PIECES_TOPIC, payload, large.lifetime_ms, large.clock)
+            bundle = self._internal_bundle(PIECES_TOPIC, payload, large.lifetime_ms, large.clock)
             if message.retained and signed:
                 if not large.place:
                     large.digest = start_digest(message.properties)
@@ -286,14 +295,14 @@ class Origin:
             finished.append(piece._replace(following=total - large.place))
         if large.place == total and finished:
             if message.retained:
-                last = _Open()
+                last = _OpenBundle()
                 last.messages.append(placeholder(message, large.digest.digest() if signed else b""))
                 finished.append(self._finish(lane, last, kept, now_ns))
             finished[-1] = finished[-1]._replace(messages=[message])
         return finished
 
     def _finish(
-        self, lane: int, bundle: _Open, kept: dict[Stream, KeptStream], now_ns: int
+        self, lane: int, bundle: _OpenBundle, kept: dict[Stream, KeptStream], now_ns: int
     ) -> Finished:
         messages = bundle.messages
         sequence = self._next.get(lane, 1)
@@ -330,11 +339,11 @@ class Origin:
         self.incarnation = incarnation
         self._next = {}
         for _, bundle in self.full:
-            if isinstance(bundle, _Large):
+            if isinstance(bundle, _LargeMessage):
                 bundle.place = 0
 
     def restart_above(self, incarnation: int, not_held: list[Stored]) -> list[Stored]:
-        """Raise the incarnation, and return the bundles renumbered in it, in the same order per lane."""
+        """Raise the incarnation, and return `not_held` renumbered in the new one, in the same order per lane."""
         self.start_incarnation(incarnation)
         self.lost = True
         renumbered = []

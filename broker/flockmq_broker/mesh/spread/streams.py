@@ -1,14 +1,14 @@
-"""Tracks each stream: kept bundles pass exactly once and in order, fresh ones at most once.
+"""Ordering and deduplication per stream: reliable bundles pass exactly once and in order, best-effort at most once.
 
-A stream is one lane of one origin. Kept bundles are numbered from 1 within an incarnation, and the first bundle of an
-incarnation names the stream's previous position (`closes`). So a stream is one chain over all incarnations:
+A bundle *passes* when it is released for delivery. A stream is one lane of one origin. Reliable bundles are numbered
+from 1 within an incarnation, and the first bundle of an incarnation names the stream's previous position (`closes`). So
+a stream is one chain over all incarnations:
 
     ... (3,40) -> (3,41) -> (7,1 closes 3,41) -> (7,2) ...
 
 One position, (incarnation, sequence), acknowledges everything before it, like a cumulative acknowledgement in TCP.
-
-`KeptStream.accept` takes bundles in any order, and passes those that are next. Others wait in a bounded reorder buffer
-until repair fills the gap, or `jump` gives it up because no neighbour can.
+`ReliableStream.accept` accepts bundles in any order, and passes the bundles that are next in sequence. Others wait in a
+bounded reorder buffer until repair fills the gap, or until `jump` gives the gap up because no neighbour can fill it.
 
 After a boot the stored position shows what was delivered before. Bundles up to `rebuild_upto` that are fetched again
 are history: they are delivered once, marked `rebuild`, and do not change the position.
@@ -33,16 +33,16 @@ _MASK: Final = (1 << DUPLICATE_WINDOW) - 1
 
 
 class Verdict(Enum):
-    """What `KeptStream.accept` did with a bundle."""
+    """The outcome of `ReliableStream.accept`."""
 
     NEW = auto()
     REBUILD = auto()
     FULL = auto()
-    """Too many are waiting. The bundle was not accepted; repair will fetch it again."""
+    """The reorder buffer is full. The bundle was not accepted; repair will fetch it again."""
 
 
 class KeptStream:
-    """A kept lane of one origin."""
+    """The position and reorder buffer of one reliable lane of one origin."""
 
     __slots__ = (
         "_rebuilt",
@@ -58,7 +58,7 @@ class KeptStream:
         self.waiting: dict[Position, Stored] = {}
         self.waiting_bytes = 0
         self.large = (START, START)
-        """The positions before the last large message that has begun, and of its last piece."""
+        """For the large message in progress: the position before its first piece, and the position of its last."""
         self.rebuild_upto = position if rebuild else START
         self._rebuilt: set[Position] = set()
 
@@ -75,10 +75,10 @@ class KeptStream:
         return position > self.rebuild_upto or position in self._rebuilt
 
     def accept(self, stored: Stored) -> tuple[Verdict, list[Stored]]:
-        """Accept a bundle that is no duplicate. Returns what is passed now, in order."""
+        """Accept a bundle that is not a duplicate. Return the outcome, and the bundles that pass now, in order."""
         position = stored.position
         incarnation, sequence = self.position
-        if not self.waiting and position == (incarnation, sequence + 1):  # as nearly always
+        if not self.waiting and position == (incarnation, sequence + 1):  # the common case
             self.position = position
             return Verdict.NEW, [stored]
         if position <= self.position:
@@ -166,8 +166,8 @@ class KeptStream:
 class SequenceWindow:
     """Recognises duplicates by their numbers, with a sliding window as in IPsec (RFC 4303, section 3.4.3).
 
-    The window has the newest number, and one bit for each of the last DUPLICATE_WINDOW numbers. The caller decides
-    about older ones. Numbers start at 1. A number far ahead, forged or not, costs no more than any other.
+    The window holds the newest number, and one bit for each of the last DUPLICATE_WINDOW numbers. The caller decides
+    how to treat older numbers. Numbers start at 1. A number far ahead, forged or not, costs no more than any other.
     """
 
     __slots__ = ("_bits", "newest")
@@ -196,7 +196,7 @@ class SequenceWindow:
 
 
 class FreshStream:
-    """A fresh lane of one origin."""
+    """The deduplication window of one best-effort lane of one origin."""
 
     __slots__ = ("_window", "incarnation")
 
@@ -216,7 +216,7 @@ class FreshStream:
         return not self._window.reaches(sequence) or self._window.has(sequence)
 
     def accept(self, incarnation: int, sequence: int) -> None:
-        """Accept a bundle that is no duplicate."""
+        """Accept a bundle that is not a duplicate."""
         if incarnation > self.incarnation:
             self.incarnation, self._window = incarnation, SequenceWindow()
         self._window.add(sequence)

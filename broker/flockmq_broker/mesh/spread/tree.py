@@ -5,16 +5,16 @@ Source: Leitao, Pereira and Rodrigues, "Epidemic Broadcast Trees" (2007), with a
 For each origin a neighbour is eager, and is sent its bundles at once, or lazy, and is sent announcements (IHAVE). All
 start eager. The neighbour that delivers a bundle first stays eager. One that pushes a duplicate becomes lazy; a PRUNE
 makes it treat this device as lazy too. If an announced bundle does not arrive within three round trips, the tree is
-broken: GRAFT makes the announcer eager again, and kept bundles are also requested. When the link to an origin's parent
-goes down, all other neighbours are grafted at once, and the duplicates that follow prune the superfluous ones.
+broken: GRAFT makes the announcer eager again, and reliable bundles are also requested. When the link to an origin's
+parent goes down, all other neighbours are grafted at once, and the duplicates that follow prune the superfluous ones.
 
 Differences from the paper:
 
 - Urgent lanes are flooded over every link and change no tree.
 - Bundles that were resent on request are announced and not pushed, and change no tree. So after a network split each
   device fetches its history once, from one neighbour.
-- Fresh bundles are announced too, although they are not resent. Otherwise an origin that only sends heartbeats would
-  seem dead when its tree breaks.
+- Best-effort bundles are announced too, although they are not resent. Otherwise an origin that only sends heartbeats
+  would seem dead when its tree breaks.
 - Announcements are batched for IHAVE_DELAY_MS, and omitted if the neighbour has meanwhile shown that it has the bundle.
 """
 
@@ -50,12 +50,12 @@ __all__ = ["Tree"]
 
 _URGENT: Final = 1
 _TELEMETRY_FRESH: Final = 6
-"""The lane of fresh telemetry."""
+"""The lane of best-effort telemetry."""
 _NO_PEERS: Final[frozenset[str]] = frozenset()
 
 
-class _Missing:
-    """A fresh stream of which a neighbour has announced bundles that have not arrived."""
+class _MissingBundles:
+    """A best-effort stream of which a neighbour has announced bundles that have not arrived."""
 
     __slots__ = ("announcers", "due_ns", "position")
 
@@ -77,7 +77,7 @@ class Tree:
         self._paths: dict[str, tuple[str, int]] = {}
         """By origin: the parent, which pushed its latest bundle first, and the number of links that the bundle had
         crossed."""
-        self._missing: dict[Stream, _Missing] = {}
+        self._missing: dict[Stream, _MissingBundles] = {}
 
     # Pushing.
 
@@ -175,7 +175,7 @@ class Tree:
         """Make a neighbour eager or lazy, as it asks.
 
         Raises:
-            FrameInvalid: It has asked for too many changes.
+            InvalidFrameError: It has asked for too many changes.
         """
         count = len(changes.grafts) + len(changes.prunes)
         peer.work_budget.charge(WORK_GRAFT * count, "grafts and prunes", now_ns)
@@ -215,7 +215,7 @@ class Tree:
         """Process the announcements of a neighbour.
 
         Raises:
-            FrameInvalid: An announced bundle cannot exist.
+            InvalidFrameError: An announced bundle cannot exist.
         """
         state = self._state
         for origin, lane, incarnation, sequence, hops in announcements.entries:
@@ -244,19 +244,19 @@ class Tree:
                 self._note_missing(peer, stream, position, now_ns)
 
     def _note_missing(self, peer: Peer, stream: Stream, position: Position, now_ns: int) -> None:
-        """Start the timer for an announced fresh bundle that has not arrived."""
+        """Start the timer for an announced best-effort bundle that has not arrived."""
         missing = self._missing.get(stream)
         if missing is None:
             if len(self._missing) >= STREAMS_MAX:
                 return
             due_ns = now_ns + max(GRAFT_TIMEOUT_MS * MS, 3 * (peer.rtt_ns or 0))
-            missing = self._missing[stream] = _Missing(position, due_ns)
+            missing = self._missing[stream] = _MissingBundles(position, due_ns)
         missing.position = max(missing.position, position)
         if peer.name not in missing.announcers:
             missing.announcers.append(peer.name)
 
     def _position(self, stream: Stream) -> Position:
-        """Return the position of a stream here: passed if it is kept, the newest if it is fresh."""
+        """Return this device's position in a stream: the last passed if reliable, the newest if best-effort."""
         if stream[1] & KEPT:
             kept = self._state.kept.get(stream)
             return kept.position if kept is not None else START
@@ -286,7 +286,7 @@ class Tree:
         return min(missing.due_ns for missing in self._missing.values())
 
     def handle_timer(self, now_ns: int) -> None:
-        """Graft the announcers of fresh bundles that have not arrived in time."""
+        """Graft the announcers of best-effort bundles that have not arrived in time."""
         for stream in [s for s, missing in self._missing.items() if missing.due_ns <= now_ns]:
             missing = self._missing[stream]
             names = [name for name in missing.announcers if name in self._state.peers]

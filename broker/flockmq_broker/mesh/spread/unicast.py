@@ -1,20 +1,20 @@
-"""Unicast: sends bundles to one device, and repeats them until they are acknowledged or their deadline passes.
+"""Unicast: sends bundles to one device, and retransmits them until they are acknowledged or their deadline passes.
 
-A bundle takes the path on which the destination's own bundles arrive, in reverse (`routes.py`). The origin numbers its
-bundles per destination. A relay forwards them without storing them; it only remembers where they came from and went.
-The destination recognises duplicates by number, delivers once, and acknowledges every copy. Bundles on different paths
-may arrive out of order. After a restart, a destination may deliver a repeated bundle again, since it has no record of
-it.
+A bundle takes the reverse of the path on which the destination's own bundles arrive (`routes.py`). The origin numbers
+its bundles per destination. A relay forwards bundles without storing them; it only remembers their previous and next
+hop. The destination recognises duplicates by number, delivers once, and acknowledges every copy. Bundles on different
+paths may arrive out of order. After a restart, a destination may deliver a retransmitted bundle again, since it has no
+record of the bundle.
 
-A relay without a route, or whose only route leads back, returns NO_ROUTE along the bundle's path; so does one at the
-hop limit. The devices on that path drop the route. One that knows another route sets `retry`, and the origin sends the
-bundle again. The origin also tries its other neighbours, and starts again after each time-out. If a bundle is not
-acknowledged by its deadline, its messages end as `Undelivered`.
+A relay returns NO_ROUTE along the bundle's path if it has no route, if its only route leads back, or if the hop limit
+is reached. The devices on that path drop the route. A device that knows another route sets `retry`, and the origin
+sends the bundle again. The origin also tries its other neighbours, and starts over after each time-out. If a bundle is
+not acknowledged by its deadline, its messages end as `UndeliveredMessage` events.
 
 Neighbours and relays may send false records. This causes bounded work, and at worst delays or loses a bundle. The
 origin notices the loss unless an acknowledgement was forged; nothing detects that yet. A device that has published
-nothing and is no neighbour cannot be reached. If the only route to a device fails, its next bundle, at the latest its
-next heartbeat, shows a new one, and waiting unicast is sent at once.
+nothing and is not a neighbour cannot be reached. If the only route to a device fails, the device's next bundle (at the
+latest its next heartbeat) shows a new route, and waiting unicast bundles are sent at once.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class Unicast:
                 self._dispatch(flight, now_ns)
 
     def resend_due(self, now_ns: int) -> None:
-        """Repeat the bundles whose timers have ended, and give up those past their deadline."""
+        """Repeat the bundles whose timers have expired, and give up those past their deadline."""
         for flight in self._state.flights.due(now_ns):
             if now_ns >= flight.expires_ns:
                 self._fail(flight, "unreachable" if flight.refused else "unanswered")
@@ -101,7 +101,7 @@ class Unicast:
             self._dispatch(flight, now_ns)
 
     def reroute_from(self, name: str, now_ns: int) -> None:
-        """Find other routes for the bundles that a neighbour had, because its link or its queue is gone."""
+        """Reroute the bundles that were sent through a neighbour whose link or queue was dropped."""
         state = self._state
         for flight in state.flights.sent_via(name):
             self._dispatch(flight, now_ns)
@@ -141,7 +141,7 @@ class Unicast:
         state.counters[f"unicast_{reason}"] += 1
         for message in flight.messages:
             if message.topic == PIECES_TOPIC:
-                continue  # the device that asked for the value asks another one
+                continue  # the requester of the value will ask another device
             state.events.append(Undelivered(flight.to, message.topic, message.clock, reason))
 
     # Received records.
@@ -150,7 +150,7 @@ class Unicast:
         """Process a UNICAST, ACK or NO_ROUTE record.
 
         Raises:
-            FrameInvalid: The record is invalid.
+            InvalidFrameError: The record is invalid.
         """
         if kind == frame.UNICAST:
             self._receive_bundle(peer, body, now_ns)
@@ -251,7 +251,7 @@ class Unicast:
         key = header.unicast_id
         before = state.relayed_unicast.pop(key, None)
         if before is not None and before.hops < stored.hops and before.source in state.peers:
-            source = before.source  # it went round a loop; answers return to where it entered
+            source = before.source  # the bundle looped; answers return to where it first entered
         expires_ns = now_ns if stored.expires_ns is None else stored.expires_ns
         state.relayed_unicast[key] = RelayedUnicast(source, next_hops[0], stored.hops, expires_ns)
         if len(state.relayed_unicast) > UNICAST_RELAYED_MAX:
@@ -262,7 +262,7 @@ class Unicast:
         state.peers[next_hops[0]].outbox.add(stored)
 
     def _reject_upstream(self, source: str, key: UnicastId, *, retry: bool) -> None:
-        """Tell the neighbour which sent a bundle that it cannot be forwarded."""
+        """Send NO_ROUTE to the neighbour from which a bundle came."""
         peer = self._state.peers.get(source)
         if peer is not None:
             self._state.counters["unicast_turned_back"] += 1

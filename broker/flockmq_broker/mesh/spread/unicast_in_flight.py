@@ -1,12 +1,12 @@
-"""This device's unacknowledged unicast: numbers, limits, round trips and retransmission timers.
+"""Tracks this device's unacknowledged unicast bundles: numbers, limits, round trips and retransmission timers.
 
 A *flight* is a unicast bundle from its publish until the destination acknowledges it or its deadline passes. Bundles
 are numbered per destination, over all priorities. The destination recognises duplicates within a window of numbers, so
-the oldest flight must not fall out of the window. A publisher that is too far ahead gets `MeshFull`, as it does if too
-many flights or bytes are unacknowledged.
+the oldest flight must not fall out of the window. A publisher that is too far ahead gets `MeshFullError`, as it does if
+too many flights or bytes are unacknowledged.
 
 The retransmission timer follows the measured round trip (RFC 6298) and doubles with each time-out. Only bundles that
-were sent once are measured, because an acknowledgement does not show which copy it answers. Until one of these is
+were sent once are measured, because an acknowledgement does not show which copy it answers. Until such a bundle is
 acknowledged, new flights start with the last back-off (Karn and Partridge, 1987).
 """
 
@@ -80,19 +80,19 @@ class Flight:
         self.stored: Stored | None = None
         """The encoded bundle. Created when it is first sent, because the incarnation may change until then."""
         self.next_hop = ""
-        """The neighbour that it was last sent to; empty if there was none."""
+        """The neighbour to which the bundle was last sent; empty if there was none."""
         self.tried: set[str] = set()
-        """Neighbours that refused it or did not answer in this round."""
+        """Neighbours that refused the bundle or did not answer in this round."""
         self.sends = 0
         self.sent_ns = 0
         self.timeouts = 0
-        """How often its timer has ended; each time doubles the next one."""
+        """The number of retransmission time-outs so far; each doubles the next time-out."""
         self.retries = 0
-        """How often it was sent to the same neighbour again, because that one knew another route."""
+        """How often the bundle was resent to the same neighbour because that neighbour knew another route."""
         self.refused = False
         """Whether the last answer was that there is no route."""
         self.due_ns: int | None = None
-        """When its retransmission timer ends; None if it is not running."""
+        """When the retransmission timer expires; None if it is not running."""
 
     def has_room(self, size_bytes: int) -> bool:
         """Return whether a message of this size still fits."""
@@ -106,7 +106,7 @@ class Flight:
     ) -> Stored:
         """Return the encoded bundle.
 
-        The first call stamps it with the present time, since it may have waited for a neighbour.
+        The first call stamps the bundle with the current time, since it may have waited for a neighbour.
         """
         if self.stored is None:
             body, compressed = encode_body(self.messages)
@@ -151,8 +151,8 @@ class _Destination:
         if self.rtt_ns is None:
             self.rtt_ns, self.deviation_ns = rtt_ns, rtt_ns // 2
             return
-        off_ns = abs(self.rtt_ns - rtt_ns)
-        self.deviation_ns += (off_ns - self.deviation_ns) // _DEVIATION_WEIGHT
+        error_ns = abs(self.rtt_ns - rtt_ns)
+        self.deviation_ns += (error_ns - self.deviation_ns) // _DEVIATION_WEIGHT
         self.rtt_ns += (rtt_ns - self.rtt_ns) // _RTT_WEIGHT
 
 
@@ -173,15 +173,15 @@ class Flights:
     def __init__(self) -> None:
         self._destinations: dict[str, _Destination] = {}
         self._floor = 0
-        """The highest number given to a removed destination, so that no number is used twice."""
+        """The highest number used for any evicted destination, so that no number is used twice."""
         self._open: dict[tuple[str, int, int], Flight] = {}
         """By destination, priority and lifetime: the flight to which this turn's next message is added."""
         self.opened: list[Flight] = []
         """All flights of this turn."""
         self._heap: list[tuple[int, int, Flight]] = []
-        """Timers by their end. One whose flight has another `due_ns` by now is obsolete."""
+        """Heap of retransmission timers. An entry is obsolete if its flight's `due_ns` has changed since."""
         self._serial = 0
-        """Orders timers that end at the same time."""
+        """Tie-breaker for timers that expire at the same time."""
         self._count = 0
         self.size_bytes = 0
 
@@ -192,12 +192,12 @@ class Flights:
         """Add a message of about `size_bytes` to this turn's bundle for its destination, priority and lifetime.
 
         Raises:
-            MeshFull: Too much is unacknowledged, by this device or in total.
+            MeshFullError: Too much is unacknowledged, for this destination or in total.
         """
         key = (to, priority, message.lifetime_ms)
         flight = self._open.get(key)
         opens = flight is None or not flight.has_room(size_bytes)
-        self._check_room(to, size_bytes, opens=opens)
+        self._check_capacity(to, size_bytes, opens=opens)
         if flight is None or opens:
             destination = self._destination(to)
             number = destination.next_number
@@ -257,22 +257,22 @@ class Flights:
         flight.due_ns = None
 
     def schedule_resend(self, flight: Flight, now_ns: int) -> None:
-        """Start a flight's retransmission timer, which ends at its deadline at the latest."""
+        """Start a flight's retransmission timer, which expires at its deadline at the latest."""
         destination = self._destinations[flight.to]
-        late_ns = destination.resend_ns() << min(max(flight.timeouts, destination.backoff), 16)
-        flight.due_ns = min(now_ns + min(late_ns, UNICAST_RESEND_MAX_MS * MS), flight.expires_ns)
+        timeout_ns = destination.resend_ns() << min(max(flight.timeouts, destination.backoff), 16)
+        flight.due_ns = min(now_ns + min(timeout_ns, UNICAST_RESEND_MAX_MS * MS), flight.expires_ns)
         self._serial += 1
         heapq.heappush(self._heap, (flight.due_ns, self._serial, flight))
 
     def next_ns(self) -> int | None:
-        """Return when the next timer ends, or None."""
+        """Return when the next timer expires, or None."""
         heap = self._heap
         while heap and heap[0][2].due_ns != heap[0][0]:
             heapq.heappop(heap)
         return heap[0][0] if heap else None
 
     def due(self, now_ns: int) -> list[Flight]:
-        """Return the flights whose timers have ended, and clear these timers."""
+        """Return the flights whose timers have expired, and clear these timers."""
         flights = []
         while (at_ns := self.next_ns()) is not None and at_ns <= now_ns:
             flight = heapq.heappop(self._heap)[2]
@@ -280,7 +280,7 @@ class Flights:
             flights.append(flight)
         return flights
 
-    def _check_room(self, to: str, size_bytes: int, *, opens: bool) -> None:
+    def _check_capacity(self, to: str, size_bytes: int, *, opens: bool) -> None:
         if self.size_bytes + size_bytes > UNICAST_ALL_BYTES_MAX or (
             opens and self._count >= UNICAST_ALL_FLIGHTS_MAX
         ):
@@ -302,11 +302,11 @@ class Flights:
         destination = self._destinations.get(to)
         if destination is None:
             if len(self._destinations) >= UNICAST_DESTINATIONS_MAX:
-                self._forget_one()
+                self._evict_idle_destination()
             destination = self._destinations[to] = _Destination(self._floor + 1)
         return destination
 
-    def _forget_one(self) -> None:
+    def _evict_idle_destination(self) -> None:
         """Remove the oldest destination without flights."""
         name = next(name for name, known in self._destinations.items() if not known.flights)
         self._floor = max(self._floor, self._destinations.pop(name).next_number - 1)

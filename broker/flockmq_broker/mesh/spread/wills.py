@@ -1,13 +1,14 @@
-"""Recognises wills that several devices publish: neighbours of a lost device that cannot reach each other.
+"""Deduplicates wills that are published by several neighbours of a lost device which cannot reach each other.
 
-Each part of a divided network must hear of a lost client, but no subscriber twice. All devices publish a will with the
-same number, which its client's device has given it.
+Each partition of a split network must learn that a client is lost, but no subscriber may get the will twice. All
+devices publish a will with the same number, which the client's device has assigned.
 
-- A retained will has the stamp of the value that it replaces, but for the last bits, which come from the number. So
-  devices that knew the same value choose the same stamp, and what the client publishes later, anywhere, replaces it.
-- The `rank` of any other will is its number. Devices remember the numbers of those that they have delivered.
+- A retained will has the stamp of the value that it replaces, except for the last bits, which come from the number. So
+  devices that knew the same value choose the same stamp, and anything that the client publishes later, on any device,
+  replaces the will.
+- The `rank` of any other will is its number. Devices remember the numbers of the wills that they have delivered.
 
-A will is alone in its bundle, whose clock shows when it was published. Earlier releases deliver each copy.
+A will is alone in its bundle, whose clock shows when the will was published. Earlier releases deliver each copy.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class PublishedWills:
     def __init__(self, state: State) -> None:
         self._state = state
         self.guarded_topics: Counter[str] = Counter()
-        """Topics for which `Replaced` is reported, and how often each is needed. The driver changes them."""
+        """Topics for which `ValueReplaced` is reported, with a reference count. The driver maintains them."""
 
     def published(self, topic_hash: int) -> int:
         """Return the stamp of a topic's retained value, or of its deletion; 0 if another device has published it."""
@@ -58,10 +59,10 @@ class PublishedWills:
         )
 
     def stamp(self, will: Message, number: int) -> Message:
-        """Return a will of this device as it is sent."""
+        """Return a will of this device with the stamp and rank that it has on the wire."""
         clock = will.clock - (1 << LOGICAL_BITS)
         if not will.retained:
-            self._note(number)
+            self._record_delivery(number)
             return msgspec.structs.replace(will, clock=will_stamp(clock, number), rank=number)
         held = self._state.retained.get(will.topic)
         if held is not None and held.rank == will.rank:
@@ -71,10 +72,10 @@ class PublishedWills:
 
     def is_new(self, will: Message) -> bool:
         """Return whether a will has not been delivered yet, as far as its number shows."""
-        return will.retained or self._note(will.rank)
+        return will.retained or self._record_delivery(will.rank)
 
     def replaced(self, message: Message) -> Replaced | None:
-        """Return the event for another device's value, if it replaces a guarded one, or is a will for an own one."""
+        """Return the event for a remote value that replaces a guarded value, or a will that replaces an own value."""
         state, topic = self._state, message.topic
         former = state.retained.get(topic)
         by_will = is_will(message.clock)
@@ -84,8 +85,8 @@ class PublishedWills:
         expires_ns = state.retained.expires_ns(topic)
         return Replaced(topic, message.payload, former, expires_ns, by_will)
 
-    def _note(self, number: int) -> bool:
-        """Note that a will that is not retained was delivered. Returns False if that is known."""
+    def _record_delivery(self, number: int) -> bool:
+        """Record that a non-retained will was delivered. Returns False if it was recorded before."""
         known = self._state.wills
         if number in known:
             return False
@@ -102,7 +103,7 @@ def as_published(will: Message, clock: int) -> Message:
 
 
 def is_copy(before: Entry | None, after: Entry | None) -> bool:
-    """Return whether a will has replaced the same one of another device."""
+    """Return whether `after` is the same will as `before`, published by another device."""
     return (
         before is not None
         and after is not None

@@ -6,7 +6,7 @@ origin. A device without that certificate parks the bundle, requests the certifi
 the certificates that it needs, once, one round trip late.
 
 Only requested certificates are looked at, and each one is charged to the neighbour's work budget. An invalid one is a
-bad frame. When too much is parked, the oldest records are dropped; repair fetches kept bundles again.
+bad frame. When too much is parked, the oldest records are dropped; repair fetches reliable bundles again.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ class ParkedRecord(NamedTuple):
 
     signer: int
     sender: str
-    """The neighbour that sent it."""
+    """The neighbour that sent the record."""
     kind: int
     data: bytes
     since_ns: int
-    """When it arrived; its remaining lifetime counts from here."""
+    """When the record arrived; its remaining lifetime counts from this time."""
 
 
 class CertificateRequests:
@@ -62,7 +62,7 @@ class CertificateRequests:
         self._parked_bytes = 0
 
     def park(self, peer: Peer, signer: int, kind: int, data: bytes, now_ns: int) -> None:
-        """Hold a record until its certificate arrives, and request that from the neighbour that sent the record."""
+        """Hold a record until its certificate arrives, and request the certificate from the record's sender."""
         self._parked.append(ParkedRecord(signer, peer.name, kind, data, now_ns))
         self._parked_bytes += len(data)
         while len(self._parked) > PARKED_RECORDS_MAX or self._parked_bytes > PARKED_BYTES_MAX:
@@ -84,8 +84,12 @@ class CertificateRequests:
         )
         if self._authenticator is None:
             return
-        found = [(signer, self._authenticator.certificate(signer)) for signer in request.signers]
-        rows = [(signer, certificate) for signer, certificate in found if certificate is not None]
+        candidates = [
+            (signer, self._authenticator.certificate(signer)) for signer in request.signers
+        ]
+        rows = [
+            (signer, certificate) for signer, certificate in candidates if certificate is not None
+        ]
         if rows:
             peer.send(Certificates(rows))
 
@@ -93,7 +97,7 @@ class CertificateRequests:
         """Store requested certificates. Returns the records that waited for them, to be processed again.
 
         Raises:
-            FrameInvalid: A certificate is invalid, or belongs to another key.
+            InvalidFrameError: A certificate is invalid, or belongs to another key.
         """
         peer.work_budget.charge(WORK_CERTIFICATE * len(answer.certificates), "certificates", now_ns)
         known: set[int] = set()

@@ -1,19 +1,19 @@
-"""Checks received bundles: are they authentic, may their origin publish these messages, and are they replays?
+"""Checks received bundles for authenticity, for their origin's permissions, and for replays.
 
-**Authenticity.** The integrity tag (`wire/tags.py`) is checked before a bundle changes any state, except what is known
-of the neighbour that sent it. Relays must check what they forward, so a neighbour that sends a forged bundle has sent a
-bad frame. If it may simply know other keys than this device, the bundle is dropped and counted.
+**Authenticity.** The integrity tag (`wire/tags.py`) is checked before a bundle changes any state, except the state of
+the neighbour that sent it. Relays must check what they forward, so a forged bundle counts as a bad frame from the
+neighbour. If the neighbour may simply know other keys than this device, the bundle is only dropped and counted.
 
 **Permissions.** The topic contract defines what a device may publish (`Authenticator.authorise`). A message that its
-origin may not publish is delivered nowhere and changes nothing. Its bundle is forwarded all the same, because the
-sequence must stay complete, and every receiver refuses the same messages.
+origin may not publish is delivered nowhere and changes nothing. Its bundle is forwarded anyway, because the sequence
+must stay complete, and every receiver refuses the same messages.
 
-**Replays.** In a known stream, positions tell old bundles from new ones. Elsewhere the age of a bundle follows from its
-origin's own stamps (`mesh/origin_clocks.py`), which the tag covers; the remaining lifetime is not covered. A bundle
-that is REPLAY_MARGIN_MS past its lifetime fills its place in the sequence and is not delivered. A fresh bundle of that
-age, or of an earlier incarnation than one already known, is dropped. For a device without stored state, bundles made
-that long before it joined are history, not news. This device's own clock is not involved, so a wrong clock on either
-side loses no message.
+**Replays.** In a known stream, positions distinguish old bundles from new ones. Otherwise the age of a bundle is
+derived from its origin's own stamps (`mesh/origin_clocks.py`), which the tag covers; the remaining lifetime is not
+covered. A bundle that is REPLAY_MARGIN_MS past its lifetime fills its position in the sequence and is not delivered. A
+best-effort bundle of that age, or of an outdated incarnation, is dropped. A device without stored state treats bundles
+created more than REPLAY_MARGIN_MS before it joined as history, not as new messages. This device's own clock is not
+involved, so a wrong clock on either side loses no message.
 
 Without an `Authenticator` nothing is checked here, since stamps could be forged too.
 """
@@ -47,7 +47,7 @@ class Guard:
         self._state = state
         self._authenticator = state.authenticator
         self.checks = state.authenticator is not None
-        """Whether there is anything to check. If not, callers may save the call."""
+        """Whether there is anything to check. If not, callers may skip the checks."""
         self._clocks = state.origin_clocks
         self._joined_ns: int | None = None
         """When this device met its first neighbour, if it started without stored state."""
@@ -74,7 +74,7 @@ class Guard:
             now_ns: Monotonic time.
 
         Raises:
-            FrameInvalid: The bundle is forged, and the neighbour should have noticed.
+            InvalidFrameError: The bundle is forged, and the neighbour should have noticed.
         """
         authenticator, state = self._authenticator, self._state
         if authenticator is None:
@@ -102,7 +102,7 @@ class Guard:
         The neighbour is blamed only if it is the origin itself and has signed the bundle.
 
         Raises:
-            FrameInvalid: A message belongs on a signed lane; the neighbour should have noticed.
+            InvalidFrameError: A message belongs on a signed lane; the neighbour should have noticed.
         """
         authenticator = self._authenticator
         if authenticator is None or (result := authenticator.authorise(header, messages)) is None:
@@ -152,7 +152,7 @@ class Guard:
         return remaining_ms > 0 and self._is_old(header, age_ms)
 
     def is_replayed(self, header: Header, now_ns: int) -> bool:
-        """Return whether the first fresh bundle of a stream since this boot is a replay.
+        """Return whether the first best-effort bundle of a stream since this boot is a replay.
 
         A replayed heartbeat must not make a dead device appear alive.
         """
@@ -176,7 +176,7 @@ class Guard:
             self._joined_ns = now_ns
 
     def predates_join(self, header: Header, now_ns: int) -> bool:
-        """Return whether a bundle was made so long before this device joined that it is history, not news."""
+        """Return whether a bundle was created so long before this device joined that it counts as history."""
         if self._joined_ns is None:
             return False
         here_ms = (now_ns - self._joined_ns) // MS

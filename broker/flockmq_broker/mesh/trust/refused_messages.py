@@ -14,7 +14,7 @@ from flockmq_broker.mesh.limits import REFUSED_ORIGINS_MAX
 __all__ = ["OTHERS", "RefusedMessages"]
 
 OTHERS: Final = "other devices"
-"""Not a valid device id, so it cannot collide with one."""
+"""The key for origins beyond REFUSED_ORIGINS_MAX. Not a valid device id, so it cannot collide with one."""
 
 
 class RefusedMessages:
@@ -27,7 +27,7 @@ class RefusedMessages:
         self.last = ""
 
     def add(self, origin: str, topic: str, count: int = 1) -> None:
-        """Count refused messages of an origin; `topic` is that of one of them."""
+        """Count refused messages of an origin; `topic` is the topic of one of them."""
         known = origin in self.by_origin or len(self.by_origin) < REFUSED_ORIGINS_MAX
         self.by_origin[origin if known else OTHERS] += count
         self.last = f"{topic} by {origin}"

@@ -34,7 +34,7 @@ class WorkBudget:
         """Charge steps for a request; `what` describes it in the error.
 
         Raises:
-            FrameInvalid: The budget is exceeded.
+            InvalidFrameError: The budget is exceeded.
         """
         if now_ns - self._since_ns >= self._window_ns:
             self._since_ns, self._steps = now_ns, 0

@@ -4,7 +4,7 @@ A relay reads the header and forwards the same bytes. Only a device that deliver
 expired bundle is sent as its header alone, which still fills its place in the sequence. The integrity tag at the end of
 the header therefore covers header and body separately (`tags.py`).
 
-Input is untrusted: every length is checked before it is used, and any error raises `BundleInvalid`.
+Input is untrusted: every length is checked before it is used, and any error raises `InvalidBundleError`.
 
 Layout of the header, big-endian:
 
@@ -19,8 +19,8 @@ Layout of the header, big-endian:
     u32 body_bytes
     u8  length, origin in UTF-8
     [u32 incarnation, u64 sequence]   with bit 0: the stream's last position before this incarnation
-    [u8 length, destination in UTF-8] with bit 2; a unicast bundle belongs to no stream and has a kept lane
-    u16 n, n * u64  hashes of the topics on fresh lanes; n = 0 on kept ones
+    [u8 length, destination in UTF-8] with bit 2; a unicast bundle belongs to no stream and has a reliable lane
+    u16 n, n * u64  hashes of the topics on best-effort lanes; n = 0 on reliable ones
     u8  kind, u16 length, tag         integrity tag; kind 0 has length 0
 
 The body is a msgpack array of messages, each an array of clock, flags, lifetime_ms, rank, topic and payload, and if the
@@ -100,7 +100,8 @@ START: Final[Position] = (0, 0)
 PRIORITIES: Final = 5
 """Control, urgent, normal, telemetry, bulk."""
 KEPT: Final = 1
-"""The bit of a reliable lane: its bundles are logged, repaired and delivered exactly once. The others are fresh."""
+"""The bit that marks a reliable ("kept") lane, whose bundles are logged, repaired and delivered exactly once. Lanes
+without it are best-effort ("fresh")."""
 
 _FIXED: Final = struct.Struct(">BBHIQQII")
 _CLOSES: Final = struct.Struct(">IQ")
@@ -111,7 +112,7 @@ _COMPRESSED_BIT: Final = 0x08
 TAG_HEAD: Final = struct.Struct(">BH")
 """Kind and length, the fields before the tag itself."""
 _BARE_END: Final = bytes(2 + 3)
-"""The end of a header without topics and tag, as most have in a fleet without identities."""
+"""The end of a header without topics and tag, which is the usual case in a fleet without identities."""
 _DEVICE: Final = re.compile(rf"[a-z0-9-]{{1,{ORIGIN_BYTES_MAX}}}")
 _PRIVATE: Final = re.compile("\0(?:\\$|(?:local|mesh)[/\0])")
 """Finds topics that never leave a device, in a string of topics with a NUL around each."""
@@ -170,7 +171,7 @@ class Header(NamedTuple):
 
 
 def lane_of(priority: int, *, kept: bool) -> int:
-    """Return the lane of a priority (0 control to 4 bulk), kept (QoS 1 and 2) or fresh (QoS 0)."""
+    """Return the lane of a priority (0 control to 4 bulk), reliable (QoS 1 and 2) or best-effort (QoS 0)."""
     return priority * 2 + kept
 
 
@@ -225,13 +226,13 @@ def decode_body(header: Header, body: bytes) -> list[Message]:
     """Decode the messages of a bundle.
 
     Raises:
-        BundleInvalid: The body is damaged or contradicts the header.
+        InvalidBundleError: The body is damaged or contradicts the header.
     """
     try:
         messages = decode_messages(decompress(body) if header.compressed else body)
-    except CompressionInvalid as invalid:  # another name, since mypyc gives each name one type
+    except CompressionInvalid as invalid:  # a separate name, since mypyc allows one type per name
         raise BundleInvalid(str(invalid)) from None
-    except (ValueError, RecursionError) as error:  # those of msgspec are ValueErrors, bad UTF-8 too
+    except (ValueError, RecursionError) as error:  # includes msgspec's errors and bad UTF-8
         raise BundleInvalid(f"body does not decode: {error}") from None
     if len(messages) != header.messages:
         raise BundleInvalid(
@@ -302,7 +303,7 @@ def decode_header(data: bytes) -> Header:
     """Decode a header that fills `data` exactly.
 
     Raises:
-        BundleInvalid: The length is wrong, or a field is out of range.
+        InvalidBundleError: The length is wrong, or a field is out of range.
     """
     try:
         flags, lane, messages, incarnation, sequence, clock, lifetime_ms, body_bytes = (
@@ -380,7 +381,7 @@ def read_body_bytes(head: bytes) -> int:
 
 
 def is_unicast(head: bytes) -> bool:
-    """Return whether a valid header is that of a unicast bundle."""
+    """Return whether a valid header belongs to a unicast bundle."""
     return bool(head[0] & _UNICAST_BIT)
 
 

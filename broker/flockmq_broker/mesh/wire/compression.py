@@ -45,7 +45,7 @@ def decompress(data: bytes) -> bytes:
     """Decompress a body.
 
     Raises:
-        CompressionInvalid: The data is damaged, or the body exceeds the limits.
+        DecompressionError: The data is damaged, or the body exceeds the limits.
     """
     if len(data) <= _LENGTH.size:
         raise CompressionInvalid("compressed body truncated")

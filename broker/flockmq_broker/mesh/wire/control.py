@@ -2,7 +2,7 @@
 
 Each message is a msgpack array of its fields, in the order below. Later versions may append fields. This module limits
 the number of entries; the handler of a message checks their values. A message that does not decode, or is too long,
-raises `FrameInvalid`.
+raises `InvalidFrameError`.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class Hello(msgspec.Struct, array_like=True, frozen=True):
     heard: bool
     """Whether the sender has received the receiver's hello; if not, the receiver sends it again."""
     unpacks: bool = False
-    """Whether the sender takes PACKED records. Releases up to 0.2.0 do not."""
+    """Whether the sender accepts PACKED records. Releases up to 0.2.0 do not."""
 
 
 class BootId(msgspec.Struct, array_like=True, frozen=True):
@@ -159,7 +159,7 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
     """Requests retained values by topic hash."""
 
     floor: int
-    """As in `Ranges`."""
+    """The sender's tombstone floor, as in `Ranges`."""
     unknown: list[int]
     """Topics that the sender does not have; they may have been deleted there."""
     newer: list[int]
@@ -169,7 +169,7 @@ class EntryRequest(msgspec.Struct, array_like=True, frozen=True):
 class IHave(msgspec.Struct, array_like=True, frozen=True):
     """IHAVE of Plumtree: announces bundles by (origin, lane, incarnation, sequence, hops).
 
-    The sequence is the delivered position of a kept stream, and the newest one of a fresh stream.
+    The sequence is the delivered position of a reliable stream, and the newest one of a best-effort stream.
     """
 
     entries: list[tuple[str, int, int, int, int]]
@@ -200,7 +200,7 @@ class Ack(msgspec.Struct, array_like=True, frozen=True):
     to: str
     number: int
     expired: bool
-    """Whether it arrived too late and was not delivered."""
+    """Whether the bundle arrived too late and was not delivered."""
     hops: int
 
 
@@ -289,7 +289,7 @@ def decode_control(kind: int, body: bytes) -> Control:
     """Decode a control message.
 
     Raises:
-        FrameInvalid: It does not decode, or has too many entries.
+        InvalidFrameError: It does not decode, or has too many entries.
     """
     try:
         control: Control = _decoders[kind].decode(body)
@@ -333,7 +333,7 @@ def unpack_sums(packed: bytes) -> tuple[int, ...]:
     """Decode sixteen fingerprints.
 
     Raises:
-        FrameInvalid: The size is wrong.
+        InvalidFrameError: The size is wrong.
     """
     if len(packed) != _SUMS.size:
         raise FrameInvalid("not sixteen fingerprints")

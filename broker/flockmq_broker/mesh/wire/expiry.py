@@ -1,4 +1,4 @@
-"""The message expiry interval in encoded MQTT 5 properties, where it comes first if there is one.
+"""Reads and updates the message expiry interval in encoded MQTT 5 properties, where it always comes first.
 
 It is the only property that the mesh reads: it limits how long a retained value lives.
 """

@@ -1,8 +1,8 @@
 """Frames: the payload of one MQTT publish between two neighbours.
 
 A frame is `u8 version, u32 crc32 of the rest, records`. A record is `u8 kind, u32 length, body`. Unknown kinds are
-ignored, so newer devices can add some. A record larger than a frame is sent as PARTs. Any error raises `FrameInvalid`
-for the whole frame; repair fetches the lost bundles again.
+ignored, so newer devices can add some. A record larger than a frame is sent as PARTs. Any error raises
+`InvalidFrameError` for the whole frame; repair fetches the lost bundles again.
 
 This module also encodes bundle and credit records. Control messages are in `control.py`, parts in `parts.py`.
 """
@@ -35,7 +35,7 @@ __all__ = [
 VERSION: Final = 1
 """The version of the frame layout, in every frame."""
 PROTOCOL: Final = 1
-"""The version of the rules that devices follow, in hellos."""
+"""The protocol version, sent in hellos."""
 
 HELLO: Final = 1
 PING: Final = 2
@@ -69,11 +69,11 @@ NO_EXPIRY: Final = 0xFFFFFFFF
 """Value of `remaining_ms` in a bundle that does not expire."""
 
 DEFERRABLE_LIFETIME_MS: Final = 3_000
-"""Lifetime of a heartbeat. Telemetry with a shorter one does not wait."""
+"""Minimum lifetime of telemetry that may be deferred: the lifetime of a heartbeat."""
 _HEAD: Final = struct.Struct(">BI")
 _RECORD: Final = struct.Struct(">BI")
 BUNDLE_FIELDS: Final = struct.Struct(">IBH")
-"""What precedes the header in BUNDLE, UNICAST and PACKED records: remaining_ms, hops, and the header's length."""
+"""The fields before the header in BUNDLE, UNICAST and PACKED records: remaining_ms, hops, and header length."""
 _BUNDLE_RECORD: Final = struct.Struct(">BIIBH")
 _CREDIT: Final = struct.Struct(">Q")
 _LANE_AT: Final = BUNDLE_FIELDS.size + 1
@@ -85,7 +85,7 @@ _LONG: Final = DEFERRABLE_LIFETIME_MS.to_bytes(4, "big")
 HEAD_BYTES: Final = _HEAD.size
 RECORD_BYTES: Final = _RECORD.size
 LINK_MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX - HEAD_BYTES - RECORD_BYTES
-"""The longest link message. Longer direct messages go through the mesh, where urgent ones pass them."""
+"""The longest link message. Longer direct messages go through the mesh, where urgent messages can overtake them."""
 
 
 class FrameInvalid(ValueError):
@@ -107,7 +107,7 @@ def decode_frame(frame: bytes) -> list[tuple[int, bytes]]:
     """Decode a frame into (kind, body) records.
 
     Raises:
-        FrameInvalid: It is too long, truncated, damaged, or of another version.
+        InvalidFrameError: It is too long, truncated, damaged, or of another version.
     """
     if len(frame) > FRAME_BYTES_MAX:
         raise FrameInvalid(f"frame of {len(frame)} bytes is over the limit of {FRAME_BYTES_MAX}")
@@ -147,7 +147,7 @@ def decode_bundle(data: bytes, kind: int = BUNDLE) -> tuple[Header, bytes, bytes
         Header, header bytes, body bytes (empty if expired), remaining_ms (NO_EXPIRY if it does not expire) and hops.
 
     Raises:
-        FrameInvalid: The record does not hold a valid bundle.
+        InvalidFrameError: The record does not hold a valid bundle.
     """
     if len(data) < BUNDLE_FIELDS.size:
         raise FrameInvalid("bundle truncated")
@@ -170,7 +170,7 @@ def decode_bundle(data: bytes, kind: int = BUNDLE) -> tuple[Header, bytes, bytes
 
 
 def is_telemetry(frame: bytes) -> bool:
-    """Return whether a frame may wait: it has only fresh telemetry with a long lifetime, and announcements.
+    """Return whether a frame may be deferred: it holds only announcements and long-lived best-effort telemetry.
 
     Reads a few fields in place, since this runs for every frame. The checksum is not checked.
     """
@@ -202,7 +202,7 @@ def encode_link_message(kind: int, message: bytes) -> bytes:
 
 
 def encode_padding(count: int) -> bytes:
-    """Encode a frame that says nothing, with this many bytes in its record."""
+    """Encode a padding frame whose record holds `count` zero bytes."""
     return encode_frame([encode_record(PADDING, bytes(count))])
 
 
@@ -226,7 +226,7 @@ def decode_credit(body: bytes) -> int:
     """Decode the bytes granted by a CREDIT record.
 
     Raises:
-        FrameInvalid: The record has the wrong size.
+        InvalidFrameError: The record has the wrong size.
     """
     if len(body) != _CREDIT.size:
         raise FrameInvalid("credit record of an invalid size")
@@ -238,7 +238,7 @@ def decode_record(data: bytes) -> tuple[int, bytes]:
     """Decode a record that fills `data` exactly into (kind, body).
 
     Raises:
-        FrameInvalid: The length is wrong.
+        InvalidFrameError: The length is wrong.
     """
     if len(data) < RECORD_BYTES or _RECORD.unpack_from(data)[1] != len(data) - RECORD_BYTES:
         raise FrameInvalid("reassembled parts have the wrong length for a record")

@@ -27,7 +27,7 @@ def text_hash(text: str) -> int:
 
 
 def shortened(topic: str) -> str:
-    """Return what stands for a topic in a table: itself, or the hash of a long one."""
+    """Return a topic's key for bounded tables: the topic itself, or its hash if the topic is long."""
     return topic if len(topic) <= CACHED_CHARACTERS_MAX else f"#{text_hash(topic)}"
 
 

@@ -47,7 +47,7 @@ class Message(msgspec.Struct, array_like=True, gc=False, frozen=True):
 
     @property
     def retained(self) -> bool:
-        """Whether it becomes the topic's retained value."""
+        """Whether the message becomes the topic's retained value."""
         return bool(self.flags & FLAG_RETAINED)
 
     @property
@@ -57,12 +57,12 @@ class Message(msgspec.Struct, array_like=True, gc=False, frozen=True):
 
     @property
     def via(self) -> int:
-        """Return the mark of the bridge it came through; 0 for none."""
+        """Return the mark of the bridge that the message came through; 0 for none."""
         return self.flags >> VIA_SHIFT
 
     @property
     def properties(self) -> bytes:
-        """Return its MQTT 5 properties for subscribers, as in a PUBLISH; empty if there are none."""
+        """Return the MQTT 5 properties for subscribers, encoded as in a PUBLISH; empty if there are none."""
         return b""
 
 

@@ -1,15 +1,16 @@
-"""Packs small bundles for one link: without what the neighbour knows already, or can compute.
+"""Per-link dictionary compression ("packing") of small bundles: omits what the neighbour knows or can compute.
 
 The body of most bundles is one or two JSON messages of a device: too short to compress by itself, and nearly the same
-each time. LZ4 with a dictionary of their topics and fields halves it. The bundle's header, which has some of the same
-names and stamps, continues the dictionary. Its integrity tag holds a digest of the body, which the receiver computes
-anyway.
+each time. LZ4 with a dictionary of their topics and fields halves the body. The bundle's header, which contains some of
+the same names and stamps, is appended to the dictionary. The digest of the body is left out of the integrity tag, since
+the receiver computes it anyway.
 
-The receiver restores the same bytes, so relays, logs and tags know nothing of this. A bundle may be packed on one link
-and not on the next, where a device of an earlier release is. It is packed once for all neighbours.
+The receiver restores the original bytes, so packing is transparent to relays, logs and tags. A bundle may be packed on
+one link and not on the next, if that link leads to a device of an earlier release. A bundle is packed once for all
+neighbours.
 
-What programs publish on topics of their own is not in the dictionary, and not worth the time. Longer bodies are
-compressed by their origin (`compression.py`).
+Messages on the topics of user programs are not in the dictionary, so packing them is not worth the time. Longer bodies
+are compressed by their origin (`compression.py`).
 
 Input is untrusted: the length of a body is checked before anything is allocated.
 """
@@ -47,11 +48,10 @@ DICTIONARY: Final = (
     b'/obstacle/{"kind":"vehicle","state":"gone","approach":"","distance_m":0.0,"version":1,"at_ms":1,"ttl_ms":60000,'
     b'"x_m":0.0,"y_m":0.0,"z_m":0.0,"frame":"","zones":[""]}flock/v1/{"kind":"person","state":"present","approach":"'
 )
-"""With which small bundles are packed: the topics and fields that devices publish most.
+"""The LZ4 dictionary for packing small bundles: the topics and fields that devices publish most.
 
-It is part of the protocol and never changes: devices of all releases must have the same one. A new one would need a
-record kind of its own. Fields that are not in it still travel, as they are.
-"""
+The dictionary is part of the protocol and never changes: devices of all releases must have the same one. A new
+dictionary would need a record kind of its own. Fields that are not in the dictionary are still sent, uncompressed."""
 
 
 def pack(head: bytes, body: bytes) -> tuple[bytes, bytes] | None:
@@ -66,10 +66,10 @@ def pack(head: bytes, body: bytes) -> tuple[bytes, bytes] | None:
 
 
 def unpack(data: bytes) -> tuple[int, bytes]:
-    """Return the kind and body of the record that a PACKED record stands for.
+    """Restore a PACKED record to the kind and body of the original BUNDLE or UNICAST record.
 
     Raises:
-        FrameInvalid: It does not hold a packed bundle.
+        InvalidFrameError: The data does not hold a packed bundle.
     """
     try:
         remaining_ms, hops, head_bytes = BUNDLE_FIELDS.unpack_from(data)

@@ -24,7 +24,7 @@ from flockmq_broker.mesh.wire.frame import (
 __all__ = ["PartAssembler", "split_record"]
 
 PART_BYTES: Final = 48 * 1024
-"""Payload of one PART. Leaves room in a frame, so that a part does not need a frame of its own."""
+"""Payload of one PART. Leaves space in a frame, so that a part does not need a frame of its own."""
 PARTS_MAX: Final = (2 * MESSAGE_BYTES_MAX) // PART_BYTES + 1
 _HALF: Final = 1 << 31
 _MASK: Final = (1 << 32) - 1
@@ -56,7 +56,7 @@ class PartAssembler:
         """Add a part. Returns the (kind, body) of the record that it completes, or None.
 
         Raises:
-            FrameInvalid: The part or the record is malformed.
+            InvalidFrameError: The part or the record is malformed.
         """
         if len(data) <= _PART.size or len(data) > PART_BYTES + _PART.size:
             raise FrameInvalid("part of an invalid size")

@@ -1,7 +1,7 @@
-"""Large messages: cut into pieces, which earlier releases forward without delivering them, and joined again.
+"""Fragmentation of large messages: cuts them into pieces, and joins the pieces again.
 
-A piece is a message that has expired when it is sent, in a bundle that has not (`spread/origin.py`).
-docs/developers/protocol.md has the format under "Large messages".
+A piece is an already expired message in a bundle that has not expired (`spread/origin.py`). So earlier releases forward
+pieces without delivering them. docs/developers/protocol.md has the format under "Large messages".
 """
 
 from __future__ import annotations
@@ -65,20 +65,20 @@ class Piece(NamedTuple):
     """A piece of a message."""
 
     place: int
-    """From 0, which has everything but the payload."""
+    """The piece's index, from 0. Piece 0 holds the message without its payload."""
     total: int
     data: memoryview
 
 
 class _Placeholder(MessageWithProperties, array_like=True, gc=False, frozen=True):
-    """The deletion that takes the place of a large retained value where that is missing."""
+    """The deletion that stands in for a large retained value on devices that lack the value."""
 
     digest: bytes = b""
-    """That of the value, with which the signature of the bundle proves it. Earlier releases ignore this field."""
+    """The digest of the value, so that the bundle's signature proves the value. Earlier releases ignore this field."""
 
 
 class _Carrier(msgspec.Struct, array_like=True, gc=False):
-    """The message in the bundle of a piece, whose payload is not copied."""
+    """The message that carries a piece, decoded without copying its payload."""
 
     clock: int
     flags: int
@@ -100,7 +100,7 @@ def is_large(payload: bytes) -> bool:
 
 
 def is_hidden(message: Message) -> bool:
-    """Return whether an expired message is one that no device delivers. MQTT clients cannot set such a lifetime."""
+    """Return whether a message is mesh-internal and never delivered. MQTT clients cannot set its 1 ms lifetime."""
     return message.lifetime_ms == 1 and message.topic in (PIECES_TOPIC, REQUESTS_TOPIC)
 
 
@@ -115,7 +115,7 @@ def pieces_of(message: Message) -> int:
 
 
 def cut_piece(message: Message, place: int) -> bytes:
-    """Return the payload of a message's piece: at place 0 the message without its payload, then the parts of that."""
+    """Return the payload of one piece: index 0 holds the message's other fields, later ones slices of its payload."""
     head = _HEAD.pack(place, pieces_of(message))
     if not place:
         return head + _encode(msgspec.structs.replace(message, payload=b""))
@@ -132,7 +132,7 @@ def read_piece(payload: bytes | memoryview) -> Piece:
     """Read the payload of a piece.
 
     Raises:
-        BundleInvalid: It is none.
+        InvalidBundleError: The payload is not a valid piece.
     """
     if len(payload) <= _HEAD.size:
         raise BundleInvalid("piece without content")
@@ -146,7 +146,7 @@ def read_pieces(bundles: Sequence[tuple[bytes, bytes]]) -> list[Piece]:
     """Read the pieces in valid bundles, given as header and body. The result refers to these bodies.
 
     Raises:
-        BundleInvalid: One has no piece.
+        InvalidBundleError: A bundle does not hold a piece.
     """
     bodies = [decompress(body) if is_compressed(head) else body for head, body in bundles]
     return [read_piece(_decode_carriers(body)[0].payload) for body in bodies]
@@ -156,7 +156,7 @@ def join(pieces: Sequence[Piece]) -> Message:
     """Return the message that was cut into these pieces.
 
     Raises:
-        BundleInvalid: They are not all pieces of one message, or it is invalid.
+        InvalidBundleError: They are not all pieces of one message, or it is invalid.
     """
     total = len(pieces)
     if [(place, of) for place, of, _ in pieces] != [(place, total) for place in range(total)]:
@@ -176,7 +176,7 @@ def join(pieces: Sequence[Piece]) -> Message:
 
 
 def start_digest(properties: bytes) -> blake2b:
-    """Return the digest of a large value, for its payload to be added."""
+    """Start the digest of a large value. The caller adds the payload."""
     return blake2b(len(properties).to_bytes(4, "big") + properties, digest_size=32)
 
 
@@ -200,5 +200,5 @@ def read_digest(body: bytes, *, compressed: bool) -> bytes:
     """Return the digest in the body of a valid bundle that has a placeholder; empty if there is none."""
     try:
         return _decode_placeholders(decompress(body) if compressed else body)[-1].digest
-    except msgspec.DecodeError:  # other devices ignore this field, so nobody has checked it
+    except msgspec.DecodeError:  # other devices ignore the digest, so no relay has validated it
         return b""

@@ -28,7 +28,8 @@ __all__ = [
 ]
 
 CONTROL_LANES: Final = 2
-"""Lanes below this one (priority 0, control) are always signed by their origin, so that no relay can forge them."""
+"""The number of control lanes (priority 0). Their bundles are always signed by the origin, so no relay can forge them.
+"""
 
 
 class UntrustedCertificate(ValueError):
@@ -36,7 +37,7 @@ class UntrustedCertificate(ValueError):
 
 
 class TagFault(NamedTuple):
-    """What is wrong with a bundle's tag."""
+    """Describes why a bundle's tag was not accepted."""
 
     reason: str
     """Counted in the statistics, and reported if the neighbour is to blame."""
@@ -108,7 +109,7 @@ class Authenticator(Protocol):
         """Trust a certificate from now on. Returns its key.
 
         Raises:
-            UntrustedCertificate: It does not belong to the fleet.
+            UntrustedCertificateError: It does not belong to the fleet.
         """
         ...
 

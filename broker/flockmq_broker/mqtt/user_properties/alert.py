@@ -1,7 +1,7 @@
-"""The MQTT 5 user property `alert`, by which a message says that it belongs to a rule's alert.
+"""The MQTT 5 user property `alert`, which marks a message as a command of a rule's alert.
 
-Devices complete an alert whose messages were published, so only those who may write alerts may send it
-(`acl/permissions.py`).
+Devices treat an alert as complete once its commands were published. Only clients that may write alerts may therefore
+send this property (`acl/permissions.py`).
 """
 
 from __future__ import annotations
@@ -14,28 +14,28 @@ from flockmq_broker.mqtt.properties import USER_PROPERTY, split_properties
 
 __all__ = ["Mark", "read_mark"]
 
-_START: Final = bytes((USER_PROPERTY, 0, 5)) + b"alert"
-"""How the property begins."""
+_PROPERTY_PREFIX: Final = bytes((USER_PROPERTY, 0, 5)) + b"alert"
+"""The first bytes of the encoded property: its identifier and its name."""
 _MARK: Final = re.compile(
     r"([a-z0-9-]{1,32}-[0-9]{1,19}) ([a-z0-9-]{1,32}) ([a-z0-9-]{1,32}) ([a-z0-9-]{1,32}) (on|off) ([0-9]{1,3})"
 )
 
 
 class Mark(NamedTuple):
-    """Says which action of which alert a message is. Each command carries it as the MQTT 5 user property `alert`.
+    """Identifies the alert and the action that a command belongs to. Sent as the MQTT 5 user property `alert`.
 
-    Command and mark arrive together or not at all, so another device that continues an alert repeats no command.
+    Command and mark arrive together or not at all, so a device that takes over an alert repeats no command.
     """
 
     id: str
-    """That of the alert."""
+    """The id of the alert."""
     by: str
     """The device that published the command. Copies that come back over a bridge have another origin."""
     device: str
     name: str
     state: Literal["on", "off"]
     number: int
-    """The command's place among those of this state."""
+    """The index of the command among the commands for this state."""
 
     @property
     def rule(self) -> str:
@@ -45,22 +45,24 @@ class Mark(NamedTuple):
     def encoded(self) -> bytes:
         """Return the mark as MQTT 5 properties."""
         text = " ".join(map(str, self)).encode()
-        return _START + len(text).to_bytes(2, "big") + text
+        return _PROPERTY_PREFIX + len(text).to_bytes(2, "big") + text
 
 
 def read_mark(properties: bytes) -> Mark | None:
-    """Return the mark in the properties of a message; None if it is no command of a rule.
+    """Return the mark in a message's properties, or None if the message is not a rule's command.
 
-    Those from other devices may be malformed: the mesh does not check them.
+    Properties from other devices may be malformed, because the mesh does not validate them.
     """
-    if _START not in properties:
+    if _PROPERTY_PREFIX not in properties:
         return None
     try:
         separate = split_properties(properties)
     except MalformedPacket:
         return None
     for each in separate:
-        if each.startswith(_START) and (found := _MARK.fullmatch(each[len(_START) + 2 :].decode())):
-            state: Literal["on", "off"] = "on" if found[5] == "on" else "off"
-            return Mark(found[1], found[2], found[3], found[4], state, int(found[6]))
+        if each.startswith(_PROPERTY_PREFIX) and (
+            matched := _MARK.fullmatch(each[len(_PROPERTY_PREFIX) + 2 :].decode())
+        ):
+            state: Literal["on", "off"] = "on" if matched[5] == "on" else "off"
+            return Mark(matched[1], matched[2], matched[3], matched[4], state, int(matched[6]))
     return None

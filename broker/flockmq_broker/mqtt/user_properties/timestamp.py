@@ -1,4 +1,4 @@
-"""The MQTT 5 user property `at_ms`, by which a message that comes late says when it was made."""
+"""The MQTT 5 user property `at_ms`: the original publish time of a message that is delivered late."""
 
 from typing import Final
 
@@ -8,11 +8,11 @@ __all__ = ["TIME_NAME", "TIME_PROPERTY", "with_time"]
 
 TIME_NAME: Final = "at_ms"
 TIME_PROPERTY: Final = bytes((USER_PROPERTY, 0, len(TIME_NAME))) + TIME_NAME.encode()
-"""How the encoded property begins."""
+"""The prefix of the encoded property: its identifier and name."""
 
 
 def with_time(properties: bytes, at_ms: int) -> bytes:
-    """Return encoded properties with the time. One that the publisher has set stays."""
+    """Append `at_ms` to encoded properties, unless the publisher has already set it."""
     if TIME_PROPERTY in properties:
         return properties
     text = b"%d" % at_ms

@@ -1,1 +1,1 @@
-"""Tells what a device does with messages on one topic, and why somebody does not get them (`flockmq trace`)."""
+"""Diagnostics for `flockmq trace`: how a device routes one topic, and why a receiver does not get it."""

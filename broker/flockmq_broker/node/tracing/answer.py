@@ -1,4 +1,4 @@
-"""What a device answers about one topic."""
+"""The wire format of a device's answer to `flockmq trace`."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ __all__ = ["Answer", "Last", "Reason", "Why"]
 
 
 class Why(StrEnum):
-    """Why somebody does not get a message."""
+    """The kinds of reasons why a receiver does not get a message."""
 
     NEAR = "near"
     """A client's filter nearly matches the topic."""
     AWAY = "away"
     EXPIRED = "expired"
     FULL = "full"
-    """A queue, the table of retained values, or the disk."""
+    """A queue, the table of retained values, or the disk is full."""
     SLOW = "slow"
     """A client was disconnected since it read too slowly, or a neighbour is far behind."""
     SAME_ID = "same-id"
     """Several clients have one client id, so only one of them is connected."""
     NO_LOCAL = "no-local"
-    """A client gets nothing of what it publishes."""
+    """A client subscribes with No Local, and so does not get its own messages."""
     TOO_LONG = "too-long"
     """The last message is longer than a client accepts."""
     SHARED = "shared"
@@ -31,27 +31,27 @@ class Why(StrEnum):
     RIGHTS = "rights"
     SITE = "site"
     STAYS = "stays"
-    """The topic does not leave the device, or only for another one."""
+    """The topic is local to the device, or is unicast to one other device."""
     OLDER = "older"
     """The last message is older than the retained value."""
     NOT_RETAINED = "not-retained"
     BRIDGE = "bridge"
     ELSEWHERE = "elsewhere"
-    """A device makes readings only of what its own clients publish."""
+    """The message was published at another device; a device makes readings only from its own clients' messages."""
 
 
 class Reason(msgspec.Struct, omit_defaults=True, frozen=True):
-    """One reason."""
+    """One reason why a receiver does not get a message."""
 
     why: str
-    """One of `Why`, or a later release's."""
+    """A value of `ReasonKind`, or a value that a later release has added."""
     text: str
     client: str = ""
-    """The client that it is about; empty: all."""
+    """The affected client; empty if all are affected."""
 
 
 class Last(msgspec.Struct, frozen=True):
-    """The last message on the topic that has arrived."""
+    """The last message that arrived on the topic."""
 
     origin: str
     """The device through which it was published."""
@@ -62,14 +62,14 @@ class Last(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """What one device does with messages on a topic."""
+    """One device's report on how it routes a topic."""
 
     device: str
     gets: list[str]
-    """The clients that get a message now, and the brokers behind bridges."""
+    """The current receivers: clients, and foreign brokers behind bridges."""
     reasons: list[Reason]
     links: list[str]
-    """The neighbours to which it is linked."""
+    """The neighbours to which the device is linked."""
     not_linked: dict[str, str]
     """Why there is no link, by neighbour."""
     last: Last | None = None

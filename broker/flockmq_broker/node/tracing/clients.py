@@ -1,4 +1,4 @@
-"""Tells which clients of a device get a message on a topic, and why others do not."""
+"""Determines which clients of a device get a message on a topic, and why others do not."""
 
 from __future__ import annotations
 
@@ -29,20 +29,20 @@ if TYPE_CHECKING:
 __all__ = ["trace_clients"]
 
 NEAR_MAX: Final = 5
-"""Filters of one device that nearly match and are named. With more of them, none is a typing error."""
+"""Maximum near misses that one device reports. If there are more, they are not typing errors, and none is reported."""
 FILTERS_AT_ONCE: Final = 100
-"""Filters that are compared before others may run: a millisecond (measured)."""
+"""Filters that are compared before yielding to the event loop: a millisecond (measured)."""
 
 
 async def trace_clients(
     broker: EmbeddedBroker, topic: str, payload: bytes
 ) -> tuple[list[str], list[Reason]]:
-    """Return the clients that get a message now, and why others do not, or not each one.
+    """Return the clients that would get a message now, and the reasons why others miss some or all messages.
 
     Args:
-        broker: The device's sessions.
+        broker: The device's embedded broker.
         topic: The topic.
-        payload: That of the last message, as far as it is known.
+        payload: The payload of the last message, as far as it is known.
     """
     gets: list[str] = []
     reasons: list[Reason] = []
@@ -90,7 +90,7 @@ def _name(client: Session | ProgramMember) -> str:
 
 
 def _obstacle(session: Session, field: bytes, qos: int, payload: bytes) -> Reason | None:
-    """Return why a client gets no message now although it has subscribed; None if it gets it."""
+    """Return why a subscribed client would not get a message now; None if it would."""
     name = _name(session)
     if session.output is not None:
         if session.fits(qos << 1, field, payload):
@@ -126,7 +126,10 @@ async def _refusal(session: Session, topic: str) -> Reason | None:
 def _losses(
     counters: Counters, sessions: Mapping[str, Session], reached: Container[object]
 ) -> Iterator[Reason]:
-    """Yield which clients have lost messages last. What an ended session had subscribed to is not known."""
+    """Yield reasons from the broker's most recent loss counters.
+
+    A client whose session has ended may be reported too, since its subscriptions are no longer known.
+    """
     client, _, why = counters.last_slow_consumer.partition(": ")
     session = sessions.get(client)
     if client and (session is None or (session in reached and session.output is None)):
@@ -145,8 +148,8 @@ def _losses(
 async def _near_misses(
     sessions: Iterable[Session], reached: Container[object], topic: str
 ) -> list[Reason]:
-    """Return which other clients have a filter that nearly matches."""
-    found: list[Reason] = []
+    """Return a reason for each filter of a non-receiving client that nearly matches the topic."""
+    misses: list[Reason] = []
     compared = 0
     for session in [each for each in sessions if each not in reached]:
         for topic_filter in list(session.subscriptions):
@@ -155,5 +158,5 @@ async def _near_misses(
                 await asyncio.sleep(0)
             if miss := near_miss(matched_filter(topic_filter), topic):
                 text = f"asks for {topic_filter}, which nearly matches: {miss}"
-                found.append(Reason(Why.NEAR, text, _name(session)))
-    return found if len(found) <= NEAR_MAX else []
+                misses.append(Reason(Why.NEAR, text, _name(session)))
+    return misses if len(misses) <= NEAR_MAX else []

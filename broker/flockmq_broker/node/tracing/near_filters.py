@@ -1,4 +1,4 @@
-"""Finds out why a filter that somebody wrote for a topic does not match it."""
+"""Detects near misses: topic filters that were probably meant to match a topic, but do not."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ __all__ = ["near_miss"]
 
 _WILDCARDS: Final = frozenset("+#")
 SIMILAR: Final = 0.75
-"""How much of two levels must be equal: `lamp` and `lamps`, `kitchen` and `kitchne`. Guess."""
+"""Minimum similarity of two levels for a typing error: `lamp` and `lamps`, `kitchen` and `kitchne`. An estimate."""
 
 
 def near_miss(topic_filter: str, topic: str) -> str:
-    """Return why a filter misses a topic that it was probably meant for; empty if it was not.
+    """Return why a filter misses a topic that it was probably meant for; empty if it seems unrelated.
 
     Args:
-        topic_filter: A valid filter by which its client does not get the topic.
+        topic_filter: A valid filter through which its client does not get the topic.
         topic: The topic.
     """
-    if topic_matcher(topic_filter)(topic):  # the topic is of another site
+    if topic_matcher(topic_filter)(topic):  # so the topic must belong to another site
         names_site = topic_filter.split("/")[:SITE_LEVELS] == topic.split("/")[:SITE_LEVELS]
         return "" if names_site else "in place of the site, a wildcard means the own one"
     if topic[:1] == "$":
         return "wildcards match no topic that begins with $" * (topic_filter[:1] in _WILDCARDS)
     if _differing_levels(topic_filter, topic) > 1:
-        return ""  # as nearly always
+        return ""  # the usual case
     if topic_matcher(topic_filter.casefold())(topic.casefold()):
         return "upper and lower case differ"
     if topic_matcher(_trimmed(topic_filter))(_trimmed(topic)):
@@ -43,9 +43,13 @@ def near_miss(topic_filter: str, topic: str) -> str:
 
 
 def _differing_levels(topic_filter: str, topic: str) -> int:
-    """Return how many levels differ, wherever one of the two ends."""
-    wanted, given = (_trimmed(each.casefold()).split("/") for each in (topic_filter, topic))
-    return sum(a != b and a not in _WILDCARDS for a, b in zip(wanted, given, strict=False))
+    """Return how many levels differ, up to the length of the shorter of the two."""
+    filter_levels, topic_levels = (
+        _trimmed(each.casefold()).split("/") for each in (topic_filter, topic)
+    )
+    return sum(
+        a != b and a not in _WILDCARDS for a, b in zip(filter_levels, topic_levels, strict=False)
+    )
 
 
 def _trimmed(name: str) -> str:
@@ -60,11 +64,13 @@ def _with_wildcards(topic_filter: str) -> str:
 
 
 def _is_similar(topic_filter: str, topic: str) -> bool:
-    """Return whether one level differs by a few characters. Different numbers mean different things."""
-    wanted, given = topic_filter.split("/"), topic.split("/")
-    if len(wanted) != len(given):
+    """Return whether exactly one level differs, by a few characters. Differences only in digits are intended."""
+    filter_levels, topic_levels = topic_filter.split("/"), topic.split("/")
+    if len(filter_levels) != len(topic_levels):
         return False
-    pairs = [(a, b) for a, b in zip(wanted, given, strict=True) if a not in {b, "+", "#"}]
+    pairs = [
+        (a, b) for a, b in zip(filter_levels, topic_levels, strict=True) if a not in {b, "+", "#"}
+    ]
     if len(pairs) != 1:
         return False
     one, other = pairs[0]

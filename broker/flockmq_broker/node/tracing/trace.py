@@ -1,8 +1,8 @@
-"""Answers for one device what happens with messages on a topic: `flockmq trace` asks all devices.
+"""Builds one device's answer to `flockmq trace`, which asks all devices how they route a topic.
 
-Nothing is recorded for this, so it costs nothing while nobody asks. The answer comes from what decides about each
-message: sessions and their filters, rights, retained values, bridges and links. What has passed is told as far as the
-device remembers it anyway.
+Nothing is recorded for tracing, so it costs nothing until it is used. The answer is derived from the state that routes
+each message: sessions and their filters, rights, retained values, bridges and links. Past messages are reported only as
+far as the device remembers them anyway.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 __all__ = ["trace_topic"]
 
 BUNDLES_MAX: Final = 5_000
-"""Bundles that are searched for the last message, the newest first: 10 to 100 ms of processor time (measured)."""
+"""Bundles that are searched for the last message, the newest first: 10 to 100 ms of CPU time (measured)."""
 BUNDLES_AT_ONCE: Final = 50
-"""After so many others may run: a millisecond."""
+"""Bundles that are searched before yielding to the event loop: a millisecond."""
 _PROGRAMS: Final = "other"
 """The class of topics that belong to programs."""
 
@@ -46,18 +46,18 @@ async def trace_topic(
     gateways: Collection[str],
     statistics: NodeStatistics,
 ) -> Answer:
-    """Return what a device does with messages on a topic.
+    """Report how a device routes messages on a topic.
 
     Args:
         topic: The topic.
-        mesh: What the device knows of others' messages.
-        broker: Its clients.
-        bridges: Its bridges.
-        gateways: The devices that speak for other sites.
-        statistics: What the device has counted.
+        mesh: The device's mesh, with its recent and retained messages.
+        broker: The device's embedded broker.
+        bridges: The device's bridges.
+        gateways: The devices that import messages from other sites.
+        statistics: The device's current statistics.
 
     Raises:
-        TopicError: It is no valid topic name.
+        TopicError: The topic name is invalid.
     """
     check_topic_name(topic)
     began_ns = time.monotonic_ns()
@@ -100,7 +100,7 @@ async def _last_arrival(mesh: Mesh, topic: str) -> Arrival | None:
 
 
 def _by_topic(topic: str, device: str, site: str, gateways: Collection[str]) -> Iterator[Reason]:
-    """Yield who gets and may publish messages, as the topic itself decides it."""
+    """Yield the restrictions on receivers and publishers that follow from the topic itself."""
     kind = classify(topic)
     if kind.route is Route.LOCAL:
         yield Reason(
@@ -132,7 +132,7 @@ def _by_topic(topic: str, device: str, site: str, gateways: Collection[str]) -> 
 
 
 def _by_last_refusal(topic: str, statistics: NodeStatistics) -> Iterator[Reason]:
-    """Yield whether a client was refused on this topic, if nobody was on another one since."""
+    """Yield a reason if the broker's most recent forbidden publish was on this topic."""
     refused, _, who = statistics.broker.counters.last_forbidden.partition(" by ")
     if refused and topic.startswith(refused):
         yield Reason(Why.RIGHTS, f"{who} has published on this topic, but may not")
@@ -141,7 +141,7 @@ def _by_last_refusal(topic: str, statistics: NodeStatistics) -> Iterator[Reason]
 def _by_value(
     topic: str, mesh: Mesh, last: Arrival | None, statistics: NodeStatistics
 ) -> Iterator[Reason]:
-    """Yield why clients that subscribe later get no value, or another one."""
+    """Yield why clients that subscribe later get no retained value, or a different value."""
     values = mesh.retained_local if classify(topic).route is Route.LOCAL else mesh.retained
     value = values.get(topic)
     if statistics.retained.last_not_retained == topic or not values.has_room(topic, b"0"):
@@ -171,7 +171,7 @@ def _by_value(
 
 
 def _by_load(mesh: Mesh, statistics: NodeStatistics) -> Iterator[Reason]:
-    """Yield why messages wait."""
+    """Yield why messages are delayed."""
     if statistics.store_problem:
         text = (
             f"nothing can be stored, so messages are not acknowledged: {statistics.store_problem}"

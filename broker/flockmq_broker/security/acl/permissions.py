@@ -1,17 +1,17 @@
-"""Decides who may publish on which topic, by the column `written by` of the topic contract and by `rights.py`.
+"""Publish authorisation: who may publish on which topic, by the contract's `written by` column and `rights.py`.
 
-`client_may_publish` decides what a client may publish through a device, whichever way it comes: over MQTT or HTTP, as a
-will, or through a bridge. `origin_may_publish` decides what a device may publish as the origin of a bundle: on its own
-topics, reports that another device is lost, and calls in its own name. The first is checked where a message enters, the
-second by every receiver, since a device may be compromised.
+`client_may_publish` decides what a client may publish through a device, whether over MQTT or HTTP, as a will, or
+through a bridge. It is checked where a message enters. `origin_may_publish` decides what a device may publish as the
+origin of a bundle: messages on its own topics, reports that another device is lost, and calls in its own name. Every
+receiver checks this, since the origin may be compromised.
 
-Only devices can be origins: no other certificate makes a valid tag. What operators publish enters through the device
+Only devices can be origins, because no other certificate produces a valid tag. Operators publish through the device
 that they are connected to, so the origin proves nothing about topics below `model/`, `setting/` and `device-setting/`.
-What is there carries an operator's signature instead (`signing/model_trust.py`). Certificates, revocation lists and
-notices of the fleet's key are signed by the fleet's authority.
+These messages carry an operator's signature instead (`signing/model_trust.py`). Certificates, revocation lists and
+fleet-key notices are signed by the fleet's authority.
 
-TLS has verified the client's identity, and a bundle's tag its origin. Nothing here raises: a payload that cannot be
-read gives no additional permission.
+Callers must have verified the client's identity (by TLS) or the bundle's origin (by its tag). Nothing here raises: an
+unreadable payload grants no additional permission.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ __all__ = [
 
 
 class _Writer(Enum):
-    """Who publishes on a class of topics."""
+    """The permitted publisher of a topic class. Values are the beginnings of the `written by` column."""
 
     DEVICE = "that device"
     ITSELF = "that device, not its programs"
@@ -68,17 +68,17 @@ class _Writer(Enum):
 
 
 def _writer(written_by: str) -> _Writer:
-    """Return the longest value that the column starts with; the rest of the column is for readers."""
+    """Return the writer whose value is the longest prefix of the column. The rest of the column is commentary."""
     fitting = [writer for writer in _Writer if written_by.startswith(writer.value)]
     return max(fitting, key=lambda writer: len(writer.value))
 
 
 KNOWN_TOPICS_MAX: Final = 20_000
-"""Topics of all origins together that need no second check, at about 100 bytes each. Emptied when full: a check costs 3
-us."""
+"""Size of the cache of permitted topics, over all origins, at about 100 bytes each. The cache is cleared when full: a
+check costs 3 us."""
 OWN_SERVICES: Final = frozenset({"elsewhere", "elsewhere-readings", "kept-readings"})
-"""Services that only devices call, not their programs: a gateway passes on what comes from other sites, and fetches
-readings."""
+"""Services that only devices may call, not their programs. Gateways use them to forward messages from remote sites
+(`elsewhere`) and to fetch readings."""
 _NONE: Final[frozenset[str]] = frozenset()
 _WRITERS: Final = {row.name: _writer(row.written_by) for row in TABLE}
 _RIGHTS: Final = {
@@ -89,7 +89,7 @@ _RIGHTS: Final = {
     _Writer.ANY_DEVICE: Right.ALERTS,
     _Writer.ANYBODY: Right.OTHER,
 }
-"""What clients need to publish on a class of topics. On others, only devices do."""
+"""The right that a client needs, by writer of the topic class. Classes of other writers are reserved for devices."""
 
 
 def right_for(topic: str, device: str) -> Right | None:
@@ -107,7 +107,7 @@ def right_for(topic: str, device: str) -> Right | None:
 
 
 def classes_for(*rights: Right) -> list[str]:
-    """Return the classes of topics on which clients need one of these rights to publish."""
+    """Return the topic classes on which a client needs one of these rights to publish."""
     return [name for name, writer in _WRITERS.items() if _RIGHTS.get(writer) in rights]
 
 
@@ -117,9 +117,9 @@ def client_may_publish(topic: str, device: str, client: Identity | None, *, secu
     Args:
         topic: A valid topic name.
         device: The device that the client is connected to.
-        client: The client's identity by its certificate; None: a program on the device itself.
-        secured: Whether the device belongs to a fleet with identities. In other fleets a program on a device may do
-            what an operator may.
+        client: The identity in the client's certificate; None: a program on the device itself.
+        secured: Whether the device belongs to a fleet with identities. In other fleets, programs on a device have an
+            operator's rights.
     """
     needed = right_for(topic, device)
     return needed is not None and may(client, needed, device, secured=secured)
@@ -128,7 +128,7 @@ def client_may_publish(topic: str, device: str, client: Identity | None, *, secu
 def origin_may_publish(origin: str, topic: str, payload: bytes, rank: int) -> bool:
     """Return whether a device may be the origin of a message of this rank."""
     return (
-        _is_its_own(origin, topic)
+        _may_always_publish(origin, topic)
         or _reports_lost(origin, topic, payload, rank)
         or _deletes_link(topic, payload, rank)
     )
@@ -147,7 +147,7 @@ def needs_signature(topic: str) -> bool:
 def refusal_of(
     authenticator: Authenticator | None, device: str, topic: str, payload: bytes, rank: int
 ) -> str:
-    """Return why other devices would not accept a message with priority control; empty if they would."""
+    """Return why other devices would reject a control-priority message; empty if they would accept it."""
     if authenticator is None or authenticator.may_publish(device, topic, payload, rank):
         return ""
     if needs_signature(topic):
@@ -155,8 +155,8 @@ def refusal_of(
     return f"{device} may not publish this on {topic}; see topics.md"
 
 
-def _is_its_own(origin: str, topic: str) -> bool:
-    """Return whether a device may publish any payload on a topic."""
+def _may_always_publish(origin: str, topic: str) -> bool:
+    """Return whether a device may publish on a topic regardless of the payload."""
     match _WRITERS[classify(topic).name]:
         case _Writer.DEVICE | _Writer.ITSELF:
             return parse(topic)["device"] == origin
@@ -167,13 +167,13 @@ def _is_its_own(origin: str, topic: str) -> bool:
 
 
 class OriginPermissions:
-    """Checks whether the messages of received bundles are their origin's to publish.
+    """Checks that the origin of each received bundle may publish the messages in it.
 
-    Called for each bundle, so allowed topics are remembered. Refused ones are not: they are rare, since only a
+    This runs for every bundle, so permitted topics are cached. Refused topics are not: they are rare, since only a
     compromised device publishes them.
 
     Args:
-        accepts: Returns whether a value on a topic that `needs_signature` is valid, at a rank.
+        accepts: Validates (topic, payload, rank) for topics where `needs_signature` is true.
     """
 
     __slots__ = ("_accepts", "_count", "_known")
@@ -181,12 +181,13 @@ class OriginPermissions:
     def __init__(self, accepts: Callable[[str, bytes, int], bool]) -> None:
         self._accepts = accepts
         self._known: dict[str, set[str]] = {}
-        """By origin: topics that are not control topics, on which it may publish any payload."""
+        """By origin: cached non-control topics on which the origin may publish any payload."""
         self._count = 0
 
     def rule(self, origin: str, lane: int, messages: list[Message]) -> Authorisation | None:
-        """Return which messages of a genuine bundle are refused; None if none is."""
-        if lane < CONTROL_LANES:  # few, and each already cost a signature check
+        """Split the messages of an authenticated bundle into allowed and refused; return None if all are allowed."""
+        # Control bundles are not cached: they are few, and each already cost a signature check.
+        if lane < CONTROL_LANES:
             unseen = {message.topic for message in messages}
         else:
             unseen = {message.topic for message in messages} - self._known.get(origin, _NONE)
@@ -195,19 +196,21 @@ class OriginPermissions:
             misplaced = next(filter(is_control_topic, unseen), "")
             if misplaced:
                 return Authorisation(misplaced, [], messages)
-        doubtful = {
-            topic for topic in unseen if not _is_its_own(origin, topic) or needs_signature(topic)
+        to_check = {
+            topic
+            for topic in unseen
+            if not _may_always_publish(origin, topic) or needs_signature(topic)
         }
         if lane >= CONTROL_LANES:
-            self._remember(origin, unseen - doubtful)
-        if not doubtful:
+            self._remember(origin, unseen - to_check)
+        if not to_check:
             return None
         allowed: list[Message] = []
         refused: list[Message] = []
         for message in messages:
             topic, payload, rank = message.topic, message.payload, message.rank
-            fine = topic not in doubtful or self.may_publish(origin, topic, payload, rank)
-            (allowed if fine else refused).append(message)
+            is_allowed = topic not in to_check or self.may_publish(origin, topic, payload, rank)
+            (allowed if is_allowed else refused).append(message)
         return Authorisation("", allowed, refused) if refused else None
 
     def may_publish(self, origin: str, topic: str, payload: bytes, rank: int) -> bool:
@@ -238,17 +241,18 @@ _read_lost: Final = msgspec.json.Decoder(_Lost).decode
 
 
 def _deletes_link(topic: str, payload: bytes, rank: int) -> bool:
-    """Return whether a message deletes the statistics of a link.
+    """Return whether a message deletes the statistics of a link, which any device may do.
 
-    Otherwise those of removed devices would stay for ever. A device that is still there publishes them again.
+    Otherwise the statistics of removed devices would stay for ever. A device that still exists publishes them again.
     """
     return not payload and not rank and classify(topic).name == "link"
 
 
 def _reports_lost(by: str, topic: str, payload: bytes, rank: int) -> bool:
-    """Return whether a device reports another one as lost in its own name, so that the other device can refute it.
+    """Return whether a message is a valid report that another device is lost.
 
-    The rank must be that of the incarnation in the payload, which must leave room for a later one.
+    The report must be made in the reporter's own name, and the other device must be able to refute it. So the rank must
+    match the incarnation in the payload, and a higher incarnation must still be possible.
     """
     if classify(topic).name != "status":
         return False

@@ -1,8 +1,8 @@
-"""Who may do what: the one table for every door of a device, and of the broker where sites meet.
+"""The access-control table for all interfaces of a device, and for the backbone broker between sites.
 
-A client has a kind, by its certificate, its password or where it connects from, and never by what its name looks like.
-`permissions.py` finds out which right a topic needs. docs/security.md shows this table, the rules of the broker where
-sites meet are made from it (`flockmq_agent/cli/commands/ca/backbone_acl.py`), and a test tries each cell at each door.
+A client's kind follows from its certificate, its password or where it connects from, never from its name.
+`permissions.py` determines which right a topic needs. docs/security.md shows this table, the backbone's access rules
+are generated from it (`flockmq_agent/cli/commands/ca/backbone_acl.py`), and a test tries each cell at each interface.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ __all__ = ["RIGHTS", "Client", "Right", "kind_of", "may"]
 
 
 class Client(StrEnum):
-    """Kinds of clients, as the columns of the table."""
+    """Kinds of clients: the columns of the table."""
 
     PROGRAM = "the device or its program"
     """A program on the device, a user of it with the role `device`, or the device's own certificate."""
     ALONE = "the same without `[tls]`"
-    """A program on a device without identities, where nobody can prove to be an operator."""
+    """A program on a device without identities, where nobody can authenticate as an operator."""
     OPERATOR = "operator"
     DEVICE = "another device"
-    """Of the same site."""
+    """Another device of the same site."""
     VIEWER = "viewer"
 
 
 class Right(StrEnum):
-    """What clients may do, as the rows of the table."""
+    """Things that clients may do: the rows of the table."""
 
     READ = "subscribe, read pages and metrics"
     OTHER = "publish on topics that no other row names"
@@ -59,12 +59,12 @@ RIGHTS: Final[Mapping[Client, frozenset[Right]]] = {
 
 
 def kind_of(client: Identity | None, device: str, *, secured: bool) -> Client:
-    """Return which kind of client somebody is.
+    """Classify a client.
 
     Args:
-        client: Its identity by certificate or password; None: a program on the device.
-        device: The device that it is connected to.
-        secured: Whether that belongs to a fleet with identities.
+        client: The client's identity by certificate or password; None: a program on the device.
+        device: The device that the client is connected to.
+        secured: Whether the device belongs to a fleet with identities.
     """
     if client is None:
         return Client.PROGRAM if secured else Client.ALONE

@@ -1,17 +1,17 @@
-"""A fleet's certificate authority: a folder with its private key, and a record of all certificates signed with it.
+"""A fleet's certificate authority (CA): a folder with its private key, and a record of all certificates it has signed.
 
-Decides: who gets a certificate, and for how long. A name belongs to one member at a time, so that a second `lot-1`
-cannot be added unnoticed. `identity/certificates.py` defines the format of certificates. The authority also creates the
-key that all devices share (`signing/fleet_key.py`), and replaces it on request, when it is due, and with each
-revocation.
+The authority decides who gets a certificate, and for how long. A name belongs to one member at a time, so that a second
+`lot-1` cannot be added unnoticed. `identity/certificates.py` defines the format of certificates. The authority also
+creates the key that all devices share (`signing/fleet_key.py`), and rotates it on request, when it is due, and with
+each revocation.
 
-Devices rely on the dates that the authority signs, and these come from the clock of this machine. So a clock that is
-implausible beside the record is refused until a person confirms it. The record drops nothing as long as it has room,
-so a wrong clock loses no revocation.
+Devices rely on the dates that the authority signs, and these dates come from the clock of this machine. So a time that
+is implausible compared with the record is refused until a person confirms it. The record drops nothing until it is
+full, so a wrong clock loses no revocation.
 
-Assumes: only the authority's owner uses the folder; a lock admits one process at a time. On failure:
-`AuthorityUnusable`, with advice, and nothing has changed. The private key is read only from a file that other users
-cannot read, and never shown or logged.
+Only the authority's owner is assumed to use the folder; a lock admits one process at a time. A failure raises
+`AuthorityUnusable` with advice, and changes nothing. The private key is read only from a file that other users cannot
+read, and is never shown or logged.
 """
 
 from __future__ import annotations
@@ -60,12 +60,12 @@ if TYPE_CHECKING:
 __all__ = ["Authority", "Issued"]
 
 MEMBERS_MAX: Final = 1_000
-"""Members with a certificate. The notice with the fleet's key has room for so many devices (`NOTICE_BYTES_MAX`)."""
+"""Maximum members with a certificate. The fleet key notice fits this many devices (`NOTICE_BYTES_MAX`)."""
 CERTIFICATES_MAX: Final = 4 * MEMBERS_MAX
-"""Certificates in the record: three of each member, since earlier ones are kept until their grace period ends, and as
-many of removed members as there may be. With several sites, there may be so many for each."""
+"""Maximum certificates in the record: three per member, since earlier certificates are kept until their grace period
+ends, and MEMBERS_MAX more for removed members. With several sites, the limit applies per site."""
 LISTED_MAX: Final = 4_000
-"""Certificates in a revocation list: it has 210 KB then, and fits in one message of the mesh."""
+"""Maximum certificates in a revocation list, which then has 210 KB and fits in one message of the mesh."""
 
 
 class Authority:
@@ -114,17 +114,17 @@ class Authority:
     @staticmethod
     @contextlib.contextmanager
     def at(directory: Path, now_ms: int, *, confirmed: bool = False) -> Iterator[Authority]:
-        """Open an authority, and lock it for other processes meanwhile.
+        """Open an authority, and lock it against other processes until the context exits.
 
         Args:
-            directory: Its folder.
+            directory: The authority's folder.
             now_ms: The time, since 1970.
             confirmed: Whether a person has confirmed this time, so that it is not compared with the record.
 
         Raises:
-            AuthorityUnusable: It does not exist, is damaged or locked by another process, or the time is
+            AuthorityUnusable: The authority does not exist, is damaged or is locked by another process, or the time is
                 implausible.
-            SecretUnusable: Other users may read its key.
+            SecretUnusable: Other users may read the authority's key.
         """
         if not (directory / "ca.key").exists():
             raise AuthorityUnusable(
@@ -174,13 +174,13 @@ class Authority:
         return [issued for _, issued in sorted(found.items())]
 
     def known_by_name(self, now_ms: int) -> list[Issued]:
-        """See `Book.known_by_name`."""
+        """See `AuthorityRecord.certificates_without_site`."""
         return self._book.known_by_name(now_ms)
 
     def revocation_list(self, now_ms: int, site: str = "") -> bytes:
         """Return a signed list of all revoked certificates, as PEM.
 
-        If they do not fit in one message of the mesh, it has those that could be used at this site.
+        If they do not fit in one message of the mesh, the list has only the certificates that could be used at `site`.
         """
         book, revoked, uri = self._book, self._book.revoked(), ""
         if site and len(revoked) > LISTED_MAX:
@@ -194,7 +194,7 @@ class Authority:
         return self.fleet_key_notices(now_ms, [site])[0]
 
     def fleet_key_notices(self, now_ms: int, sites: Sequence[str]) -> list[bytes]:
-        """Do the same for several sites, and write the record once."""
+        """Return the fleet key notice of each of several sites, and write the record only once."""
         members = self.members(now_ms)
         notices = [self._keys.notice(members, now_ms, site) for site in sites]
         if any(is_new for _, is_new in notices):
@@ -202,19 +202,19 @@ class Authority:
         return [notice for notice, _ in notices]
 
     def key_share(self, member: Issued, now_ms: int) -> bytes:
-        """Return a notice with the shared keys for one member, as PEM; empty if it is not a device."""
+        """Return a notice with the shared keys for one member, as PEM; empty if the member is not a device."""
         if member.role is not Role.DEVICE:
             return b""
-        # The record of an earlier version may have no key yet; this creates one.
+        # A record written by an earlier release may have no key yet; this call creates one.
         self.fleet_key_notice(now_ms, member.site)
         return self._keys.share(member)
 
     def key_due(self, now_ms: int) -> bool:
-        """Return whether the shared key should be replaced: it is old, or a clock far ahead made it."""
+        """Return whether the shared key should be rotated: it is old, or was created while the clock was far ahead."""
         return self._keys.is_due(now_ms)
 
     def check_free(self, name: str, now_ms: int, site: str = "") -> None:
-        """Check that a new member may have this name. Devices of different sites may have the same.
+        """Check that a name is free for a new member. Devices of different sites may share a name.
 
         Raises:
             AuthorityUnusable: The name is not valid or belongs to another member, or there are too many members.
@@ -225,7 +225,7 @@ class Authority:
         members = [
             each for each in self.members(now_ms) if each.site == site or not (each.site and site)
         ]
-        if not any(each.site == site for each in members):  # it is a new site
+        if not any(each.site == site for each in members):  # the site is new
             check_site_is_no_device(site, self.known_by_name(now_ms))
         taken = next((member for member in members if member.name == name), None)
         if taken is not None:
@@ -234,8 +234,8 @@ class Authority:
                 f"or run `flockmq fleet revoke {taken.full_name}` first if its key is lost or the device is replaced"
             )
         sizes = Counter(each.site for each in members)
-        everywhere = sizes.pop("", 0)  # these may join any site
-        if everywhere + max(sizes.values(), default=0) >= MEMBERS_MAX:
+        without_site = sizes.pop("", 0)  # members without a site may join any site
+        if without_site + max(sizes.values(), default=0) >= MEMBERS_MAX:
             raise AuthorityUnusable(
                 f"the {'site' if site else 'fleet'} has {MEMBERS_MAX} members already; remove one with "
                 "`flockmq fleet revoke NAME`"
@@ -310,38 +310,39 @@ class Authority:
             write_identity(folder, self.pem, pem, key_pem, share)
         except SecretUnusable:
             self._book, self._keys = before, SharedKeys(before, self._issuer.key)
-            # If this fails too, the name is taken until it is revoked.
+            # If saving fails too, the name stays taken until it is revoked.
             with contextlib.suppress(SecretUnusable):
                 self.save(now_ms)
             raise
 
     def renew(self, name: str, now_ms: int, site: str = "", days: float = 0) -> Issued:
-        """Sign a new certificate for a member, with the key, role and hosts of its newest one.
+        """Sign a new certificate for a member, with the key, role and hosts of its newest certificate.
 
         Args:
             name: The member's name; `north/till-1` for a device of a site.
             now_ms: The time, since 1970.
-            site: The site to which the device belongs from now on; empty: as before.
-            days: How long each of its certificates is valid from now on; 0: as before.
+            site: The site to which the device belongs from now on; empty to keep its site.
+            days: How long the member's certificates are valid from now on; 0 to keep the period.
 
         Raises:
-            AuthorityUnusable: The member has no certificate, or only revoked ones, or its name is taken at the site.
-                One that has expired long ago can be renewed, unless another member has its name.
+            AuthorityUnusable: The member has no certificate, or only revoked ones, or its name is taken at the site. A
+                certificate that expired long ago can be renewed, unless another member has taken the name.
         """
         return self.renew_all([name], now_ms, site, days)[0]
 
     def renew_all(
         self, names: Sequence[str], now_ms: int, site: str = "", days: float = 0
     ) -> list[Issued]:
-        """Do the same for several members, and write the record once.
+        """Renew the certificates of several members as `renew` does, and write the record only once.
 
-        `days` is how long their certificates are valid from now on; 0: as before.
+        `days` is how long their certificates are valid from now on; 0 keeps the period.
         """
         current = self.members(now_ms)
         taken = {each.name for each in current}
-        if any(name.rpartition("/")[2] not in taken for name in names):  # it may have expired
-            lapsed = [each for each in self.members(0) if each.name not in taken and each.pem]
-            current = [*current, *lapsed]
+        # A named member's certificate may have expired.
+        if any(name.rpartition("/")[2] not in taken for name in names):
+            expired = [each for each in self.members(0) if each.name not in taken and each.pem]
+            current = [*current, *expired]
         members = find_members(current, names)
         longer = next((each for each in members if each.outlives(now_ms, days)), None)
         if longer is not None:
@@ -364,7 +365,7 @@ class Authority:
         return renewed
 
     def _move(self, member: Issued, site: str, now_ms: int) -> None:
-        """Let all certificates of a device count as those of a site."""
+        """Assign all certificates of a device to a site."""
         others = [each for each in self.members(now_ms) if each.site == site]
         if any(each.name == member.name for each in others):
             raise AuthorityUnusable(
@@ -376,7 +377,7 @@ class Authority:
             else issued
             for issued in self._book.issued
         ]
-        if not others:  # it is a new site
+        if not others:  # the site is new
             check_site_is_no_device(site, self.known_by_name(now_ms))
         self._keys.forget_notices()
 
@@ -405,11 +406,11 @@ class Authority:
         return sum(matches)
 
     def is_older(self, found: Sequence[bytes]) -> bool:
-        """Return whether the record is an older copy, by revocation lists and key notices that devices have."""
+        """Return whether the record is an outdated copy, judging by the devices' revocation lists and key notices."""
         return take_over(msgspec.structs.replace(self._book), self.pem, found, 0) > 0
 
     def catch_up(self, found: Sequence[bytes], now_ms: int) -> None:
-        """Continue after what devices have; see `take_over`."""
+        """Update an outdated record from the signed data that devices hold; see `merge_from_devices`."""
         before = self._book.issued
         newest_key = take_over(self._book, self.pem, found, now_ms)
         if newest_key:
@@ -418,35 +419,36 @@ class Authority:
             self.save(now_ms)
 
     def rotate_key(self, now_ms: int, after: int = 0) -> int:
-        """Replace the shared keys, and return the number of the new one; only current devices receive it."""
+        """Rotate the shared key, and return the number of the new key. Only current devices receive it."""
         number = self._keys.rotate(self.members(now_ms), now_ms, after)
         self.save(now_ms)
         return number
 
     def operator_credentials(self, now_ms: int, life: timedelta) -> tuple[bytes, bytes]:
-        """Return a certificate and key with which the authority itself connects; their life should be short."""
+        """Return a certificate and key with which the authority itself connects. `life` should be short."""
         return credentials_of_authority(self._issuer, self.fleet, now_ms, life)
 
     def broker_credentials(
         self, hosts: Sequence[str], now_ms: int, life: timedelta
     ) -> tuple[bytes, bytes]:
-        """Return a certificate and key for the broker where sites meet.
+        """Return a certificate and key for the backbone broker, which connects the sites.
 
         Raises:
             AuthorityUnusable: A host is not valid.
         """
-        made = credentials_of_broker(self._issuer, self.fleet, hosts, now_ms, life)
+        credentials = credentials_of_broker(self._issuer, self.fleet, hosts, now_ms, life)
         self._book.has_backbone = True
         self.save(now_ms)
-        return made
+        return credentials
 
     def outlive_members(self, now_ms: int) -> None:
-        """Renew the authority's own certificate if one that is signed now could outlive it.
+        """Renew the authority's own certificate if a member certificate signed now could outlive it.
 
-        The key stays the same, so members that have only the earlier one go on. Devices get the new one with their own.
+        The key stays the same, so members that have only the earlier certificate keep working. Devices receive the new
+        certificate together with their own.
 
         Raises:
-            SecretUnusable: It cannot be written.
+            SecretUnusable: The certificate cannot be written.
         """
         ends_ms = self._issuer.certificate.not_valid_after_utc.timestamp() * 1000
         if ends_ms >= now_ms + LIFE_DAYS * DAY_MS:
@@ -487,7 +489,7 @@ class Authority:
         return issued
 
     def _check_site(self, role: Role, site: str) -> None:
-        """Check that a member belongs to a site if it must."""
+        """Check that only devices have a site, and that a device has a site if the fleet requires one."""
         if site and role is not Role.DEVICE:
             raise AuthorityUnusable("only devices belong to a site; leave out --site")
         if site:
@@ -496,20 +498,20 @@ class Authority:
             raise AuthorityUnusable("all devices of this fleet name their site; add --site")
 
     def save(self, now_ms: int) -> None:
-        """Write the record: `at` accepts this time and later ones from now on.
+        """Write the record. From now on, `at` accepts this time and later times as plausible.
 
         Raises:
-            AuthorityUnusable: There is no room for another certificate.
-            SecretUnusable: It cannot be written.
+            AuthorityUnusable: The record is full.
+            SecretUnusable: The record cannot be written.
         """
         book = self._book
         book.forget_old_certificates()
-        most = CERTIFICATES_MAX * max(
+        limit = CERTIFICATES_MAX * max(
             1, len({issued.site for issued in book.issued if issued.site})
         )
-        if not book.make_room(most, now_ms):
+        if not book.trim(limit, now_ms):
             raise AuthorityUnusable(
-                f"the authority in {self._directory} keeps at most {most} certificates; "
+                f"the authority in {self._directory} keeps at most {limit} certificates; "
                 f"each can be removed {GRACE_DAYS} days after it expires"
             )
         hide_from_git(self._directory)

@@ -6,15 +6,15 @@
                                     <---------     certificate request, and a proof that it knows the code
     signs, or refuses with a reason --------->     stores its identity
 
-Decides: what a code contains. These are the first bytes of the SHA-256 of a temporary certificate, a secret, and a
-checksum, so that a typing error does not cost an attempt. The code authenticates both sides. The device accepts only
-the server with that certificate. The authority signs only for a device that knows the secret. The secret is never sent:
-the proof is an HMAC of the request, with the secret as key. A code is valid for one device, for a few minutes, and for
-TRIES_MAX wrong proofs. A repeated request is answered again, since the first answer may have been lost.
+A code consists of the first bytes of the SHA-256 of a temporary certificate, a secret, and a checksum, so that a typing
+error does not cost an attempt. The code authenticates both sides. The device accepts only the server with that
+certificate. The authority signs only for a device that knows the secret. The secret is never sent: the proof is an HMAC
+of the request, with the secret as key. A code is valid for one device, for a few minutes, and for TRIES_MAX wrong
+proofs. A repeated request is answered again, since the first answer may have been lost.
 
-Assumes: the code stays secret during these minutes. On failure: `EnrolmentFailed`, or the reason in the answer.
-This module does no I/O; only `make_code` is random. A password-authenticated key exchange is not needed, since the
-secret is too long to guess.
+The code is assumed to stay secret during these minutes. A failure raises `EnrolmentFailed`, or gives a reason in the
+answer. This module does no I/O; only `make_code` is random. A password-authenticated key exchange is not needed, since
+the secret is too long to guess.
 
 Source: RFC 2104 for HMAC.
 """
@@ -49,25 +49,26 @@ __all__ = [
 ]
 
 FINGERPRINT_BYTES: Final = 16
-"""128 bits, so another certificate with the same fingerprint cannot be created."""
+"""Length of the fingerprint: 128 bits, so nobody can create another certificate with the same fingerprint."""
 SECRET_BYTES: Final = 10
-"""80 bits, of which an attacker can try TRIES_MAX values."""
+"""Length of the secret: 80 bits, of which an attacker can try TRIES_MAX values."""
 CHECK_BYTES: Final = 2
-"""One typing error in a few thousand passes the check, given the readings that are tried, and costs an attempt."""
+"""Length of the checksum. Given the variants that are tried, one typing error in a few thousand passes the check and
+costs an attempt."""
 _CHARACTERS: Final = -(-(FINGERPRINT_BYTES + SECRET_BYTES + CHECK_BYTES) * 8 // 5)
 """Characters of a code, without dashes."""
-READINGS_MAX: Final = 256
-"""Readings of a code that are tried, since each I may be an L, and each L an I. A code has three of them on average,
-and two codes in a thousand have more than eight."""
+VARIANTS_MAX: Final = 256
+"""Spelling variants of a code that are tried, since each I may be an L, and each L an I. A code has three of these
+letters on average, and two codes in a thousand have more than eight."""
 GROUP: Final = 5
 """Characters between dashes, for legibility."""
 ENROLMENT_PORT: Final = 8884
 """Default TCP port of `flockmq fleet invite`; devices use 8883."""
 EXCHANGE_S: Final = 10.0
-"""Time limit for the exchange, and another one for the TLS handshake before it. A first Raspberry Pi over a mobile
-network needs 2 s. Guess."""
+"""Time-out for the exchange, and separately for the TLS handshake before it. A first-generation Raspberry Pi on a
+mobile network needs 2 s. An estimate, not measured."""
 LINE_BYTES_MAX: Final = 16 * 1024
-"""Request and answer are one line of JSON each, of at most 3 KB."""
+"""Maximum line length. Request and answer are one line of JSON each, of at most 3 KB."""
 TRIES_MAX: Final = 5
 """Wrong proofs until a code becomes invalid. A person who copies it needs one attempt."""
 
@@ -111,7 +112,7 @@ class EnrolmentAnswer(msgspec.Struct, frozen=True):
     fleet_key: str = ""
     """The notice with the fleet's shared keys, as PEM; empty for members that are not devices."""
     backbone: str = ""
-    """Address of the broker where sites meet, if the new device is a gateway."""
+    """Address of the backbone broker, if the new device is a gateway."""
 
 
 def make_code(certificate_der: bytes) -> Code:
@@ -130,7 +131,7 @@ def read_code(text: str) -> Code:
     compact = compact.replace("0", "O").replace("1", "I").replace("8", "B")
     if len(compact) == _CHARACTERS:
         choices = ("IL" if each == "I" else "LI" if each == "L" else each for each in compact)
-        for letters in islice(product(*choices), READINGS_MAX):
+        for letters in islice(product(*choices), VARIANTS_MAX):
             code = _decode("".join(letters))
             if code is not None:
                 return code
@@ -138,7 +139,7 @@ def read_code(text: str) -> Code:
 
 
 def _decode(text: str) -> Code | None:
-    """Return the code in 45 letters and digits; None if its checksum is wrong."""
+    """Decode a code of 45 letters and digits; None if its checksum is wrong."""
     try:
         data = b32decode(text + "=" * (-len(text) % 8))
     except ValueError:
@@ -175,7 +176,7 @@ class Invitation:
         self._accepted_request = ""
 
     def check(self, question: EnrolmentRequest, now_s: float) -> str:
-        """Return why a request is refused; empty if it is accepted, and from then on only this one."""
+        """Return why a request is refused, or an empty string. Once a request is accepted, all others are refused."""
         if now_s >= self.until_s:
             return "the code has expired; create a new one"
         if not self.tries_left:

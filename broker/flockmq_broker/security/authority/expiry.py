@@ -1,8 +1,8 @@
-"""Says in time which certificates expire, and what to type.
+"""Warns in time about expiring certificates, and names the command that renews each.
 
-A device says so of its own certificate, of the authority's, of each member that is or was connected to it, and of
-the broker where sites meet. So whoever looks at any device learns of them, and also those are named that nobody looks
-at, such as a program that only reads.
+A device warns about its own certificate, the authority's, the backbone broker's, and the certificate of each member
+that is or was connected to it. So the warnings can be seen on any device, and they include members that nobody
+monitors, such as a program that only subscribes.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 __all__ = ["ExpiryWatch", "Life", "authority_life", "life_of"]
 
 MEMBERS_MAX: Final = 16
-"""Others that are named. More are due together, and the same command renews them. Guess."""
+"""Maximum other members named in warnings. If there are more, they are due together, and the same command renews them.
+An estimate, not measured."""
 _RENEW_ALL: Final = (
     "run `flockmq fleet renew --via HOST` on its machine; HOST is any running device"
 )
@@ -31,44 +32,44 @@ _RENEW_BROKER: Final = (
 
 
 class Life(NamedTuple):
-    """When a certificate begins and ends, in milliseconds since 1970."""
+    """The validity period of a certificate, in milliseconds since 1970."""
 
     from_ms: int
     until_ms: int
 
     def expires_soon(self, now_ms: int) -> bool:
-        """Return whether people should know."""
+        """Return whether the certificate expires soon enough to warn about it."""
         return expires_soon(self.until_ms - now_ms, self.until_ms - self.from_ms)
 
     def left(self, now_ms: int) -> str:
-        """Return what is left of it, in words."""
+        """Describe the remaining time in words, such as "expires in 3 days"."""
         days = abs(self.until_ms - now_ms) / DAY_MS
         time = f"{days:.0f} days" if days >= 2 else f"{days * 24:.0f} h"
         return f"expires in {time}" if now_ms <= self.until_ms else f"expired {time} ago"
 
 
 def life_of(fields: Mapping[str, Any]) -> Life:
-    """Return the life of a certificate, given as `SSLSocket.getpeercert` returns it."""
+    """Return the validity period of a certificate, given as `SSLSocket.getpeercert` returns it."""
     return Life(*(ssl.cert_time_to_seconds(fields[at]) * 1000 for at in ("notBefore", "notAfter")))
 
 
 def authority_life(context: ssl.SSLContext) -> Life:
-    """Return the life of the authority's certificate that a TLS context trusts."""
+    """Return the validity period of the authority's certificate that a TLS context trusts."""
     return max(map(life_of, context.get_ca_certs()), key=lambda life: life.until_ms)
 
 
 class ExpiryWatch:
-    """Knows which members of a fleet soon need another certificate."""
+    """Tracks which members of a fleet need a new certificate soon."""
 
     def __init__(self) -> None:
         self._members: dict[tuple[str, str], Certificate] = {}
         self.broker: Life | None = None
-        """Of the broker where sites meet, if this device is a gateway."""
+        """The validity period of the backbone broker's certificate, if this device is a gateway."""
         self.signs_until_ms: Callable[[str], int] = lambda _: 0
-        """Returns when the newest certificate of a device of the mesh ends; 0 for other members."""
+        """Returns when the newest certificate of a device in the mesh expires; 0 for other members."""
 
     def see(self, certificate: Certificate, now_ms: int) -> None:
-        """Take note of a member that is connected."""
+        """Record the certificate of a connected member."""
         key = certificate.site, certificate.identity.name
         if not _life(certificate).expires_soon(now_ms):
             self._members.pop(key, None)
@@ -76,32 +77,36 @@ class ExpiryWatch:
             self._members[key] = certificate
 
     def notices(
-        self, own: Certificate, authority: Life, now_ms: int, counts: Callable[[Certificate], bool]
+        self,
+        own: Certificate,
+        authority: Life,
+        now_ms: int,
+        is_accepted: Callable[[Certificate], bool],
     ) -> tuple[str, ...]:
-        """Return a sentence for each certificate that expires soon, the most urgent first.
+        """Return a warning for each certificate that expires soon, the most urgent first.
 
-        Others that no longer count are forgotten, and those of devices that have a newer one.
+        Certificates of other members are forgotten once they are no longer accepted, or their device has a newer one.
         """
         self._members = {
             key: each
             for key, each in self._members.items()
-            if counts(each) and self.signs_until_ms(each.identity.name) <= each.not_after_ms
+            if is_accepted(each) and self.signs_until_ms(each.identity.name) <= each.not_after_ms
         }
         members = {**self._members, (own.site, own.identity.name): own}.values()
-        found = [
+        candidates = [
             (_life(each), _name(each), self._advice(each, is_own=each is own)) for each in members
         ]
-        found.append((authority, "the fleet's authority", _RENEW_ALL))
+        candidates.append((authority, "the fleet's authority", _RENEW_ALL))
         if self.broker is not None:
-            found.append((self.broker, "the broker where sites meet", _RENEW_BROKER))
+            candidates.append((self.broker, "the broker where sites meet", _RENEW_BROKER))
         return tuple(
             f"the certificate of {name} {life.left(now_ms)}: {advice}"
-            for life, name, advice in sorted(found, key=lambda each: each[0].until_ms)
+            for life, name, advice in sorted(candidates, key=lambda each: each[0].until_ms)
             if life.expires_soon(now_ms)
         )
 
     def _advice(self, certificate: Certificate, *, is_own: bool) -> str:
-        """Return what to type. A microcontroller has the role of a device, but gets nothing over the mesh."""
+        """Return the renewal command. A microcontroller has the role `device`, but gets no renewals over the mesh."""
         _, name, role = certificate.identity
         renew = f"run `flockmq fleet renew {certificate.full_name}"
         if role is Role.DEVICE and (is_own or self.signs_until_ms(name)):

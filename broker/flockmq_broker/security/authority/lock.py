@@ -18,7 +18,7 @@ __all__ = ["lock_authority"]
 
 
 def _open_lock(directory: Path) -> int:
-    """Open the file that is locked; on a disk that takes no file, the folder, for commands that only read."""
+    """Open the lock file. On an unwritable disk, open the folder instead, so that read-only commands still work."""
     try:
         return os.open(directory / "lock", os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
@@ -29,10 +29,10 @@ def _open_lock(directory: Path) -> int:
 
 @contextlib.contextmanager
 def lock_authority(directory: Path) -> Iterator[None]:
-    """Let no other process use an authority meanwhile.
+    """Lock an authority's folder against other processes until the context exits.
 
     Raises:
-        AuthorityUnusable: Another process uses it, or the folder cannot be opened.
+        AuthorityUnusable: Another process holds the lock, or the folder cannot be opened.
     """
     try:
         lock = _open_lock(directory)

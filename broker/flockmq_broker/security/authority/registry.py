@@ -35,7 +35,8 @@ __all__ = [
 ]
 
 PAUSE_DAYS: Final = 90
-"""The longest time between two changes of the record that is plausible by a clock that nothing synchronises. Guess."""
+"""The longest time between two changes of the record that is plausible on an unsynchronised clock. An estimate, not
+measured."""
 BEHIND_MS: Final = DAY_MS
 """How far the clock may be behind the last change: more than a mistaken time zone."""
 
@@ -46,18 +47,18 @@ class Issued(msgspec.Struct, frozen=True):
     name: str
     role: Role
     serial: str
-    """Hexadecimal."""
+    """The serial number, in hexadecimal."""
     not_after_ms: int
     pem: str
-    """Empty if the member has a newer one."""
+    """The certificate as PEM; empty if the member has a newer certificate."""
     revoked_ms: int | None = None
-    """When it was revoked, since 1970; None: it was not."""
+    """When the certificate was revoked, since 1970; None if it was not."""
     site: str = ""
     """The site of a device; empty if the fleet has only one."""
     moved: bool = False
-    """Whether it names no site or an earlier one, so that it could be used at other sites, too."""
+    """Whether the certificate names no site or a former site, so that it could be used at other sites too."""
     days: float = LIFE_DAYS
-    """How long its owner wants each certificate to be valid. Earlier releases did not store it: these get LIFE_DAYS."""
+    """The validity period that the owner chose. Records of earlier releases lack this field, and get LIFE_DAYS."""
 
     @property
     def full_name(self) -> str:
@@ -65,20 +66,20 @@ class Issued(msgspec.Struct, frozen=True):
         return f"{self.site}/{self.name}" if self.site else self.name
 
     def due(self, now_ms: int) -> bool:
-        """Return whether it should be renewed."""
+        """Return whether the certificate is due for renewal."""
         return is_due(self.not_after_ms - now_ms, self.days * DAY_MS)
 
     def outlives(self, now_ms: int, days: float) -> bool:
-        """Return whether it is valid for longer than so many days; 0: any time is long enough."""
+        """Return whether the certificate stays valid for more than `days`; always False if `days` is 0."""
         return 0 < days * DAY_MS < self.not_after_ms - now_ms
 
     def acceptable(self, now_ms: int) -> bool:
-        """Return whether devices may still accept it if it is not revoked; its grace period counts."""
+        """Return whether the certificate has not expired or is in its grace period. Revocation is not checked."""
         return now_ms <= self.not_after_ms + GRACE_DAYS * DAY_MS
 
 
 class Book(msgspec.Struct):
-    """The record."""
+    """The persistent state of a fleet's authority: the content of `book.json`."""
 
     fleet: str
     revocations: int = 0
@@ -91,16 +92,16 @@ class Book(msgspec.Struct):
     notice: str = ""
     """The newest notice for all devices, as PEM. It is kept, since two notices must not have the same number."""
     changed_ms: int = 0
-    """When the record was last changed, by the clock of this machine; 0: by an earlier release."""
+    """When the record was last changed, by the clock of this machine; 0 if an earlier release wrote it."""
     site_notices: dict[str, str] = msgspec.field(default_factory=dict)
     """The newest notice for each site, if the fleet has several."""
     site_keys_from: int = 0
     """Number of the first key that differs from site to site; 0: all sites share each key."""
     has_backbone: bool = False
-    """Whether there is a broker where sites meet, which knows devices by their site."""
+    """Whether the fleet has a backbone broker, which identifies devices by their site."""
 
     def revoked(self, site: str = "") -> list[tuple[int, int]]:
-        """Return serial number and time of each revocation, or of those that matter at a site."""
+        """Return serial number and time of each revocation; with `site`, only of those that matter at that site."""
         return [
             (int(issued.serial, 16), issued.revoked_ms)
             for issued in self.issued
@@ -109,7 +110,7 @@ class Book(msgspec.Struct):
         ]
 
     def known_by_name(self, now_ms: int) -> list[Issued]:
-        """Return the valid certificates that may name no site: the broker between sites may take the name for one."""
+        """Return the valid certificates that may name no site. The backbone may mistake their name for a site."""
         return [
             each
             for each in self.issued
@@ -117,7 +118,7 @@ class Book(msgspec.Struct):
         ]
 
     def forget_old_certificates(self) -> None:
-        """Keep the text of the newest certificate of each member only; the serial number is enough to revoke others."""
+        """Drop the PEM of all but each member's newest certificate. The serial number suffices to revoke the others."""
         newest = {(issued.site, issued.name): issued.serial for issued in self.issued}
         self.issued = [
             issued
@@ -126,12 +127,13 @@ class Book(msgspec.Struct):
             for issued in self.issued
         ]
 
-    def make_room(self, most: int, now_ms: int) -> bool:
-        """Keep at most so many certificates, without those whose grace period ended longest ago.
+    def trim(self, limit: int, now_ms: int) -> bool:
+        """Trim the record to `limit` certificates, evicting first those whose grace period ended longest ago.
 
-        Revoked ones stay longest, since devices would forget the revocation. Returns whether there is room.
+        Revoked certificates are evicted last, since devices would forget the revocation. Returns whether the record is
+        within the limit afterwards.
         """
-        surplus = len(self.issued) - most
+        surplus = len(self.issued) - limit
         if surplus <= 0:
             return True
         ended = [each for each in self.issued if not each.acceptable(now_ms)]
@@ -142,7 +144,7 @@ class Book(msgspec.Struct):
 
 
 def check_clock(directory: Path, book: Book, now_ms: int) -> None:
-    """Refuse a time that is before the last change of the record, or long after it by a clock that may be wrong."""
+    """Refuse a time before the last change of the record, or long after it if the clock is not synchronised."""
     changed_ms = book.changed_ms or max((key.from_ms for key in book.keys), default=now_ms)
     passed_ms = now_ms - changed_ms
     if passed_ms < -BEHIND_MS or (passed_ms > PAUSE_DAYS * DAY_MS and not is_synchronised()):
@@ -154,7 +156,7 @@ def check_clock(directory: Path, book: Book, now_ms: int) -> None:
 
 
 def place_of(name: str) -> tuple[str | None, str]:
-    """Return site and name of a member from what a person wrote; None for any site."""
+    """Split `site/name` into site and name. The site is None, meaning any site, if it was not given."""
     site, found, plain = name.rpartition("/")
     return (site if found else None), plain
 
@@ -181,19 +183,19 @@ def find_members(members: Sequence[Issued], names: Iterable[str]) -> list[Issued
 
 
 def unknown(name: str, members: Sequence[Issued]) -> AuthorityUnusable:
-    """Explain that no member has this name."""
+    """Return the error for a name that belongs to no member."""
     names = ", ".join(member.full_name for member in members[:100]) or "none"
     return AuthorityUnusable(f"{name} has no valid certificate; members with one: {names}")
 
 
 def ambiguous(name: str, sites: Iterable[str]) -> AuthorityUnusable:
-    """Explain that a name is not enough."""
+    """Return the error for a name that exists at several sites."""
     names = ", ".join(sorted(f"{site}/{name}" for site in sites))
     return AuthorityUnusable(f"several sites have a device {name}; write one of {names}")
 
 
 def check_name(name: str, what: str) -> None:
-    """Raise AuthorityUnusable unless something may have this name."""
+    """Raise AuthorityUnusable unless `name` is a valid id; `what` describes its use in the error."""
     if not is_id(name):
         raise AuthorityUnusable(
             f"{name!r} is not a valid name for {what}; use 1 to 32 of a-z, 0-9 and -"
@@ -201,7 +203,7 @@ def check_name(name: str, what: str) -> None:
 
 
 def check_site_name(site: str) -> None:
-    """Do the same for a site. The broker where sites meet takes roles for people."""
+    """Raise AuthorityUnusable unless `site` is a valid site name. The backbone reserves role names for people."""
     if site in NO_SITES:
         raise AuthorityUnusable(
             f"{site} is not a valid name for a site, since it means other members; choose another"
@@ -210,11 +212,11 @@ def check_site_name(site: str) -> None:
 
 
 def check_site_is_no_device(site: str, earlier: Iterable[Issued]) -> None:
-    """Check that no device elsewhere has a certificate that the broker where sites meet would take for the site's.
+    """Check that no device outside a site has a certificate that the backbone would mistake for the site's.
 
     Args:
         site: The site.
-        earlier: What `Book.known_by_name` returns.
+        earlier: The result of `AuthorityRecord.certificates_without_site`.
     """
     for each in earlier:
         if (each.name, each.role) == (site, Role.DEVICE) and each.site != site:

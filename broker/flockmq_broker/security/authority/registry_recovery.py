@@ -1,8 +1,9 @@
-"""Brings an authority's record up to date after an older copy of it was restored.
+"""Brings an authority's record up to date after it was restored from an older backup.
 
-Devices ignore a revocation list or a notice of shared keys unless its number is higher than any before. An older copy
-would repeat numbers, so nothing that it publishes would count. It also lacks newer certificates and revocations. So
-before the authority publishes, it compares its record with what it signed last, which the devices still have.
+Devices ignore a revocation list or a fleet key notice unless its number is higher than all earlier numbers. A restored
+record would reuse numbers, so devices would ignore everything that it publishes. It also lacks newer certificates and
+revocations. So before the authority publishes, it compares its record with the data that it signed last, which the
+devices still hold.
 """
 
 from __future__ import annotations
@@ -35,25 +36,25 @@ if TYPE_CHECKING:
 __all__ = ["take_over"]
 
 
-def take_over(book: Book, authority: bytes, found: Sequence[bytes], now_ms: int) -> int:
+def take_over(book: Book, authority: bytes, from_devices: Sequence[bytes], now_ms: int) -> int:
     """Add the certificates, revocations and numbers that a record lacks.
 
     Args:
         book: The record.
         authority: The authority's certificate, as PEM.
-        found: Certificates, revocation lists and notices of shared keys that devices have. Others are ignored.
+        from_devices: Certificates, revocation lists and fleet key notices that devices hold. Anything else is ignored.
         now_ms: The time.
 
     Returns:
         The number of the devices' newest shared key if the record is an older copy, otherwise 0.
     """
     own = {each.serial for each in book.issued}
-    _add_certificates(book, authority, found, now_ms)
+    _add_certificates(book, authority, from_devices, now_ms)
     signer, _ = public_key_of(authority)
     newest_list = newest_notice = 0
     revoked: set[int] = set()
     shared: set[tuple[int, int]] = set()
-    for pem in (each for one in found for each in split_lists(one)):
+    for pem in (each for one in from_devices for each in split_lists(one)):
         with suppress(CertificateInvalid):
             number, serials = read_revocation_list(pem, authority)
             newest_list = max(newest_list, number)
@@ -75,28 +76,30 @@ def take_over(book: Book, authority: bytes, found: Sequence[bytes], now_ms: int)
     return max((number for number, _ in shared), default=1)
 
 
-def _add_certificates(book: Book, authority: bytes, found: Sequence[bytes], now_ms: int) -> None:
-    """Enter certificates in a record. Those of members that were revoked later are revoked, too."""
+def _add_certificates(
+    book: Book, authority: bytes, from_devices: Sequence[bytes], now_ms: int
+) -> None:
+    """Add certificates to a record. A certificate whose member was revoked later is added as revoked."""
     known = {each.pem for each in book.issued} | {each.serial for each in book.issued}
     newest = {(each.site, each.name): each for each in book.issued}
     ended = Revoked(serial for serial, _ in book.revoked())
-    for pem in map(bytes.decode, found):
+    for pem in map(bytes.decode, from_devices):
         if pem in known:
             continue
-        with suppress(CertificateInvalid, ValueError):  # ValueError: it is no certificate
+        with suppress(CertificateInvalid, ValueError):  # ValueError: not a certificate
             new = _read(pem, authority)
             _, name, role = new.identity
             last = newest.get((new.site, name))
             ended_ms = last.revoked_ms if last else None
             signed_ms = new.not_before_ms + BACKDATED // timedelta(milliseconds=1)
-            # Certificates have whole seconds, and a successor may follow within one.
-            is_over = (ended_ms or 0) >= signed_ms + 1_000 or new.serial in ended
-            revoked = ended_ms if is_over else None
+            # Certificate dates have whole seconds, and a replacement device may be enrolled within the same second.
+            is_revoked = (ended_ms or 0) >= signed_ms + 1_000 or new.serial in ended
+            revoked = ended_ms if is_revoked else None
             serial = f"{new.serial:x}"
             issued = Issued(name, role, serial, new.not_after_ms, pem, revoked, new.site)
             if serial in known or not issued.acceptable(now_ms):
                 continue
-            # The last certificate of a member is its newest.
+            # A member's newest certificate must come last in the record.
             is_older = last and last.pem and _read(last.pem, authority).signed_after(new)
             book.issued = [issued, *book.issued] if is_older else [*book.issued, issued]
 
@@ -106,10 +109,11 @@ def _read(pem: str, authority: bytes) -> Certificate:
 
 
 def _revoke(book: Book, serials: Revoked, own: set[str], now_ms: int) -> None:
-    """Enter revocations in a record. If it lacks the certificates, nobody knows whose they were, and when they end.
+    """Add revocations to a record. A serial number that the record lacks is added without a name or a known expiry.
 
-    Whoever is revoked also loses the certificates among the record's `own` that the lists do not know: this copy may
-    have renewed one. A certificate that only the devices had may be that of a successor.
+    A revoked member also loses its certificates in `own`, the serial numbers that the restored record already had, even
+    if the lists do not name them: this copy of the record may have renewed one. A certificate that only the devices had
+    may belong to a replacement device, so it is not revoked by name.
     """
     missing = serials - {int(each.serial, 16) for each in book.issued}
     ended = {
@@ -125,7 +129,7 @@ def _revoke(book: Book, serials: Revoked, own: set[str], now_ms: int) -> None:
             ended.add(member)
         issued.append(msgspec.structs.replace(each, revoked_ms=now_ms) if ends else each)
     issued.reverse()
-    if ended:  # the last certificate of a name is that of its member
+    if ended:  # the last certificate with a name must be the current member's
         issued.sort(key=lambda each: each.revoked_ms is None)
     unknown_ms = now_ms + LIFE_DAYS * DAY_MS
     book.issued = [

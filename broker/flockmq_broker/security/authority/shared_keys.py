@@ -1,7 +1,7 @@
-"""The keys that the devices of a fleet share, as its authority keeps and distributes them.
+"""Rotation and distribution of the fleet's shared keys, on the side of the authority.
 
 Each site gets notices of its own, for its devices only. Once all devices name their site in their certificate, new keys
-differ from site to site, so a device of one cannot make tags for another.
+differ from site to site, so a device of one site cannot create tags for another site.
 """
 
 from __future__ import annotations
@@ -54,24 +54,24 @@ class SharedKeys:
             for member in members
             if member.role is Role.DEVICE and (not site or member.site in {"", site})
         ]
-        made = self._make(devices, site, whole=True)
+        pem = self._make(devices, site, whole=True)
         if site:
-            book.site_notices[site] = made.decode()
+            book.site_notices[site] = pem.decode()
         else:
-            book.notice = made.decode()
-        return made, True
+            book.notice = pem.decode()
+        return pem, True
 
     def share(self, member: Issued) -> bytes:
         """Return a notice for one device, as PEM."""
         return self._make([member], member.site, whole=False)
 
     def is_due(self, now_ms: int) -> bool:
-        """Return whether the key should be replaced: it is old, or a clock far ahead made it."""
+        """Return whether the key should be rotated: it is old, or was created while the clock was far ahead."""
         keys = self._book.keys
         return not keys or abs(now_ms - keys[-1].from_ms) >= KEY_DAYS * DAY_MS
 
     def rotate(self, members: Sequence[Issued], now_ms: int, after: int = 0) -> int:
-        """Replace the key, and return the number of the new one, which is greater than `after`."""
+        """Rotate the key, and return the number of the new key, which is greater than `after`."""
         book = self._book
         number = max(after, book.keys[-1].number if book.keys else 0) + 1
         devices = [member for member in members if member.role is Role.DEVICE]
@@ -82,7 +82,7 @@ class SharedKeys:
         return number
 
     def forget_notices(self, site: str = "") -> None:
-        """Have a new notice made for a site, or for all: a key or a device was added or removed."""
+        """Invalidate the cached notice of one site or of all sites, after a key or a device was added or removed."""
         self._book.notice = ""
         if site:
             self._book.site_notices.pop(site, None)

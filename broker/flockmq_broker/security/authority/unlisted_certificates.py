@@ -1,6 +1,7 @@
-"""Certificates that a fleet's authority signs without an entry in its record, with their keys, as PEM.
+"""Creates certificates, with their keys, that the fleet's authority signs without adding them to its record.
 
-They cannot be revoked by name, so they belong to the authority itself, or to a broker that no device admits.
+Such certificates cannot be revoked by name, so they are only for the authority itself, or for a broker that no device
+admits. Certificates and keys are returned as PEM.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ __all__ = ["credentials_of_authority", "credentials_of_broker"]
 def credentials_of_authority(
     issuer: Issuer, fleet: str, now_ms: int, life: timedelta
 ) -> tuple[bytes, bytes]:
-    """Return those with which the authority itself connects to a device, as an operator."""
+    """Return a certificate and key with which the authority itself connects to a device, as an operator."""
     key = certificates.make_key()
     operator = Identity(fleet, "authority", Role.OPERATOR)
     names = certificates.host_names("authority", ())
@@ -35,7 +36,7 @@ def credentials_of_authority(
 def credentials_of_broker(
     issuer: Issuer, fleet: str, hosts: Sequence[str], now_ms: int, life: timedelta
 ) -> tuple[bytes, bytes]:
-    """Return those of another broker at these addresses.
+    """Return a certificate and key for an external broker at these addresses.
 
     Raises:
         AuthorityUnusable: A host is not valid.

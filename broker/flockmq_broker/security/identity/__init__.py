@@ -1,1 +1,1 @@
-"""Who may connect to a device: the fleet's authority, certificates, enrolment, and the device's users."""
+"""Authentication: the fleet's certificate authority, certificates, enrolment, and a device's password users."""

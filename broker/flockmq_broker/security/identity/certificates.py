@@ -73,7 +73,8 @@ PEM: Final = serialization.Encoding.PEM
 SIGNATURE: Final = ec.ECDSA(hashes.SHA256())
 """The algorithm with which members and the authority sign anything but certificates."""
 KEY_BITS: Final = 96
-"""Of a serial number: more than anybody can match with a key of their own. With RANDOM_BITS it has 20 bytes at most."""
+"""Bits of a serial number that are a hash of the member's key: too many for anybody to find another key that matches.
+Together with RANDOM_BITS a serial number has at most 20 bytes."""
 BACKDATED: Final = timedelta(hours=1)
 """Certificates are valid from this long before they are signed, since clocks of the fleet may be a little behind."""
 _HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,250}[A-Za-z0-9])?")
@@ -101,7 +102,7 @@ def read_key(pem: bytes) -> Key:
     """Read a private key from PEM.
 
     Raises:
-        CertificateInvalid: It is not an elliptic curve key, or needs a password.
+        InvalidCertificateError: It is not an elliptic curve key, or needs a password.
     """
     try:
         key = serialization.load_pem_private_key(pem_blocks(pem, PRIVATE_KEY), None)
@@ -142,18 +143,18 @@ def self_signed(fleet: str, key: Key, now_ms: int, life: timedelta) -> x509.Cert
 
 
 def is_renewed_authority(pem: bytes, known_pem: bytes) -> bool:
-    """Return whether this is a later certificate of a known authority.
+    """Return whether `pem` is a later certificate of the authority in `known_pem`.
 
     Raises:
-        CertificateInvalid: It is no certificate, or its holder does not have the authority's key.
+        InvalidCertificateError: `pem` is not a certificate, or its holder does not have the authority's key.
     """
     known = x509.load_pem_x509_certificate(known_pem)
     with _reject_unreadable("it is not from this fleet's authority"):
-        found = x509.load_pem_x509_certificate(pem)
-        found.verify_directly_issued_by(known)
-        if found.public_key() != known.public_key():
+        parsed = x509.load_pem_x509_certificate(pem)
+        parsed.verify_directly_issued_by(known)
+        if parsed.public_key() != known.public_key():
             raise CertificateInvalid("it has another key than this fleet's authority")
-    return found.not_valid_after_utc > known.not_valid_after_utc
+    return parsed.not_valid_after_utc > known.not_valid_after_utc
 
 
 def host_names(name: str, hosts: Sequence[str]) -> Names:
@@ -162,7 +163,7 @@ def host_names(name: str, hosts: Sequence[str]) -> Names:
     They are `hosts`, the device's name, also under `.local`, and localhost.
 
     Raises:
-        CertificateInvalid: One of `hosts` is neither an address nor a host name.
+        InvalidCertificateError: One of `hosts` is neither an address nor a host name.
     """
     names: list[x509.GeneralName] = []
     for host in dict.fromkeys([*hosts, name, f"{name}.local", "localhost", "127.0.0.1"]):
@@ -192,8 +193,8 @@ def issue(
 ) -> x509.Certificate:
     """Sign a certificate for a member of the fleet.
 
-    Its common name is only for other programs: Mosquitto takes it as the user name, so there it is the site of a
-    device, and the role of a person.
+    The common name is only for other programs. Mosquitto uses it as the user name, so it is the site for a device, and
+    the role for a person.
 
     Args:
         issuer: The fleet's authority.
@@ -203,7 +204,8 @@ def issue(
         now_ms: The time, since 1970.
         life: How long the certificate is valid.
         site: The device's site; empty for a fleet that has only one.
-        has_sites: Whether other devices name one. Then a device without a site could be called like one.
+        has_sites: Whether other devices have a site. If so, the name of a device without a site is not used as its
+            common name, since it could equal the name of a site.
     """
     fleet, name, role = member
     now = _time(now_ms)
@@ -243,7 +245,10 @@ def issue(
 
 
 def _serial_of(key: PublicKey) -> int:
-    """Return a new serial number for a member's key. All begin alike, so revoking one revokes all (`Revoked`)."""
+    """Return a new serial number for a member's key.
+
+    All serial numbers of one key share a prefix, so revoking one of them revokes all (`RevokedSerials`).
+    """
     digest = int.from_bytes(sha256(_spki(key)).digest())
     return digest >> (256 - KEY_BITS) << RANDOM_BITS | secrets.randbits(RANDOM_BITS)
 
@@ -251,9 +256,9 @@ def _serial_of(key: PublicKey) -> int:
 def issue_for_broker(
     issuer: Issuer, fleet: str, key: PublicKey, hosts: Names, now_ms: int, life: timedelta
 ) -> x509.Certificate:
-    """Sign a certificate for another broker. That is no member: devices neither link to it nor admit it.
+    """Sign a certificate for an external broker, which is not a member: devices neither link to it nor admit it.
 
-    In a cluster, it is a client of the other nodes, too.
+    The certificate is also valid for clients, since the nodes of a broker cluster connect to each other.
     """
     now = _time(now_ms)
     subject = x509.Name(
@@ -288,7 +293,7 @@ def public_key_of(pem: bytes) -> tuple[PublicKey, Names]:
     """Return the key and the names in a member's certificate, without verifying who signed it.
 
     Raises:
-        CertificateInvalid: It is not a member's certificate.
+        InvalidCertificateError: It is not a member's certificate.
     """
     with _reject_unreadable("it is not a member's certificate"):
         certificate = x509.load_pem_x509_certificate(pem)
@@ -300,7 +305,7 @@ def public_key_of(pem: bytes) -> tuple[PublicKey, Names]:
 
 
 def common_name(pem: bytes) -> str:
-    """Return by which name other brokers know the holder of a certificate."""
+    """Return a certificate's common name, by which other brokers identify its holder."""
     (name,) = x509.load_pem_x509_certificate(pem).subject.get_attributes_for_oid(
         NameOID.COMMON_NAME
     )
@@ -311,7 +316,7 @@ def dns_names(pem: bytes) -> frozenset[str]:
     """Return the host names in a member's certificate, without verifying who signed it.
 
     Raises:
-        CertificateInvalid: It is not a member's certificate.
+        InvalidCertificateError: It is not a member's certificate.
     """
     _, names = public_key_of(pem)
     return frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName))
@@ -323,25 +328,25 @@ def verify_member(der: bytes, authority_pem: bytes) -> tuple[Certificate, Public
     Dates and revocation are not checked.
 
     Raises:
-        CertificateInvalid: It is not a member's certificate, or the authority did not sign it.
+        InvalidCertificateError: It is not a member's certificate, or the authority did not sign it.
     """
     authority = x509.load_pem_x509_certificate(authority_pem)
     with _reject_unreadable("it is not a member's certificate signed by this fleet's authority"):
-        found = x509.load_der_x509_certificate(der)
-        found.verify_directly_issued_by(authority)
-        names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        parsed = x509.load_der_x509_certificate(der)
+        parsed.verify_directly_issued_by(authority)
+        names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         (uri,) = names.get_values_for_type(x509.UniformResourceIdentifier)
-        (unit,) = found.subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
-        sites = found.subject.get_attributes_for_oid(NameOID.LOCALITY_NAME)
+        (unit,) = parsed.subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
+        sites = parsed.subject.get_attributes_for_oid(NameOID.LOCALITY_NAME)
         fleet, name = identity_of_uri(uri)
         identity = Identity(fleet, name, Role(str(unit.value)))
-        key = _check_curve(found.public_key())
+        key = _check_curve(parsed.public_key())
     first_ms, last_ms = (
         int(moment.timestamp()) * 1000
-        for moment in (found.not_valid_before_utc, found.not_valid_after_utc)
+        for moment in (parsed.not_valid_before_utc, parsed.not_valid_after_utc)
     )
     site = str(sites[0].value) if sites else ""
-    return Certificate(identity, found.serial_number, first_ms, last_ms, site), key
+    return Certificate(identity, parsed.serial_number, first_ms, last_ms, site), key
 
 
 def key_number(key: PublicKey) -> int:
@@ -364,7 +369,7 @@ def read_request(pem: bytes) -> PublicKey:
     """Return the public key in a certificate request.
 
     Raises:
-        CertificateInvalid: It is not a certificate request, or not signed with that key.
+        InvalidCertificateError: It is not a certificate request, or not signed with that key.
     """
     with _reject_unreadable("it is not a certificate request in PEM format"):
         request = x509.load_pem_x509_csr(pem)
@@ -391,11 +396,11 @@ def make_revocation_list(
         x509.CertificateRevocationListBuilder()
         .issuer_name(issuer.certificate.subject)
         .last_update(now)
-        # The number tells which list is newer, whatever clocks show; the format requires the date.
+        # The list's number shows which list is newer, regardless of clocks; the format requires this date.
         .next_update(now + timedelta(days=3_650))
         .add_extension(x509.CRLNumber(number), critical=False)
     )
-    if site:  # earlier releases ignore it
+    if site:  # earlier releases ignore this extension
         names = x509.IssuerAlternativeName([x509.UniformResourceIdentifier(site)])
         builder = builder.add_extension(names, critical=False)
     for serial, revoked_ms in revoked:
@@ -412,23 +417,23 @@ def read_revocation_list(
     Args:
         pem: The list.
         authority_pem: The certificate of the fleet's authority.
-        site: The URI of the site where it is to count; empty: any.
+        site: The URI of the site for which the list must be valid; empty: any.
 
     Raises:
-        CertificateInvalid: It is not a revocation list, is for another site, or the authority did not sign it.
+        InvalidCertificateError: `pem` is not a revocation list, is for another site, or is not signed by the authority.
     """
     key = x509.load_pem_x509_certificate(authority_pem).public_key()
     assert isinstance(key, ec.EllipticCurvePublicKey), "TLS accepted the authority's certificate"
     with _reject_unreadable("it is not a revocation list"):
-        found = x509.load_pem_x509_crl(pem)
-        number = found.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
-        for extension in found.extensions:
+        parsed = x509.load_pem_x509_crl(pem)
+        number = parsed.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
+        for extension in parsed.extensions:
             if site and isinstance(extension.value, x509.IssuerAlternativeName):
                 sites = extension.value.get_values_for_type(x509.UniformResourceIdentifier)
                 if site not in sites:
                     raise CertificateInvalid(f"it is for {', '.join(sites)}")
-        if found.is_signature_valid(key):
-            return number, frozenset(entry.serial_number for entry in found)
+        if parsed.is_signature_valid(key):
+            return number, frozenset(entry.serial_number for entry in parsed)
     raise CertificateInvalid("the fleet's authority did not sign it")
 
 
@@ -440,10 +445,10 @@ def _check_curve(key: object) -> PublicKey:
 
 @contextmanager
 def _reject_unreadable(reason: str) -> Iterator[None]:
-    """Raise `CertificateInvalid` with this reason if parsing untrusted bytes fails in any way.
+    """Raise `InvalidCertificateError` with this reason if parsing untrusted bytes fails in any way.
 
     Raises:
-        CertificateInvalid: Parsing failed. One that the parsing code raised itself passes unchanged.
+        InvalidCertificateError: Parsing failed. If the parsing code raises this error itself, it passes unchanged.
     """
     try:
         yield

@@ -1,15 +1,16 @@
 """Reads name and role from a member's certificate, and checks whether the certificate is valid now.
 
 A certificate contains the member's name as a URI, `spiffe://<fleet>/device/<name>`, the role as the subject's
-organisational unit, and the site of a device, if the fleet has several, as its locality. TLS has verified that the
-fleet's authority signed it. Its dates are checked here, since TLS only knows the system clock, and a Raspberry Pi has
-no battery for its clock.
+organisational unit, and the site of a device, if the fleet has several, as the subject's locality. TLS has verified
+that the fleet's authority signed the certificate. The dates are checked here, since TLS only knows the system clock,
+and a Raspberry Pi has no battery for its clock.
 
-The time is the device's own (`certificate_time`). Only a date that the fleet's authority has signed proves that more
-time has passed. Without time synchronisation *not before* is ignored, so that a device whose clock starts in 1970 can
-join and learn the time.
+Dates are checked against the device's own clock (`certificate_time`). Only a date that the fleet's authority has signed
+proves that more time has passed. Without time synchronisation *not before* is ignored, so that a device whose clock
+starts in 1970 can join and learn the time.
+
 An expired device certificate is accepted for GRACE_DAYS, since the authority may have been unreachable. Expired
-certificates of operators and viewers are not, since people can renew theirs. Revoked ones are never accepted.
+certificates of operators and viewers are not, since people can renew theirs. Revoked certificates are never accepted.
 
 Source: SPIFFE ID for the URI, RFC 5280 for the rest.
 """
@@ -51,7 +52,7 @@ _SKEW_MS: Final = 300_000
 
 
 class Role(StrEnum):
-    """What a member or user may do; `flockmq_broker/security/acl/permissions.py` has the details."""
+    """The role of a member or user, which sets its permissions; see `flockmq_broker/security/acl/permissions.py`."""
 
     OPERATOR = "operator"
     """A person who manages the fleet: publishes model versions, certificates and revocations."""
@@ -62,7 +63,7 @@ class Role(StrEnum):
 
 
 NO_SITES: Final = frozenset({"all", *Role})
-"""Names that no site may have at the broker where sites meet: they mean other members there."""
+"""Names that no site may have, because they denote other members at the backbone broker."""
 
 
 class Standing(StrEnum):
@@ -100,7 +101,7 @@ class Certificate(NamedTuple):
     not_before_ms: int
     not_after_ms: int
     site: str = ""
-    """The site of a device whose authority serves several; empty: it may belong to any."""
+    """The device's site, if the authority serves several; empty if the member may belong to any site."""
 
     @property
     def full_name(self) -> str:
@@ -108,11 +109,11 @@ class Certificate(NamedTuple):
         return f"{self.site}/{self.identity.name}" if self.site else self.identity.name
 
     def signed_after(self, other: Certificate) -> bool:
-        """Return whether it is the newer one of two for the same member."""
+        """Return whether this certificate is newer than another certificate of the same member."""
         return (self.not_before_ms, self.not_after_ms) > (other.not_before_ms, other.not_after_ms)
 
-    def fits(self, other: Certificate) -> bool:
-        """Return whether both may belong to one site."""
+    def may_share_site(self, other: Certificate) -> bool:
+        """Return whether both certificates may belong to the same site."""
         return not (self.site and other.site) or self.site == other.site
 
 
@@ -124,12 +125,12 @@ class Holder(NamedTuple):
 
 
 class Moment(NamedTuple):
-    """The time, as far as it is known."""
+    """A wall-clock time, and whether it can be trusted."""
 
     now_ms: int
     """Milliseconds since 1970."""
     synchronised: bool
-    """Whether it is from a clock that is synchronised, for example by NTP."""
+    """Whether the time comes from a clock that is synchronised, for example by NTP."""
 
     def __str__(self) -> str:
         """Return the date, for messages about wrong clocks."""
@@ -155,7 +156,7 @@ def identity_of_uri(uri: str) -> tuple[str, str]:
     """Return fleet and name of a member.
 
     Raises:
-        CertificateInvalid: It is not the URI of a member.
+        InvalidCertificateError: It is not the URI of a member.
     """
     fleet, _, rest = uri.removeprefix(_PREFIX).partition("/")
     kind, _, name = rest.partition("/")
@@ -168,7 +169,7 @@ def read_certificate(fields: Mapping[str, Any] | None) -> Certificate:
     """Return the fields of a verified certificate, given as `SSLSocket.getpeercert` returns it.
 
     Raises:
-        CertificateInvalid: There is no certificate, or it is not a member's.
+        InvalidCertificateError: There is no certificate, or it is not a member's.
     """
     if not fields:
         raise CertificateInvalid("there is no certificate")
@@ -198,11 +199,11 @@ def read_certificate(fields: Mapping[str, Any] | None) -> Certificate:
 
 
 def certificate_time(own: Moment, signed_ms: int, neighbours_ms: int) -> Moment:
-    """Return the time by which certificates are checked.
+    """Return the time against which certificates are checked.
 
-    The authority signs nothing in the future. So an own clock that is behind its newest date is wrong, even if the
-    system reports it as synchronised, and only then do the neighbours' clocks count. A clock that is not synchronised
-    counts for at most GRACE_DAYS after that date, so it locks out no device whose certificate was valid then.
+    The authority never signs a future date. So if this device's clock is behind the newest signed date, it is wrong,
+    even if the system reports it as synchronised; only then are the neighbours' clocks used. An unsynchronised clock is
+    capped at GRACE_DAYS after that date, so it locks out no device whose certificate was valid then.
 
     Args:
         own: This device's clock.

@@ -35,18 +35,18 @@ FLEET_KEY: Final = "FLOCKMQ FLEET KEY"
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _WRITTEN: Final = re.compile(rb"-----BEGIN .*?-----END [^\n]*\n", re.DOTALL)
 _BREAK: Final = re.compile(r"(?:\s|\\[nr])+")
-"""Between lines. In environment variables and JSON they are often written out, as `\\n`."""
+r"""Matches line breaks. In environment variables and JSON they are often escaped, as `\n`."""
 _COLUMNS: Final = 64
 _FILE_BYTES_MAX: Final = 1024 * 1024
 """A certificate has 1 KB, or 5 KB with the text that OpenSSL writes above it."""
 
 
 def read_authority(path: Path) -> bytes:
-    """Return the certificate of the authority in a file, which may also have those of its members.
+    """Return the authority's certificate from a file, which may also contain certificates of members.
 
     Raises:
         OSError: The file cannot be read.
-        CertificateInvalid: The file has no certificate.
+        InvalidCertificateError: The file has no certificate.
     """
     pem = read_pem(path, CERTIFICATE)
     blocks = _split(pem)
@@ -56,22 +56,22 @@ def read_authority(path: Path) -> bytes:
 
 
 def read_pem(path: Path, label: str) -> bytes:
-    """Return all blocks of one kind in a file that is not secret; of several certificates the holder's own first.
+    """Return all blocks of one kind in a file that is not secret. In a chain, the leaf certificate comes first.
 
     Raises:
         OSError: The file cannot be read.
-        CertificateInvalid: The file has no such block; the message names it.
+        InvalidCertificateError: The file has no such block; the message names the file.
     """
     with path.open("rb") as file:
         content = file.read(_FILE_BYTES_MAX)
     try:
-        return _own_first(pem_blocks(content, label))
+        return _leaf_first(pem_blocks(content, label))
     except CertificateInvalid as error:
         raise CertificateInvalid(f"{path.name}: {error}") from None
 
 
-def _own_first(pem: bytes) -> bytes:
-    """Return a chain of certificates that begins with the holder's, as TLS wants it, whichever way round it was."""
+def _leaf_first(pem: bytes) -> bytes:
+    """Reorder a chain of certificates so that the leaf certificate comes first, as TLS requires."""
     blocks = _split(pem)
     if len(blocks) > 1 and _is_authority(blocks[0]):
         blocks.reverse()
@@ -80,12 +80,12 @@ def _own_first(pem: bytes) -> bytes:
 
 
 def _split(pem: bytes) -> list[bytes]:
-    """Divide what `pem_blocks` returned into its blocks."""
+    """Split the result of `pem_blocks` into its blocks."""
     return [match[0] for match in _WRITTEN.finditer(pem)]
 
 
 def _is_authority(block: bytes) -> bool:
-    """Return whether a certificate may sign others; False for anything else."""
+    """Return whether a block is a CA certificate."""
     store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         store.load_verify_locations(cadata=block.decode())
@@ -102,7 +102,7 @@ def pem_blocks(content: bytes, label: str) -> bytes:
         label: What the text after BEGIN ends with, so `PRIVATE KEY` includes `EC PRIVATE KEY`.
 
     Raises:
-        CertificateInvalid: There is no such block, or a key needs a password.
+        InvalidCertificateError: There is no such block, or a key needs a password.
     """
     try:
         text = decode_text(content, "it")
@@ -113,19 +113,19 @@ def pem_blocks(content: bytes, label: str) -> bytes:
                 "(a key: `openssl pkey -inform der`)"
             ) from None
         text = content.decode("latin-1")  # only names above the blocks are not ASCII
-    found = [(kind, body) for kind, body in _BLOCK.findall(text) if kind.endswith(label)]
-    if not found:
+    blocks = [(kind, body) for kind, body in _BLOCK.findall(text) if kind.endswith(label)]
+    if not blocks:
         raise CertificateInvalid(f"it has no block from BEGIN {label} to END {label}")
-    if any("ENCRYPTED" in kind or "ENCRYPTED" in body for kind, body in found):
+    if any("ENCRYPTED" in kind or "ENCRYPTED" in body for kind, body in blocks):
         raise CertificateInvalid(
             "its key needs a password, which cannot be typed when a device starts; remove it with "
             "`openssl pkey -in OLD -out NEW`"
         )
-    return "".join(_block(kind, "".join(_BREAK.split(body))) for kind, body in found).encode()
+    return "".join(_block(kind, "".join(_BREAK.split(body))) for kind, body in blocks).encode()
 
 
 def first_block(pem: bytes) -> bytes:
-    """Return the first of several blocks; in what `read_pem` returned it is the holder's own certificate."""
+    """Return the first of several blocks. In the result of `read_pem` this is the leaf certificate."""
     return _split(pem)[0]
 
 
@@ -134,7 +134,7 @@ def load_certificate(context: ssl.SSLContext, pem: bytes) -> None:
 
     Args:
         context: The context.
-        pem: The certificate and its key. OpenSSL only reads files, so this one is in memory and the key on no disk.
+        pem: The certificate and its key. OpenSSL only reads files, so an in-memory file keeps the key off the disk.
 
     Raises:
         ssl.SSLError: The key does not match the certificate.

@@ -1,12 +1,12 @@
-"""Remembers which certificates the fleet's authority has revoked: all that any of its lists has ever had.
+"""Stores the revoked certificates that a device knows: the union of all revocation lists of the fleet's authority.
 
-A revocation is never taken back. So lists are joined, and their order, repetitions and older copies do not matter. The
-newest list usually has them all. It does not if the authority's folder was restored from an older copy, and signed two
-lists that do not know of each other. Then this device passes both on, the newest first, since devices of release 0.3.0
-and earlier read only the first one.
+A revocation is never undone. So lists are merged, and their order, repetitions and older copies do not matter. The
+newest list usually contains all revocations. It does not if the authority's folder was restored from an older backup,
+and the authority signed two lists that diverge. This device then forwards both lists, the newest first, since devices
+of release 0.3.0 and earlier read only the first.
 
-On failure: `IdentityUnusable` if the stored lists cannot be read; an invalid list raises `CertificateInvalid` and
-changes nothing.
+Stored lists that cannot be read raise `IdentityUnusable`. An invalid list raises `InvalidCertificateError` and changes
+nothing.
 """
 
 from __future__ import annotations
@@ -32,22 +32,23 @@ if TYPE_CHECKING:
 __all__ = ["Revocations", "split_lists"]
 
 LISTS_BYTES_MAX: Final = 240 * 1024
-"""What this device passes on fits in one message of the mesh. Beyond it, the oldest lists count only here."""
+"""Maximum size of the lists that this device forwards, to fit in one message of the mesh. Beyond this limit the oldest
+lists apply only on this device."""
 _LIST: Final = re.compile(r"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----\n?", re.DOTALL)
 
 
-class _Stored(msgspec.Struct):
+class _RevocationsFile(msgspec.Struct):
     """The content of `revoked.json`."""
 
     number: int = 0
-    """Of the newest list."""
+    """The number of the newest list."""
     serials: list[str] = []
-    """All that were ever revoked, hexadecimal."""
+    """The serial numbers of all certificates that were ever revoked, in hexadecimal."""
     pem: str = ""
-    """The lists that are passed on."""
+    """The lists that are forwarded to other devices."""
 
 
-class _List(NamedTuple):
+class _RevocationList(NamedTuple):
     """A revocation list that the authority signed."""
 
     number: int
@@ -67,7 +68,7 @@ class Revocations:
         directory: The device's identity folder.
 
     Raises:
-        IdentityUnusable: The stored ones cannot be read.
+        IdentityUnusable: The stored revocations cannot be read.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -85,19 +86,19 @@ class Revocations:
 
     @property
     def pem(self) -> str:
-        """What other devices have to know; empty: nothing."""
+        """The revocation lists to forward to other devices; empty if there are none."""
         return self._stored.pem
 
     def adopt(self, pem: bytes, site: str) -> bool:
-        """Add what some lists have; return False if that was known.
+        """Merge revocation lists, and store the result. Return False if they contain nothing new.
 
         Args:
             pem: The lists.
             site: The URI of the device's site; empty: any.
 
         Raises:
-            CertificateInvalid: They are for another site, or the fleet's authority did not sign them.
-            SecretUnusable: They count, but cannot be stored; the next call tries again.
+            InvalidCertificateError: The lists are for another site, or the fleet's authority did not sign them.
+            SecretUnusable: The lists apply, but cannot be stored; the next call tries again.
         """
         if pem.decode(errors="replace") != self.pem:
             self._add(self._verified(pem, site))
@@ -107,21 +108,23 @@ class Revocations:
         self._unsaved = False
         return True
 
-    def are_told_by(self, pem: bytes) -> bool:
-        """Return whether a text has all that other devices have to know."""
+    def are_covered_by(self, pem: bytes) -> bool:
+        """Return whether the lists in `pem` contain all revocations that this device would forward."""
         if pem.decode(errors="replace") == self.pem:
             return True
         with suppress(CertificateInvalid):
-            told, known = self._verified(pem, ""), self._known()
-            serials = _union(told)
-            return told[0].number >= self.number and all(each.serials <= serials for each in known)
+            received, known = self._verified(pem, ""), self._known()
+            serials = _union(received)
+            return received[0].number >= self.number and all(
+                each.serials <= serials for each in known
+            )
         return not self.pem
 
-    def _add(self, new: list[_List]) -> None:
+    def _add(self, new: list[_RevocationList]) -> None:
         number, found = max(each.number for each in new), _union(new)
         if number <= self.number and found <= self.serials:
             return
-        lists = list[_List]()
+        lists = list[_RevocationList]()
         for each in sorted([*self._known(), *new], key=_order, reverse=True):
             if not lists or not each.serials <= _union(lists):
                 lists.append(each)
@@ -130,21 +133,21 @@ class Revocations:
         self.serials = Revoked(self.serials | found)
         pem = "".join(each.pem for each in lists)
         serials = sorted(f"{serial:x}" for serial in self.serials)
-        self._stored = _Stored(lists[0].number, serials, pem)
+        self._stored = _RevocationsFile(lists[0].number, serials, pem)
         self._unsaved = True
 
-    def _known(self) -> list[_List]:
+    def _known(self) -> list[_RevocationList]:
         return self._verified(self.pem.encode(), "") if self.pem else []
 
-    def _verified(self, pem: bytes, site: str) -> list[_List]:
+    def _verified(self, pem: bytes, site: str) -> list[_RevocationList]:
         from flockmq_broker.security.identity.certificates import read_revocation_list  # noqa: PLC0415 - saves many commands 12 MB
 
         authority = read_authority(self._directory / AUTHORITY_FILE)
-        found, problem = list[_List](), CertificateInvalid("it has no list")
+        found, problem = list[_RevocationList](), CertificateInvalid("it has no list")
         for each in split_lists(pem):
             try:
                 number, serials = read_revocation_list(each, authority, site)
-                found.append(_List(number, each.decode(), serials))
+                found.append(_RevocationList(number, each.decode(), serials))
             except CertificateInvalid as error:
                 problem = error
         if not found:
@@ -152,20 +155,20 @@ class Revocations:
         return found
 
 
-def _order(each: _List) -> tuple[int, list[int]]:
+def _order(each: _RevocationList) -> tuple[int, list[int]]:
     return each.number, sorted(each.serials)
 
 
-def _union(lists: Iterable[_List]) -> frozenset[int]:
+def _union(lists: Iterable[_RevocationList]) -> frozenset[int]:
     return frozenset().union(*(each.serials for each in lists))
 
 
-def _read(path: Path) -> _Stored:
-    """Return what is stored; nothing if there is no file."""
+def _read(path: Path) -> _RevocationsFile:
+    """Read the stored revocations; empty if there is no file."""
     try:
-        return msgspec.json.decode(decode_text(path.read_bytes(), path.name), type=_Stored)
+        return msgspec.json.decode(decode_text(path.read_bytes(), path.name), type=_RevocationsFile)
     except FileNotFoundError:
-        return _Stored()
+        return _RevocationsFile()
     except OSError as error:
         raise IdentityUnusable(
             f"{path} cannot be read: {error.strerror}; run this as the user who owns the identity folder"

@@ -1,4 +1,4 @@
-"""Which certificates count for nothing."""
+"""A set of revoked serial numbers that also matches all other certificates of a revoked key."""
 
 from __future__ import annotations
 
@@ -10,23 +10,24 @@ if TYPE_CHECKING:
 __all__ = ["RANDOM_BITS", "Revoked"]
 
 RANDOM_BITS: Final = 62
-"""At the end of a serial number. What precedes them is the same in all certificates of one key."""
+"""Random bits at the end of a serial number. The bits before them are the same in all certificates of one key."""
 
 
 class Revoked(frozenset[int]):
     """The serial numbers of revoked certificates.
 
-    All other certificates of the same key are in it, too: also one that the authority has forgotten, since an older
-    copy of its folder was restored. Those of release 0.3.0 and earlier have random numbers, so each must be named.
+    The set also contains all other certificates of the same key, including any that the authority has forgotten because
+    its folder was restored from an older backup. Certificates of release 0.3.0 and earlier have entirely random serial
+    numbers, so each must be listed.
     """
 
     _keys: frozenset[int]
 
     def __new__(cls, serials: Iterable[int] = ()) -> Self:
-        """Create it from serial numbers."""
-        made = super().__new__(cls, serials)
-        made._keys = frozenset(serial >> RANDOM_BITS for serial in made)
-        return made
+        """Create the set from serial numbers."""
+        revoked = super().__new__(cls, serials)
+        revoked._keys = frozenset(serial >> RANDOM_BITS for serial in revoked)
+        return revoked
 
     def __contains__(self, serial: object) -> bool:
         """Return whether a certificate is revoked."""

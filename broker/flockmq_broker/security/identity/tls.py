@@ -1,9 +1,9 @@
 """Configures TLS for the fleet, explains failed handshakes, and performs a handshake in memory.
 
-TLS 1.3 only, a certificate from both sides, and no session resumption, so that each connection is checked by what is
-valid now. A device may also accept clients with TLS 1.2 (`serve_tls_1_2`), but no links. OpenSSL verifies that the
-authority signed a certificate, and for which purpose. It ignores dates, since the clock of a device may start in 1970;
-`security/trust.py` checks them.
+Connections need TLS 1.3 and a certificate from both sides. Sessions are not resumed, so that each connection is checked
+against the current state. A device may also accept clients with TLS 1.2 (`serve_tls_1_2`), but not links. OpenSSL
+verifies that the authority signed a certificate, and for which purpose. OpenSSL ignores the dates, since the clock of a
+device may start in 1970; `security/trust.py` checks them.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ HANGS_UP: Final = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError)
 """Errors when the peer disconnects during a handshake. They do not mean that a certificate was refused: diallers
 drop the slower of their parallel attempts."""
 MIXED_UP: Final = "are the ports for TLS and plain MQTT mixed up?"
-"""What to check if only one end uses TLS."""
+"""The hint for errors in which only one end uses TLS."""
 NOT_ADMITTED: Final = "its log says why; is this device's certificate revoked or expired?"
-"""What to check if a broker refuses a device after the handshake."""
+"""The hint for errors in which a broker refuses a device after the handshake."""
 _TIMED_OUT: Final = "the TLS handshake timed out"
 _DISCONNECTED: Final = "it disconnected during the TLS handshake"
 UNFINISHED: Final = frozenset({_TIMED_OUT, _DISCONNECTED})

@@ -1,23 +1,25 @@
-"""Creates and checks the integrity tags of bundles, which prove that a bundle was made by the device that it names.
+"""Creates and checks the integrity tags of bundles, which prove that a bundle comes from the origin that it names.
 
-Decides which of two kinds of tag a bundle gets (docs/developers/protocol.md has the bytes):
+A bundle gets one of two kinds of tag (docs/developers/protocol.md has the bytes):
 
-- `mac`: HMAC-SHA256 under a key that all devices of the fleet share. It detects damage, and bundles made outside the
-  fleet. Any device of the fleet could forge it.
+- `mac`: HMAC-SHA256 under a key that all devices of the fleet share. It detects corruption, and bundles created outside
+  the fleet. Any device of the fleet could forge it.
 - `signed`: a signature with the private key of the origin's certificate. No other device can forge it, relays included.
 
-Control lanes are always signed. For the other lanes `Strength` decides. A device without a fleet key signs everything.
+Control lanes are always signed. For the other lanes `TagStrength` decides. A device without a fleet key signs
+everything.
 
-A signature is valid if the certificate (`signers.py`) names the bundle's origin, is not revoked, and had not expired
-when the bundle was made, with its grace period. A fleet key is valid until OVERLAP_MS after the next key came into use.
-When a bundle was made follows from its own stamp, since it may have been stored. But a stamp may be ahead: by the clock
-of its origin, or because it replaces a value from such a clock. So only what is also over by now counts as over.
+A signature is valid if the certificate (`signers.py`) names the bundle's origin, is not revoked, and had not passed its
+grace period when the bundle was created. A fleet key is valid until OVERLAP_MS after the next key came into use. A
+bundle's creation time is taken from its own stamp, since the bundle may have been stored. But a stamp may be in the
+future, because the origin's clock is ahead or because the bundle replaces a value from such a clock. So a key or
+certificate counts as expired only if it has also expired by the current time.
 
-Assumes the files of an identity, which `security/trust.py` has verified. On failure: returns a `TagFault`, and the
-bundle is not used.
+The files of the identity are assumed to be verified by `security/trust.py`. A failed check returns a `TagFault`, and
+the bundle is not used.
 
-Measured here: HMAC-SHA256 1.0 us, keyed BLAKE2b 0.7, SHA-256 of 8 KB 6.9; P-256 signs in 18 and verifies in 61, Ed25519
-in 26 and 68. So bundles are signed with the key of the certificate, and no second key needs a certificate.
+Measured times in us: HMAC-SHA256 1.0, keyed BLAKE2b 0.7, SHA-256 of 8 KB 6.9; P-256 signs in 18 and verifies in 61,
+Ed25519 in 26 and 68. So bundles are signed with the key of the certificate, and no second key needs a certificate.
 
 Source: RFC 2104, FIPS 186-5.
 """
@@ -72,7 +74,7 @@ _SIGN_COVERED: Final = 8 + _DIGEST_BYTES
 """Signer and digest, which precede the signature in a `signed` tag."""
 _MAC_KIND: Final = bytes((MAC,))
 _SIGNED_PREFIX: Final = b"flockmq bundle 1\0" + bytes((SIGNED,))
-"""Precedes everything that is signed, because the same key also signs in TLS."""
+"""Domain separator that precedes all signed data, because the same key also signs in TLS."""
 _NO_END: Final = 1 << 63
 """A stamp later than all others."""
 _SIGNERS_END: Final = 1 << 63
@@ -92,7 +94,7 @@ _REVOKED: Final = TagFault("its certificate is revoked")
 
 
 class TagStatistics(NamedTuple):
-    """How a device tags its bundles."""
+    """Statistics of a device's integrity tags."""
 
     strength: str
     fleet_key: int
@@ -106,7 +108,7 @@ class _FleetKey(NamedTuple):
 
     mac: MacKey
     until: int
-    """The first stamp for which it is no longer valid."""
+    """The first stamp for which the key is no longer valid."""
 
 
 def mac_tag(number: bytes, key: MacKey, covered: bytes, body: bytes) -> bytes:
@@ -132,7 +134,7 @@ class BundleAuthenticator:
         now_ms: Returns the time by which certificates are checked.
 
     Raises:
-        CertificateInvalid: The files in the folder do not match.
+        InvalidCertificateError: The files in the folder do not match.
         SecretUnusable: Other users of this machine may read the key.
     """
 
@@ -156,22 +158,22 @@ class BundleAuthenticator:
         """The devices whose signatures can be checked."""
         self.models = ModelTrust(fleet, self._authority, revoked)
         """Checks model manifests."""
-        self._judged_by: object = None
+        self._cached_revocations: object = None
         self._revoked_devices: frozenset[str] = frozenset()
-        """By the revocations in `_judged_by`."""
+        """The names of revoked devices, computed from the revocations in `_cached_revocations`."""
         self.revoked_devices()
         self._permissions = OriginPermissions(self.models.accepts)
         self._fleet_keys: dict[bytes, _FleetKey] = {}
-        """By number, as in a tag."""
+        """The fleet keys by number, encoded as in a tag."""
         self._fleet_key_number = b""
-        """Of the fleet key that tags new bundles; empty if there is none."""
+        """The number of the fleet key that tags new bundles; empty if there is none."""
         self._notice = KeyNotice(0, whole=False, keys=())
         self._notice_pem = b""
         self._notice_unsaved = False
         consequence = "the device signs everything until it gets the key again"
         self._notice_file = StateFile(directory / FLEET_KEY_FILE, consequence)
         self._signer = self.signers.own_number.to_bytes(8, "big")
-        """This device as a signer, as in a tag."""
+        """This device's signer number, encoded as in a tag."""
         self._read_notice()
 
     # For the mesh.
@@ -201,7 +203,8 @@ class BundleAuthenticator:
             return _UNSIGNED
         if len(tag) != _MAC_TAG:
             return _BAD_TAG
-        if header.origin in self._revoked_devices:  # it still has the key before, and may use a hub
+        # A revoked device still has the previous fleet key, and may reach this device through a hub.
+        if header.origin in self._revoked_devices:
             return _REVOKED
         key = self._fleet_keys.get(tag[:4])
         if key is None:
@@ -211,10 +214,10 @@ class BundleAuthenticator:
         expected = key.mac.code(covered + _MAC_KIND + tag[:_MAC_COVERED])
         if not compare_digest(expected[:_MAC_BYTES], tag[_MAC_COVERED:]):
             return _BAD_TAG
-        return _OLD_KEY if self._was_over(key.until, header) else None
+        return _OLD_KEY if self._has_expired(key.until, header) else None
 
-    def _was_over(self, until: int, header: Header) -> bool:
-        """Return whether a bundle was made after a validity had ended."""
+    def _has_expired(self, until: int, header: Header) -> bool:
+        """Return whether a validity ending at `until` has ended both by the bundle's stamp and by the current time."""
         return header.clock >= until and self._now_ms() << LOGICAL_BITS >= until
 
     def _check_signature(self, header: Header, covered: bytes, body: bytes) -> TagFault | None:
@@ -229,7 +232,7 @@ class BundleAuthenticator:
                 if 0 < number < _SIGNERS_END
                 else _BAD_TAG
             )
-        if self._was_over(signer.until, header):
+        if self._has_expired(signer.until, header):
             if not self.signers.may_request_newer(number):
                 return _EXPIRED
             return TagFault("its certificate had expired; there may be a newer one", signer=number)
@@ -281,7 +284,7 @@ class BundleAuthenticator:
         """Trust a certificate from now on. Returns its signer.
 
         Raises:
-            UntrustedCertificate: It does not belong to a device of this fleet.
+            UntrustedCertificateError: It does not belong to a device of this fleet.
         """
         number = self.signers.add(certificate)
         if self._revoked():
@@ -293,15 +296,18 @@ class BundleAuthenticator:
     def revoked_devices(self) -> frozenset[str]:
         """Return the devices that are revoked, and not replaced by one of the same name. Their bundles are refused."""
         revoked = self._revoked()
-        if revoked is not self._judged_by:
-            self._judged_by, self._revoked_devices = revoked, self.signers.revoked_names(revoked)
+        if revoked is not self._cached_revocations:
+            self._cached_revocations, self._revoked_devices = (
+                revoked,
+                self.signers.revoked_names(revoked),
+            )
         return self._revoked_devices
 
     def adopt_key(self, pem: bytes) -> bool:
         """Use the fleet keys in a notice from now on, and store them. Returns False if that changes nothing.
 
         Raises:
-            CertificateInvalid: The authority has not signed it, or it has no key for this device.
+            InvalidCertificateError: The authority has not signed it, or it has no key for this device.
             SecretUnusable: The keys are in use, but could not be stored; the next call tries again.
         """
         if pem != self._notice_pem and self._use_notice(pem):
@@ -331,7 +337,7 @@ class BundleAuthenticator:
         )
 
     def _read_notice(self) -> None:
-        """Use the stored fleet keys. Other devices send them again if they are damaged."""
+        """Use the stored fleet keys. If the file is damaged, other devices send the keys again."""
         try:
             self._use_notice(read_pem(self._notice_file.path, FLEET_KEY))
         except FileNotFoundError:
@@ -340,7 +346,7 @@ class BundleAuthenticator:
             self._notice_file.keep_damaged(str(error))
 
     def _use_notice(self, pem: bytes) -> bool:
-        """Use the fleet keys in a notice, unless a notice as new is known already."""
+        """Use the fleet keys in a notice, unless the current notice is at least as new."""
         authority, _ = public_key_of(self._authority)
         notice = read_notice(pem, authority, self._fleet, self._name, self._private_key)
         known = (self._notice.number, self._notice.whole)

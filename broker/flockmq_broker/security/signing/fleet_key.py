@@ -55,12 +55,13 @@ SECRET_BYTES: Final = 32
 FLEET_KEYS_MAX: Final = 3
 """Keys in a notice: the one in use and the two before it."""
 KEY_DAYS: Final = 30
-"""Age at which `flockmq fleet keep` replaces the key. FLEET_KEYS_MAX keys then cover more than OVERLAP_MS. Guess."""
+"""Age at which `flockmq fleet keep` replaces the key. FLEET_KEYS_MAX keys then cover more than OVERLAP_MS. An estimate,
+not measured."""
 OVERLAP_MS: Final = GRACE_DAYS * DAY_MS
 """How long a key remains valid after the next one came into use, by the stamp of the bundle: a device that was offline
 brings bundles that it tagged in the meantime. The same as the grace period of its certificate."""
 NOTICE_BYTES_MAX: Final = 200 * 1024
-"""Enough for a thousand devices, and less than the 256 KiB of a control message."""
+"""Maximum size of a notice: enough for a thousand devices, and less than the 256 KiB of a control message."""
 _BEGIN: Final = "-----BEGIN FLOCKMQ FLEET KEY-----"
 _END: Final = "-----END FLOCKMQ FLEET KEY-----"
 _SIGNED_AS: Final = b"flockmq fleet key 1\0"
@@ -72,7 +73,7 @@ class FleetKey(msgspec.Struct, frozen=True):
 
     number: int
     from_ms: int
-    """When it came into use, in milliseconds since 1970."""
+    """When the key came into use, in milliseconds since 1970."""
     secret: bytes
 
 
@@ -81,9 +82,9 @@ class KeyNotice(NamedTuple):
 
     number: int
     whole: bool
-    """Whether it has the keys for all devices, not only for one."""
+    """Whether the notice has the keys for all devices, not only for one."""
     keys: tuple[FleetKey, ...]
-    """Oldest first; empty if the notice is not for this device."""
+    """The keys, oldest first; empty if the notice is not for this device."""
 
 
 class _Content(msgspec.Struct, array_like=True):
@@ -106,7 +107,7 @@ def new_key(number: int, now_ms: int) -> FleetKey:
 
 
 def key_of_site(key: FleetKey, site: str) -> FleetKey:
-    """Return the key that the devices of one site get; those of other sites cannot calculate it."""
+    """Derive the key for the devices of one site. Devices of other sites cannot compute it."""
     info = b"flockmq site key 1\0" + site.encode()
     secret = HKDF(hashes.SHA256(), SECRET_BYTES, None, info).derive(key.secret)
     return FleetKey(key.number, key.from_ms, secret)
@@ -159,7 +160,7 @@ def read_notice(
         private_key: The device's private key.
 
     Raises:
-        CertificateInvalid: It is no notice, is for another fleet, or was not signed by the authority.
+        InvalidCertificateError: It is not a notice, is for another fleet, or was not signed by the authority.
     """
     content = _verified(pem, authority)
     if content.fleet != fleet:
@@ -186,7 +187,7 @@ def numbers_in_notice(pem: bytes, authority: PublicKey) -> tuple[int, list[tuple
     """Return the number of a notice, and the number and `from_ms` of each key in it.
 
     Raises:
-        CertificateInvalid: It is no notice, or was not signed by the authority.
+        InvalidCertificateError: It is not a notice, or was not signed by the authority.
     """
     content = _verified(pem, authority)
     return content.number, content.keys
@@ -196,7 +197,7 @@ def _verified(pem: bytes, authority: PublicKey) -> _Content:
     """Return the content of a notice. The signature is verified before the content is decoded."""
     text = pem.decode(errors="replace").strip()
     if len(pem) > NOTICE_BYTES_MAX or not text.startswith(_BEGIN) or not text.endswith(_END):
-        raise CertificateInvalid("it is no notice of a fleet key")
+        raise CertificateInvalid("it is not a fleet key notice")
     try:
         packed = b64decode("".join(text.splitlines()[1:-1]), validate=True)
         signature, content = msgspec.msgpack.decode(packed, type=tuple[bytes, bytes])

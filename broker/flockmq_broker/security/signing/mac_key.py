@@ -1,6 +1,7 @@
-"""Creates authentication codes with one key: HMAC-SHA256 (RFC 2104).
+"""HMAC-SHA256 (RFC 2104) with a precomputed key state.
 
-What depends on the key alone is computed once. So a code takes 1 us, and with `hmac.digest` 2.4 (measured).
+The hash states that depend only on the key are computed once. So a code takes 1 us, compared with 2.4 us for
+`hmac.digest` (measured).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ _BLOCK_BYTES: Final = 64
 
 
 class MacKey:
-    """A key of at most 64 bytes."""
+    """An HMAC-SHA256 key of at most 64 bytes."""
 
     __slots__ = ("_inner", "_outer")
 
@@ -25,7 +26,7 @@ class MacKey:
         self._outer = sha256(bytes(byte ^ 0x5C for byte in padded))
 
     def code(self, message: bytes) -> bytes:
-        """Return the 32 bytes that only holders of the key can compute."""
+        """Return the 32-byte HMAC of a message."""
         inner, outer = self._inner.copy(), self._outer.copy()
         inner.update(message)
         outer.update(inner.digest())

@@ -31,7 +31,7 @@ __all__ = [
 ]
 
 ENVELOPE_BYTES_MAX: Final = 248 * 1024
-"""With topic and header it still fits into a message of the mesh."""
+"""Maximum size of an envelope. With topic and header it still fits into a message of the mesh."""
 KEYS_MAX: Final = 8
 """Keys in a chain; after that the operator's certificate signs the next key, which starts a new chain. Enough for a
 change each quarter for two years."""
@@ -59,7 +59,7 @@ class Statement(msgspec.Struct, frozen=True):
     fleet: Id
     operator: Id
     number: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
-    """Increases with each key of this operator: when the key was made, in milliseconds since 1970."""
+    """Increases with each key of this operator: the key's creation time, in milliseconds since 1970."""
     key: Annotated[bytes, Meta(min_length=32, max_length=32)]
     """The Ed25519 public key."""
 
@@ -69,8 +69,8 @@ class SignedKey(msgspec.Struct, frozen=True):
 
     statement: msgspec.Raw
     signature: _Signature
-    """Made with the previous key of the chain, or for the first one with the key of the operator's certificate (ECDSA,
-    P-256, SHA-256)."""
+    """The signature of the statement, by the previous key of the chain. The first statement is signed by the key of the
+    operator's certificate (ECDSA, P-256, SHA-256)."""
 
 
 class ModelEnvelope(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -78,7 +78,7 @@ class ModelEnvelope(msgspec.Struct, frozen=True, omit_defaults=True):
 
     manifest: msgspec.Raw
     signature: _Signature = b""
-    """The manifest's, made with the last key."""
+    """The signature of the manifest, by the last key of the chain."""
     keys: Annotated[tuple[SignedKey, ...], Meta(max_length=KEYS_MAX)] = ()
     certificate: Annotated[bytes, Meta(max_length=4_096)] = b""
     """The operator's certificate, as DER."""
@@ -101,7 +101,7 @@ def read_envelope(payload: bytes) -> ModelEnvelope:
     """Decode a payload, without verifying it.
 
     Raises:
-        SignatureInvalid: It is too large, or cannot be decoded.
+        ManifestSignatureError: It is too large, or cannot be decoded.
     """
     if len(payload) > ENVELOPE_BYTES_MAX:
         raise SignatureInvalid("too large", f"{len(payload)} bytes of at most {ENVELOPE_BYTES_MAX}")
@@ -118,10 +118,10 @@ def manifest_in(envelope: ModelEnvelope) -> bytes:
 
 
 def is_superseded(keys: tuple[tuple[int, bytes], ...], number: int, key: bytes) -> bool:
-    """Return whether a chain of model keys is older than the newest key that is known from the same operator.
+    """Return whether a chain of model keys is superseded by the newest known key of the same operator.
 
-    It is not if it leads through that key, or if the operator's certificate has vouched for its first key later. So
-    whoever has only a replaced key cannot sign a successor.
+    A chain is not superseded if it contains the known key, or if the operator's certificate signed its first key later.
+    So somebody who has only a replaced key cannot sign a successor.
 
     Args:
         keys: Number and public key of each key in the chain.
@@ -133,5 +133,5 @@ def is_superseded(keys: tuple[tuple[int, bytes], ...], number: int, key: bytes) 
 
 
 def one_line(error: Exception) -> str:
-    """Return an error's text on one line, as the detail of a `SignatureInvalid`."""
+    """Return an error's text on one line, as the detail of a `ManifestSignatureError`."""
     return " ".join(str(error).split())[:150]

@@ -1,13 +1,13 @@
 """Keeps an operator's model key, which signs manifests, in a file in the operator's identity folder.
 
-The private key of the operator's certificate signs the first model key. `rotate` generates the next one, which the
-current one signs. `model_signature.py` describes the chain. The certificate's key signs the model key directly, under
-the next number, in two cases: after KEYS_MAX keys, and if the certificate was issued anew for another key instead of
+The private key of the operator's certificate signs the first model key. `rotate` generates the next model key, which
+the current key signs. `model_signature.py` describes the chain. The certificate's key signs the model key directly,
+under the next number, in two cases: after KEYS_MAX keys, and if the certificate was reissued for another key instead of
 being renewed.
 
-A key's number is the time at which it was made. So a key that is made after the file was lost has a higher number than
-the lost one, unless a clock was wrong; then `supersede` makes one that has. Private key and chain are in one file, mode
-0600, which is replaced as a whole: a crash leaves either the old key or the new one.
+A key's number is its creation time. So a key that is created after the file was lost has a higher number than the lost
+key, unless a clock was wrong; in that case `supersede` creates a key with a higher number. Private key and chain are in
+one file, mode 0600, which is replaced atomically: a crash leaves either the old key or the new key.
 
 The key is never shown or logged. Source: TUF, root rotation.
 """
@@ -64,7 +64,7 @@ class _File(msgspec.Struct, frozen=True):
     private: bytes
     """The current Ed25519 private key."""
     keys: tuple[SignedKey, ...]
-    """The chain of public keys that ends with it."""
+    """The chain of public keys, which ends with the current key."""
 
 
 class ModelKey:
@@ -106,9 +106,10 @@ class ModelKey:
         self._write(new, (*self._keys, SignedKey(msgspec.Raw(statement), signature)))
 
     def supersede(self, topic: str, payload: bytes) -> None:
-        """Generate a new key if devices that know a published manifest would refuse the current one.
+        """Generate a new key if devices that know a published manifest would refuse the current key.
 
-        The operator's certificate signs it directly. Manifests of others, or without a valid signature, change nothing.
+        The operator's certificate signs the new key directly. Manifests of other operators, or without a valid
+        signature, change nothing.
         """
         authority = read_authority(self._path.with_name(AUTHORITY_FILE))
         try:
@@ -124,7 +125,7 @@ class ModelKey:
             self._start_chain(Ed25519PrivateKey.generate(), max(number, self.number) + 1)
 
     def sign(self, manifest: bytes, kind: str = "model") -> bytes:
-        """Sign a manifest for a topic of this class, and return the payload to publish."""
+        """Sign a manifest for a topic of class `kind`, and return the payload to publish."""
         signature = self._private.sign(signed_manifest(self.fleet, manifest, kind))
         return write_envelope(manifest, signature, self._keys, self._der)
 
@@ -169,14 +170,14 @@ class ModelKey:
             statement = None
         if statement is None or statement.key != private.public_key().public_bytes_raw():
             raise IdentityUnusable(
-                f"{self._path} is no model key; restore it from a backup, or delete it: the next publish makes "
+                f"{self._path} is not a model key; restore it from a backup, or delete it: the next publish makes "
                 "a new one, which devices accept"
             )
         return private, file.keys
 
 
 def read_operator(directory: Path, now_ms: int) -> tuple[Certificate, bytes, Key]:
-    """Return an operator's certificate, the same as DER, and its private key.
+    """Return an operator's certificate, both parsed and as DER, and its private key.
 
     Raises:
         IdentityUnusable: The folder is not an operator's, or the certificate is not valid now.

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 __all__ = ["ManifestSignature", "signed_key", "signed_manifest", "verify_manifest"]
 
 _SKEW_MS: Final = 300_000
-"""How far an operator's clock may be behind that of the authority."""
+"""How far an operator's clock may be behind the authority's clock."""
 
 _AtMs: TypeAlias = Annotated[int, Meta(ge=0, le=2**47 - 1)]
 
@@ -54,7 +54,7 @@ class Head(msgspec.Struct, frozen=True):
     counter: Annotated[int, Meta(ge=1, le=COUNTER_MAX)]
     made_ms: _AtMs
     device: str = ""
-    """Of a setting for a single device."""
+    """The target device, if the manifest is a setting for a single device."""
 
 
 class ManifestSignature(NamedTuple):
@@ -95,7 +95,7 @@ def verify_manifest(
         authority_pem: Certificate of the fleet's authority.
 
     Raises:
-        SignatureInvalid: No operator of the fleet signed it, or it is for another model.
+        ManifestSignatureError: No operator of the fleet signed it, or it is for another model.
     """
     envelope = read_envelope(payload)
     if msgspec.json.encode(envelope) != payload:  # base64 has several ways to write the same bytes
@@ -129,7 +129,7 @@ def verify_manifest(
     if not begins_ms <= head.made_ms <= ends_ms:
         raise SignatureInvalid(
             "certificate expired",
-            f"that of {operator} was not valid when it was made, by the clock of the machine that signed",
+            f"the certificate of {operator} was not valid at the time of signing, by the signing machine's clock",
         )
     return ManifestSignature(head, operator, certificate.serial, keys)
 

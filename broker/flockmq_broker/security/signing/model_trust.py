@@ -27,16 +27,17 @@ RESULTS_MAX: Final = 256
 """Cached results: more than a fleet has models, under 1 KB each. The cache is emptied when it is full."""
 
 OPERATORS_MAX: Final = 64
-"""Operators whose newest keys are remembered. Only the fleet's authority can certify more. Guess."""
+"""Operators whose newest keys are remembered. Only the fleet's authority can certify more. An estimate, not
+measured."""
 
 
-class _Newest(NamedTuple):
+class _NewestKey(NamedTuple):
     """The newest key of an operator."""
 
     keys: tuple[tuple[int, bytes], ...]
-    """Its chain, as far as it is known."""
+    """The key's chain, as far as it is known."""
     serial: int
-    """Of the operator's certificate."""
+    """The serial number of the operator's certificate."""
 
 
 class ModelTrust:
@@ -55,11 +56,11 @@ class ModelTrust:
         self._authority_pem = authority_pem
         self._revoked = revoked
         self._results: dict[tuple[str, bytes], ManifestSignature | SignatureInvalid] = {}
-        """By topic, and digest of the payload."""
-        self._newest: dict[str, _Newest] = {}
-        """By operator; the last one used at the end."""
+        """Cached verification results, by topic and digest of the payload."""
+        self._newest: dict[str, _NewestKey] = {}
+        """The newest key of each operator, the most recently used last."""
         self.on_revocation: list[Callable[[], None]] = []
-        """Are called when somebody was revoked."""
+        """Callbacks that are run after a revocation."""
         self._refused: dict[str, Counter[str]] = {}
         """By topic: the counters of `watch`."""
 
@@ -67,7 +68,7 @@ class ModelTrust:
         """Verify the signature of a manifest on a topic of class `model`.
 
         Raises:
-            SignatureInvalid: No operator of the fleet signed it, or the operator is revoked.
+            ManifestSignatureError: No operator of the fleet signed it, or the operator is revoked.
         """
         result = self._check(topic, payload)
         if isinstance(result, SignatureInvalid):
@@ -75,7 +76,7 @@ class ModelTrust:
             raise SignatureInvalid(result.reason, result.detail)
         if self.is_revoked(result.serial):
             raise SignatureInvalid("operator revoked", result.operator)
-        self._see_key(result)
+        self._remember_key(result)
         return result
 
     def learn_key(self, topic: str, payload: bytes) -> None:
@@ -84,7 +85,7 @@ class ModelTrust:
             self.verify(topic, payload)
 
     def newest_keys(self) -> dict[str, tuple[int, bytes, int]]:
-        """Return what to store for `recall_key`, by operator."""
+        """Return each operator's newest key as (number, key, serial), to be stored for `recall_key`."""
         return {name: (*each.keys[-1], each.serial) for name, each in self._newest.copy().items()}
 
     def recall_key(self, operator: str, number: int, key: bytes, serial: int) -> None:
@@ -94,7 +95,7 @@ class ModelTrust:
             known is None or self.is_revoked(known.serial) or is_superseded(known.keys, number, key)
         )
         if is_newer and not self.is_revoked(serial):
-            self._newest[operator] = _Newest(((number, key),), serial)
+            self._newest[operator] = _NewestKey(((number, key),), serial)
 
     def is_superseded(self, signature: ManifestSignature) -> bool:
         """Return whether the operator has signed anything with a newer key, whether this device uses it or not."""
@@ -105,10 +106,10 @@ class ModelTrust:
             and is_superseded(signature.keys, *known.keys[-1])
         )
 
-    def _see_key(self, signature: ManifestSignature) -> None:
-        """Remember an operator's newest key, unless somebody made it who has only a replaced one."""
+    def _remember_key(self, signature: ManifestSignature) -> None:
+        """Remember an operator's newest key, unless the signature's chain is superseded."""
         is_older = self.is_superseded(signature)
-        seen = _Newest(signature.keys, signature.serial)
+        seen = _NewestKey(signature.keys, signature.serial)
         known = self._newest.pop(signature.operator, seen)
         self._newest[signature.operator] = known if is_older else seen
         if len(self._newest) > OPERATORS_MAX:

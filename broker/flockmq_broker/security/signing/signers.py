@@ -66,7 +66,7 @@ class Signers:
         fleet: The name of its fleet.
 
     Raises:
-        UntrustedCertificate: The certificate in the folder does not belong to a device of this fleet.
+        UntrustedCertificateError: The certificate in the folder does not belong to a device of this fleet.
     """
 
     def __init__(self, directory: Path, fleet: str) -> None:
@@ -98,7 +98,7 @@ class Signers:
         return sorted({signer.name for signer in self._known.values()})
 
     def valid_until_ms(self, name: str) -> int:
-        """Return when the newest known certificate of a device ends; 0 if there is none."""
+        """Return when the newest known certificate of a device expires; 0 if there is none."""
         ends = (each.until >> LOGICAL_BITS for each in self._known.values() if each.name == name)
         return max((end_ms - GRACE_DAYS * DAY_MS for end_ms in ends), default=0)
 
@@ -122,7 +122,7 @@ class Signers:
         """Trust a certificate (DER) from now on. Returns the number of its key.
 
         Raises:
-            UntrustedCertificate: It does not belong to a device of this fleet.
+            UntrustedCertificateError: It does not belong to a device of this fleet.
         """
         try:
             member, public_key = verify_member(certificate, self._authority)
@@ -134,7 +134,7 @@ class Signers:
         number = key_number(public_key)
         if self._own is None or number == self.own_number:
             self._own = member
-        elif not member.fits(self._own):
+        elif not member.may_share_site(self._own):
             raise UntrustedCertificate(f"it belongs to site {member.site}")
         until = member.not_after_ms + GRACE_DAYS * DAY_MS << LOGICAL_BITS
         known = self._known.get(number)
@@ -153,7 +153,7 @@ class Signers:
         """Replace a known signer's certificate with a renewed one. Returns False if there is nothing to replace.
 
         Raises:
-            CertificateInvalid: It is not valid.
+            InvalidCertificateError: It is not valid.
         """
         try:
             der = _first_der(pem_blocks(pem, CERTIFICATE))
@@ -197,5 +197,5 @@ class Signers:
 
 
 def _first_der(pem: bytes) -> bytes:
-    """Return the first certificate of a chain, which is that of the holder."""
+    """Return the leaf certificate of a chain, as DER."""
     return ssl.PEM_cert_to_DER_cert(first_block(pem).decode())

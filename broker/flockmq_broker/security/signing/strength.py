@@ -1,6 +1,6 @@
-"""The two ways to prove which device made a bundle.
+"""The two strengths of integrity tags, which prove a bundle's origin: a shared-key MAC or a signature.
 
-`bundle_tags.py` implements them, and needs more memory to import.
+`bundle_tags.py` implements the tags, and needs more memory to import.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ class Strength(StrEnum):
     """How bundles are tagged on lanes other than control lanes, which are always signed."""
 
     MAC = "mac"
-    """With the fleet's shared key: detects damage, and bundles made outside the fleet. Its devices could forge them."""
+    """An HMAC with the fleet's shared key. It detects corruption and bundles from outside the fleet, but any device of
+    the fleet could forge it."""
     SIGNED = "signed"
-    """With the origin's signature: relays cannot forge it either."""
+    """The origin's signature, which relays cannot forge either."""

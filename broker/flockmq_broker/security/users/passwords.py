@@ -28,7 +28,7 @@ P: Final = 5
 SALT_BYTES: Final = 16
 KEY_BYTES: Final = 32
 _MEMORY_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Twice the memory that scrypt needs here; OpenSSL requires a limit with some room."""
+"""Twice the memory that scrypt needs here; OpenSSL requires a limit with some headroom."""
 _PREFIX: Final = f"$scrypt$ln={LOG2_N},r={R},p={P}$"
 _FORMAT: Final = re.compile(re.escape(_PREFIX) + r"[A-Za-z0-9+/]{22}\$[A-Za-z0-9+/]{43}\Z")
 

@@ -1,9 +1,9 @@
 """Reads and changes the users file of a device: who may log in with a name and a password, and with which role.
 
-Each line has a user's name, which may contain spaces, role and salted hash. Only the owner can read the file. While it
-cannot be used, no user can log in, and the reason is reported, never with a hash. Roles are those of certificates. A
-user with role `device` is a program of this device and may publish in its name, as every local program may if there are
-no users.
+Each line has a user's name, which may contain spaces, the role and a salted hash. Only the owner can read the file.
+While the file cannot be used, no user can log in, and the reason is reported, never with a hash. The roles are the same
+as in certificates. A user with role `device` is a program of this device and may publish in the device's name, as every
+local program may if there are no users.
 
 The file must be replaced as a whole, as `flockmq user` does.
 """
@@ -39,11 +39,12 @@ __all__ = [
 ]
 
 USERS_MAX: Final = 256
-"""People and programs of one device; those of a whole fleet use certificates. Guess."""
+"""Maximum users (people and programs) of one device. Fleet-wide access uses certificates instead. An estimate, not
+measured."""
 _FILE_BYTES_MAX: Final = 128 * 1024
-"""A line has 400 bytes at most."""
+"""Maximum size of the users file. A line has 400 bytes at most."""
 NAME_CHARACTERS_MAX: Final = 64
-"""Longer than most e-mail addresses."""
+"""Maximum length of a user name: longer than most e-mail addresses."""
 _HEADING: Final = (
     "# Name, role and salted hash of this device's users. `flockmq user` changes it.\n"
 )
@@ -125,7 +126,7 @@ def _user(fields: list[str]) -> User | None:
 
 
 def _is_name(name: str) -> bool:
-    """Return whether a name is valid. U+FFFD is in files with another encoding than UTF-8."""
+    """Return whether a user name is valid. U+FFFD appears if the file is not encoded as UTF-8."""
     return (
         0 < len(name) <= NAME_CHARACTERS_MAX
         and name.isprintable()
@@ -139,7 +140,7 @@ def check_user_name(name: str) -> None:
     """Check that a name is valid for a user.
 
     Raises:
-        UsersUnusable: It is not.
+        UsersUnusable: The name is not valid.
     """
     if not _is_name(name):
         raise UsersUnusable(
@@ -150,7 +151,7 @@ def check_user_name(name: str) -> None:
 
 @contextmanager
 def change_users(path: Path) -> Iterator[dict[str, User]]:
-    """Give the users in a file for changes, and write them back unless an exception is raised.
+    """Yield the users in a file for editing, and write them back unless an exception is raised.
 
     A lock admits one process at a time.
 
@@ -178,7 +179,7 @@ def change_users(path: Path) -> Iterator[dict[str, User]]:
 
 
 class Users:
-    """The users of a running device; follows changes of the file.
+    """The users of a running device, reloaded when the file changes.
 
     Raises:
         UsersUnusable: The file cannot be used.
@@ -189,7 +190,7 @@ class Users:
         self._file_version = self._read_file_version()
         self._users = read_users(path)
         self.problem = ""
-        """Why the file cannot be used now, so that there are no users; empty: it can."""
+        """Why the file cannot be used at present, in which case there are no users; empty if it is usable."""
         self.version = 0
         """Number of changes of the file since the start."""
 
@@ -201,7 +202,7 @@ class Users:
         return self._users.get(name)
 
     def split_login(self, login: str) -> tuple[str, str]:
-        """Return name and password of `name:password`, as HTTP has them. A known user's name may contain colons."""
+        """Split an HTTP login, `name:password`, into name and password. A known user's name may contain colons."""
         for end in range(min(len(login) - 1, NAME_CHARACTERS_MAX), 0, -1):
             if login[end] == ":" and login[:end] in self._users:
                 return login[:end], login[end + 1 :]
@@ -223,10 +224,10 @@ class Users:
     def _read_file_version(self) -> tuple[int, ...]:
         """Return numbers that change whenever the file is replaced or written; empty if it does not exist."""
         try:
-            found = self._path.stat()
+            status = self._path.stat()
         except OSError:
             return ()
-        return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+        return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
 class UsersAt(NamedTuple):

@@ -1,1 +1,1 @@
-"""Who may connect: handshakes, logins, and limits on connections."""
+"""Admission control for clients: TLS handshakes, authentication, and connection limits."""

@@ -1,6 +1,6 @@
-"""Describes a client that was admitted: whose rights it has, and which sessions belong to it.
+"""The identity of an authenticated client, which determines its rights and the names of its sessions.
 
-`authentication.py` decides who is admitted, `flockmq_broker/security/acl/permissions.py` what each identity may do.
+`authentication.py` decides who is admitted, and `flockmq_broker/security/acl/permissions.py` what each identity may do.
 """
 
 from typing import NamedTuple
@@ -11,25 +11,25 @@ from flockmq_broker.server.admission.topic_access import TopicAccess
 
 
 class AdmittedClient(NamedTuple):
-    """Describes who a client is. Without any identity it counts as a program on this device."""
+    """The identities of a client. A client without any is treated as a program on this device."""
 
     holder: Holder | None = None
-    """The identity in its certificate."""
+    """The identity in the client's certificate."""
     user: User | None = None
-    """The local user whose password it gave."""
+    """The local user whose password the client gave."""
     plugin_user: str | None = None
     """The user name that amqtt's authentication plugins accepted."""
     access: TopicAccess | None = None
-    """The topic-access plugins' decisions about it."""
+    """The topic-access plugins' cached decisions about the client."""
 
     def identities(self, device: str) -> tuple[Identity | None, ...]:
-        """Return the identities that must all be allowed what the client does; None is a program on the device."""
-        known: list[Identity | None] = []
+        """Return the identities that must all permit the client's actions. None stands for a local program."""
+        identities: list[Identity | None] = []
         if self.holder is not None:
-            known.append(self.holder.identity)
+            identities.append(self.holder.identity)
         if self.user is not None:
-            known.append(self.user.identity(device))
-        return tuple(known) or (None,)
+            identities.append(self.user.identity(device))
+        return tuple(identities) or (None,)
 
     def is_operator(self, device: str) -> bool:
         """Return whether the client has proved to be an operator."""
@@ -38,7 +38,8 @@ class AdmittedClient(NamedTuple):
     def session_name(self, client_id: str) -> str:
         """Return the name of the client's session.
 
-        Clients choose their client ids, so the name includes who they are: nobody can take over another's session.
+        Clients choose their own client ids, so the name includes their identity: nobody can take over another client's
+        session.
         """
         name = client_id
         if self.user is not None:
@@ -51,7 +52,7 @@ class AdmittedClient(NamedTuple):
         return f"{name}@" if name == client_id and "@" in client_id else name
 
     def described(self, client_id: str) -> str:
-        """Return who the client is, for logs and status."""
+        """Describe the client's identity, for logs and status output."""
         identities = [self.holder.identity] if self.holder is not None else []
         who = [f"{identity.role} {identity.name}" for identity in identities]
         if self.user is not None:

@@ -1,13 +1,16 @@
-"""Decides whether a client is admitted: by certificate, by user name and password, or without either.
+"""Authenticates clients: by certificate, by user name and password, or anonymously.
 
-Decides in this order. With TLS, the certificate identifies the client (`flockmq_broker/security/trust.py`). Where there
-are local users, a user name must come with its password; a plain client without a name is refused unless the
-configuration gives it rights. A client that has both a certificate and a password may do what both may. Where the fleet
-has identities, links come by TLS only; elsewhere only where a client without a name may act as a program of the device.
-amqtt's authentication plugins are asked last, about plain clients only.
+Decides, in this order:
 
-Assumes: nothing of the session was touched before. On failure: `ConnectRefused` with the CONNACK's return code. The
-reason was then counted by `Trust`, `PasswordLogins` or this module.
+1. With TLS, the certificate identifies the client (`flockmq_broker/security/trust.py`).
+2. If there are local users, a user name must come with its password. A plain client without a name is refused unless
+   the configuration gives it rights. A client with both a certificate and a password may do only what both allow.
+3. If the fleet has identities, links must use TLS. Otherwise a link is accepted only where an anonymous client may act
+   as a program of the device.
+4. amqtt's authentication plugins are asked last, and only about plain clients.
+
+Assumes: the client's session has not been touched yet. On failure: `ClientRefusedError` with the CONNACK's return code.
+`Trust`, `PasswordLogins` or this module has then counted the reason.
 """
 
 from __future__ import annotations
@@ -38,12 +41,12 @@ class ClientAuthenticator:
     """Authenticates the clients of one broker.
 
     Args:
-        trust: Checks certificates; None: there is no TLS.
-        logins: Checks passwords; None: there are no users, and names are ignored.
-        anonymous: What plain clients without a name may do, where there are users.
-        plugins: amqtt's plugins; None: none is configured.
-        limits: Bounds.
-        counters: Where refusals are counted.
+        trust: Checks certificates; None if there is no TLS.
+        logins: Checks passwords; None if there are no users, and names are ignored.
+        anonymous: The rights of plain clients without a name, if there are users.
+        plugins: amqtt's plugins; None if none is configured.
+        limits: The broker's limits.
+        counters: Counts refusals.
     """
 
     def __init__(
@@ -63,10 +66,10 @@ class ClientAuthenticator:
         self._counters = counters
 
     async def admit(self, connect: Connect, transport: asyncio.Transport) -> AdmittedClient:
-        """Return who a client is.
+        """Authenticate a client and return its identity.
 
         Raises:
-            ConnectRefused: It is not admitted.
+            ClientRefusedError: The client is not admitted.
         """
         address = peer_address(transport)
         try:
@@ -79,10 +82,10 @@ class ClientAuthenticator:
         return await self._ask_plugins(self._plugins, connect, transport, user, address)
 
     def _holder(self, client_id: str, transport: asyncio.Transport, address: str) -> Holder | None:
-        """Return who a client is by its certificate; None for an allowed client without TLS.
+        """Return the identity in a client's certificate; None for an allowed client without TLS.
 
         Raises:
-            NotAdmitted: The certificate is not valid here, or another device's than the client claims to be.
+            NotAdmitted: The certificate is not valid here, or belongs to another device than the client id claims.
         """
         if self._trust is None:
             return None
@@ -98,10 +101,10 @@ class ClientAuthenticator:
         return self._trust.admit(fields, address)
 
     async def _user(self, connect: Connect, holder: Holder | None, address: str) -> User | None:
-        """Return who a client is by its password; None if it needs none.
+        """Return the user that a client's password proves; None if the client needs no password.
 
         Raises:
-            ConnectRefused: The password is wrong, or missing where one is needed.
+            ClientRefusedError: The password is wrong, or is required and missing.
         """
         logins, is_link = self._logins, claimed_device(connect.client_id) is not None
         if logins is None or (is_link and holder is not None):
@@ -124,10 +127,10 @@ class ClientAuthenticator:
         user: User | None,
         address: str,
     ) -> AdmittedClient:
-        """Let a client in if the authentication plugins do, and prepare the topic-access plugins for it.
+        """Ask the authentication plugins about a client, and set up its topic-access checks.
 
         Raises:
-            ConnectRefused: A plugin refuses the client, or failed.
+            ClientRefusedError: A plugin refused the client, or failed.
         """
         client = plugins.describe(connect, transport)
         access, plugin_user = None, None
@@ -141,7 +144,7 @@ class ClientAuthenticator:
                     lambda action, topic: plugins.may(client, action, topic),
                     self._limits.topic_decisions_max,
                 )
-                if connect.will is not None:  # so that it can be checked when it is taken
+                if connect.will is not None:  # cached for the later check of the will
                     await access.decide(PUBLISH, connect.will.topic)
         except PluginFailed as error:
             reason = f"a plugin failed: {error}"

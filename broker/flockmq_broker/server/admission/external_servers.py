@@ -1,10 +1,10 @@
-"""Lets other servers of a device admit their clients as the broker does, such as the HTTP server.
+"""Lets a device's other servers, such as the HTTP server, authenticate clients in the same way as the broker.
 
-Decides: what a certificate, or a user name with its password, allows. Wrong passwords and new connections count towards
-the same limits as those of MQTT clients. Over TLS a client needs a certificate of the fleet or a password.
+Decides: which rights a certificate, or a user name with its password, grants. Wrong passwords and new connections count
+towards the same limits as those of MQTT clients. Over TLS a client needs a certificate of the fleet or a password.
 
-Assumes: one event loop, and a broker that was started. On failure: `ConnectRefused` with the CONNACK's return code; the
-refusal was counted.
+Assumes: one event loop, and a started broker. On failure: `ClientRefusedError` with the CONNACK's return code; the
+refusal has already been counted.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ if TYPE_CHECKING:
 
 
 class Admission(NamedTuple):
-    """What decides who may use a device."""
+    """The broker's authentication state, shared with the device's other servers."""
 
     authenticator: ClientAuthenticator
     trust: Trust | None
-    """None: the device has no identity."""
+    """Validates certificates; None if the device has no identity."""
     users: Users | None
-    """None: user names are ignored."""
+    """The local users; None if user names are ignored."""
     logins: PasswordLogins | None
     connections: ConnectionTable
 
     async def admit(
         self, name: str | None, password: bytes | None, transport: asyncio.Transport
     ) -> AdmittedClient:
-        """Return who a client is.
+        """Authenticate a client and return its identity.
 
         Raises:
-            ConnectRefused: It is not admitted.
+            ClientRefusedError: The client is not admitted.
         """
         encrypted = transport.get_extra_info("ssl_object") is not None
         if not encrypted or transport.get_extra_info("peercert"):
@@ -57,7 +57,7 @@ class Admission(NamedTuple):
         return AdmittedClient(None, await self.logins.login(name, password, address))
 
     def is_valid(self, client: AdmittedClient) -> bool:
-        """Return whether a client that was admitted may stay: its certificate is valid, and its user unchanged."""
+        """Return whether an admitted client may stay: its certificate is still valid, and its user unchanged."""
         holder, user, trust = client.holder, client.user, self.trust
         if holder and trust and not trust.standing(holder.certificate).counts:
             return False

@@ -1,14 +1,14 @@
-"""Checks user names and passwords, so that guessing them costs the device little.
+"""Password authentication, rate-limited so that brute-force guessing costs the device little.
 
-Decides: when a password is checked. A check is slow on purpose (`flockmq_broker/security/users/passwords.py`). It runs
-in a thread, one at a time, and after a wrong password there is a pause of several times its length. So all guesses
-together have a bounded share of the processor, and need 16 MiB of memory. The number of waiting checks is limited, in
-total and by address, and an address with too many wrong passwords is refused for a while. Right and wrong passwords are
-remembered by a keyed digest, in memory only. So guessing does not delay users who have logged in before, and a program
+Decides: when a password is checked. A check is slow on purpose (`flockmq_broker/security/users/passwords.py`). Checks
+run in a thread, one at a time, and a wrong password is followed by a pause of several times the check's duration. So
+all guesses together get a bounded share of the CPU, and need 16 MiB of memory. The number of waiting checks is limited,
+in total and per address, and an address with too many wrong passwords is refused for a while. Right and wrong passwords
+are cached by a keyed digest, in memory only. So guessing does not delay users who have logged in before, and a program
 that repeats an old password costs nothing.
 
-Assumes: one event loop. On failure: `ConnectRefused` with the return code for the client. A wrong password, an unknown
-name and a missing password have the same code and take the same time. A client that is refused for a while learns
+Assumes: one event loop. On failure: `ClientRefusedError` with the return code for the client. A wrong password, an
+unknown name and a missing password have the same code and take the same time. A client that is rate-limited learns
 nothing about its password.
 """
 
@@ -35,7 +35,7 @@ from flockmq_broker.server.transport.addresses import network_of
 
 logger = get_logger(__name__)
 
-_CACHE_MAX = 256  # right passwords, and wrong ones; as many as there may be users
+_CACHE_MAX = 256  # entries per cache (right and wrong passwords): the maximum number of users
 _clock_s = time.monotonic
 
 
@@ -56,14 +56,14 @@ class _PasswordCheck(NamedTuple):
 
 
 class PasswordLogins:
-    """The logins at one device."""
+    """Checks the passwords of one device's clients."""
 
     def __init__(self, users: Users, limits: Limits, counters: Counters) -> None:
         self._users = users
         self._limits = limits
         self._counters = counters
         self._key = secrets.token_bytes(32)
-        # By digest of name and password: the stored hash that it matches, or does not match.
+        # By digest of name and password: the stored hash that the password matched, or did not match.
         self._right: dict[bytes, str] = {}
         self._wrong: dict[bytes, str] = {}
         self._attempts = TokenBuckets(
@@ -73,14 +73,14 @@ class PasswordLogins:
         )
         self._checks: deque[_PasswordCheck] = deque()
         self._checking: asyncio.Task[None] | None = None
-        # A thread of its own, since the allocator keeps the memory of a check for each thread that has run one.
+        # A dedicated thread, since the allocator retains a check's memory in every thread that has run one.
         self._thread = ThreadPoolExecutor(1, "passwords")
 
     async def login(self, name: str, password: bytes | None, address: str) -> User:
         """Return the user if the password is right.
 
         Raises:
-            ConnectRefused: It is wrong, or cannot be checked now.
+            ClientRefusedError: The password is wrong, or cannot be checked now.
         """
         self._users.refresh()
         user = self._users.get(name)
@@ -107,10 +107,10 @@ class PasswordLogins:
     async def _check(self, password: bytes, stored: str, digest: bytes, address: str) -> bool:
         loop = asyncio.get_running_loop()
         if len(self._checks) >= self._limits.passwords_waiting_max:
-            raise self._put_off("too many passwords wait to be checked", address)
+            raise self._throttle("too many passwords wait to be checked", address)
         network = network_of(address)
         if not self._attempts.take(network, loop.time()):
-            raise self._put_off("too many wrong passwords", address)
+            raise self._throttle("too many wrong passwords", address)
         check = _PasswordCheck(password, stored, digest, address, loop.create_future())
         self._checks.append(check)
         if self._checking is None:
@@ -133,12 +133,13 @@ class PasswordLogins:
                     right = await loop.run_in_executor(
                         self._thread, matches, check.password, check.stored
                     )
-                # OpenSSL raises one of the first two without memory, the pool raises the last one without a thread.
+                # Without memory OpenSSL raises MemoryError or ValueError; without a thread the pool raises
+                # RuntimeError.
                 except (MemoryError, ValueError, RuntimeError):
                     self._attempts.refund(network_of(check.address))
                     if not check.answer.done():  # the client is still connected
                         why = "no memory or no thread to check a password"
-                        check.answer.set_exception(self._put_off(why, check.address))
+                        check.answer.set_exception(self._throttle(why, check.address))
                     continue
                 took_s = _clock_s() - started_s
                 self._remember(check.digest, check.stored, right=right)
@@ -152,13 +153,13 @@ class PasswordLogins:
             self._checking = None
 
     def _remember(self, digest: bytes, stored: str, *, right: bool) -> None:
-        known = self._right if right else self._wrong
-        known[digest] = stored
-        if len(known) > _CACHE_MAX:
-            del known[next(iter(known))]
+        cache = self._right if right else self._wrong
+        cache[digest] = stored
+        if len(cache) > _CACHE_MAX:
+            del cache[next(iter(cache))]
 
     def refuse_anonymous(self, address: str) -> ConnectRefused:
-        """Count a client without a user name where one is needed, and return the refusal."""
+        """Count a client that lacks a required user name, and return the exception to raise."""
         self._counters.logins_refused += 1
         return self._refusal(REFUSED_NOT_AUTHORIZED, f"no user name, from {address}")
 
@@ -166,7 +167,7 @@ class PasswordLogins:
         self._counters.logins_refused += 1
         return self._refusal(REFUSED_CREDENTIALS, f"wrong user name or password, from {address}")
 
-    def _put_off(self, why: str, address: str) -> ConnectRefused:
+    def _throttle(self, why: str, address: str) -> ConnectRefused:
         self._counters.logins_put_off += 1
         return self._refusal(REFUSED_UNAVAILABLE, f"{why}, from {address}")
 

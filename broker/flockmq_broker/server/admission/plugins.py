@@ -1,15 +1,15 @@
-"""Asks amqtt's authentication and topic-access plugins about clients.
+"""Runs amqtt's authentication and topic-access plugins.
 
-This is all that amqtt does here: its plugin manager loads the configured plugins with their options, and starts, asks
-and stops them. Listeners, sessions and messages are ours.
+This is amqtt's only role: its plugin manager loads the configured plugins with their options, and starts, queries and
+stops them. flockmq handles listeners, sessions and messages itself.
 
-Decides: which plugins are accepted, how their answers are combined (as amqtt's broker does), and how long one may take
-to answer. They run in a thread and an event loop of their own, since they may block: `FileAuthPlugin` takes 50 ms of
-processor time for each password.
+Decides: which plugins are accepted, how their answers are combined (as in amqtt's broker), and how long a plugin may
+take to answer. Plugins run in their own thread and event loop, since they may block: `FileAuthPlugin` takes 50 ms of
+CPU time per password.
 
-Assumes: amqtt 0.12.x. This module is imported only where a plugin is configured: amqtt costs half a second at start on
-a Pi (guess). On failure: `start` raises `PluginUnusable`. Later a plugin that raises an exception, or does not answer
-in time, raises `PluginFailed` for the client in question.
+Assumes: amqtt 0.12.x. This module is imported only if a plugin is configured, since amqtt adds an estimated half second
+to the start on a Pi. On failure: `start` raises `PluginUnusable`. Later, a plugin that raises an exception or does not
+answer in time causes `PluginFailedError` for the client in question.
 """
 
 import asyncio
@@ -36,9 +36,9 @@ logger = get_logger(__name__)
 
 T = TypeVar("T")
 Publish = Callable[[str, bytes, int, bool], None]
-"""Takes topic, payload, QoS and whether to retain it."""
+"""Callback with the arguments topic, payload, QoS and retain flag."""
 
-_NAMESPACE: Final = "amqtt.broker.plugins"  # of the plugins' loggers, as in amqtt's broker
+_NAMESPACE: Final = "amqtt.broker.plugins"  # prefix of the plugins' loggers, as in amqtt's broker
 _START_EVENTS: Final = (BrokerEvents.PRE_START, BrokerEvents.POST_START)
 _STOP_EVENTS: Final = (BrokerEvents.PRE_SHUTDOWN, BrokerEvents.POST_SHUTDOWN)
 
@@ -54,18 +54,18 @@ class PluginClient:
         self.client_id = connect.client_id
         self.clean_session = connect.clean
         self.username = connect.username
-        # Plugins expect text. Bytes that are not UTF-8 then match no password, rather than raise.
+        # Plugins expect text. Bytes that are not UTF-8 are replaced, so they match no password and raise no error.
         self.password = (
             None if connect.password is None else connect.password.decode(errors="replace")
         )
         self.remote_address, self.remote_port = peer[0], peer[1]
-        self.ssl_object = None  # clients with TLS are not asked about
+        self.ssl_object = None  # plugins are never asked about TLS clients
         self.attributes: dict[str, Any] = {}
         self.is_anonymous = False
 
 
 class _PluginContext(BrokerContext):  # type: ignore[misc]  # amqtt ships no types, so its base is Any
-    """Gives plugins their options, and publishes through the node. They find no sessions or retained messages."""
+    """Gives plugins their options, and publishes through the node. Plugins see no sessions or retained messages."""
 
     def __init__(self, plugins: Mapping[str, Mapping[str, Any]], publish: Publish) -> None:
         super().__init__(SimpleNamespace(sessions={}, subscriptions={}, retained_messages={}))
@@ -92,8 +92,8 @@ class Plugins:
 
     Args:
         plugins: Options by the dotted path of the plugin's class, as in amqtt's own configuration.
-        publish: Takes what plugins publish, in the event loop that called `start`.
-        answer_s: A plugin that takes longer to answer has failed.
+        publish: Receives the plugins' messages, in the event loop that called `start`.
+        answer_s: Timeout for a plugin's answer.
     """
 
     def __init__(
@@ -102,8 +102,8 @@ class Plugins:
         self._plugins = plugins
         self._publish = publish
         self._answer_s = answer_s
-        self._loop: asyncio.AbstractEventLoop | None = None  # that of the plugins
-        self._stopping = asyncio.Event()  # used in that loop
+        self._loop: asyncio.AbstractEventLoop | None = None  # the plugins' event loop
+        self._stopping = asyncio.Event()  # used in the plugins' loop
         self._manager: PluginManager | None = None
         self._last_failure = ""
         classes = check_plugins(plugins)
@@ -113,26 +113,26 @@ class Plugins:
         """Whether there is a topic-access plugin."""
 
     async def start(self) -> None:
-        """Load the plugins.
+        """Load and start the plugins.
 
         Raises:
-            PluginUnusable: One of them does not start, or its options are wrong.
+            PluginUnusable: A plugin does not start, or its options are wrong.
         """
-        here = asyncio.get_running_loop()
+        main_loop = asyncio.get_running_loop()
         running: Future[asyncio.AbstractEventLoop] = Future()
 
         async def run() -> None:
             running.set_result(asyncio.get_running_loop())
             await self._stopping.wait()
 
-        # A daemon: a plugin that blocks for ever does not keep the process alive.
+        # A daemon thread, so that a plugin that blocks for ever does not keep the process alive.
         threading.Thread(
             target=lambda: asyncio.run(run()), name="amqtt-plugins", daemon=True
         ).start()
         self._loop = await asyncio.wrap_future(running)
 
         def publish(topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
-            here.call_soon_threadsafe(self._publish, topic, payload, qos, retained)
+            main_loop.call_soon_threadsafe(self._publish, topic, payload, qos, retained)
 
         async def start() -> PluginManager:
             manager = PluginManager(_NAMESPACE, _PluginContext(self._plugins, publish))
@@ -148,7 +148,7 @@ class Plugins:
             raise PluginUnusable(f"{names}: amqtt cannot start it: {_reason(error)}") from None
 
     async def close(self) -> None:
-        """Stop the plugins. One that does not answer is left behind."""
+        """Stop the plugins. A plugin that does not respond is abandoned."""
         manager = self._manager
         if manager is None:
             return
@@ -168,14 +168,14 @@ class Plugins:
 
     @staticmethod
     def describe(connect: Connect, transport: asyncio.Transport) -> PluginClient:
-        """Return what plugins see of a client that connects."""
+        """Return the description of a connecting client that plugins receive."""
         return PluginClient(connect, transport)
 
     async def authenticate(self, client: PluginClient) -> bool:
-        """Ask the authentication plugins whether a client may connect. One must accept it, and none refuse it.
+        """Ask the authentication plugins whether a client may connect. At least one must accept, and none refuse.
 
         Raises:
-            PluginFailed: A plugin raised an exception or did not answer in time.
+            PluginFailedError: A plugin raised an exception or did not answer in time.
         """
         assert self._manager is not None, "started"
         answers = await self._ask(client, self._manager.map_plugin_auth(session=client))
@@ -185,27 +185,27 @@ class Plugins:
     async def may(self, client: PluginClient, action: str, topic: str) -> bool:
         """Ask the topic-access plugins whether a client may `subscribe` to, `publish` to or `receive` from a topic.
 
-        All of them must allow it.
+        All plugins must allow the action.
 
         Raises:
-            PluginFailed: A plugin raised an exception or did not answer in time.
+            PluginFailedError: A plugin raised an exception or did not answer in time.
         """
         assert self._manager is not None, "started"
-        asking = self._manager.map_plugin_topic(session=client, topic=topic, action=Action(action))
-        return all(await self._ask(client, asking))
+        request = self._manager.map_plugin_topic(session=client, topic=topic, action=Action(action))
+        return all(await self._ask(client, request))
 
     async def _ask(
-        self, client: PluginClient, asking: Coroutine[Any, Any, Mapping[object, object]]
+        self, client: PluginClient, request: Coroutine[Any, Any, Mapping[object, object]]
     ) -> list[object]:
         """Return the plugins' answers: true, false, or None where a plugin does not decide."""
         try:
             async with asyncio.timeout(self._answer_s):
-                return list((await self._call(asking)).values())
+                return list((await self._call(request)).values())
         except TimeoutError:
             failure = f"no answer within {self._answer_s:g} s"
         except Exception as error:  # noqa: BLE001 - a plugin may raise anything
             failure = _reason(error)
-        if failure != self._last_failure:  # once in a row, or clients could fill the log
+        if failure != self._last_failure:  # skip repeats, or clients could fill the log
             self._last_failure = failure
             logger.error("an amqtt plugin failed for client %s: %s", client.client_id, failure)
         raise PluginFailed(failure)
@@ -223,7 +223,7 @@ def check_plugins(paths: Iterable[str]) -> list[type]:
     """Import the classes of plugins without starting them.
 
     Raises:
-        PluginUnusable: One of them is missing, or of a kind that cannot work here.
+        PluginUnusable: A plugin is missing, or of a kind that cannot work here.
     """
     return [_plugin_class(path) for path in paths]
 
@@ -235,26 +235,26 @@ def _plugin_class(path: str) -> type:
         PluginUnusable: There is no such class, or messages would have to pass through amqtt for it.
     """
     try:
-        found: Any = import_string(path)
+        imported: Any = import_string(path)
     except Exception as error:  # noqa: BLE001 - a module may raise anything
         raise PluginUnusable(f"{path}: it cannot be imported: {_reason(error)}") from None
-    if not isinstance(found, type) or not issubclass(found, BaseAuthPlugin | BaseTopicPlugin):
+    if not isinstance(imported, type) or not issubclass(imported, BaseAuthPlugin | BaseTopicPlugin):
         raise PluginUnusable(
             f"{path}: it is no authentication or topic-access plugin (BaseAuthPlugin, BaseTopicPlugin), and no other "
             "kind can work, since messages do not pass through amqtt; remove it"
         )
     for event in (*BrokerEvents, *MQTTEvents):
-        if event not in (*_START_EVENTS, *_STOP_EVENTS) and hasattr(found, f"on_{event}"):
+        if event not in (*_START_EVENTS, *_STOP_EVENTS) and hasattr(imported, f"on_{event}"):
             raise PluginUnusable(
                 f"{path}: it waits for the event {event}, which never comes, since messages do not pass through amqtt; "
                 "remove it"
             )
-    plugin_class: type = found
+    plugin_class: type = imported
     return plugin_class
 
 
 def _reason(error: BaseException) -> str:
-    """Return the first cause of an exception in one line; amqtt wraps what plugins raise."""
+    """Return the root cause of an exception in one line. amqtt wraps the exceptions of plugins."""
     while error.__cause__ is not None:
         error = error.__cause__
     return " ".join(reason_of(error).split()).removesuffix(":")

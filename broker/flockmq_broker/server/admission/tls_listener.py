@@ -1,13 +1,13 @@
-"""The listener for TLS: completes each connection's handshake before its protocol handles it.
+"""The TLS listener: rate-limits handshakes, and completes each one before the connection is served.
 
 Decides: how long a handshake may take, how many run at once, and how fast they start. An address that connects too
-often is refused before. A handshake starts once the client has sent its first bytes and it is its turn
-(`handshake_queue.py`). When too many are running, the oldest one from an unknown address is dropped, since an honest
-client's takes milliseconds.
+often is refused before its handshake. A handshake starts once the client has sent its first bytes and reached the front
+of the queue (`handshake_queue.py`). When too many are running, the oldest one from an unknown address is dropped, since
+an honest client's handshake takes milliseconds.
 
-Assumes: a `Trust`, which has the certificates, and knows the addresses of neighbours. Whether a client's certificate is
+Assumes: a `Trust`, which has the certificates and knows the addresses of neighbours. Whether a client's certificate is
 accepted is decided at CONNECT (`authentication.py`). On failure: the connection is closed, and counted with the reason,
-which asyncio's own TLS server does not report. Without a free file descriptor, accepting is retried.
+which asyncio's own TLS server does not report. If no file descriptor is free, accepting is retried.
 """
 
 import asyncio
@@ -27,9 +27,9 @@ from flockmq_broker.server.transport.tls_handshake import shake_hands
 
 logger = get_logger(__name__)
 
-_BACKLOG: Final = 512  # neighbours' connections wait in it, too, during a flood
-_ACCEPTS: Final = 16  # per turn, at 20 us each
-_NO_FILE_S: Final = 0.2  # between attempts to accept while too many files are open
+_BACKLOG: Final = 512  # listen backlog; during a flood, neighbours' connections wait in it, too
+_ACCEPTS: Final = 16  # connections accepted per turn, at 20 us each
+_NO_FILE_S: Final = 0.2  # retry interval for `accept` while too many files are open
 
 
 class _WaitingConnection(NamedTuple):
@@ -42,7 +42,7 @@ class _WaitingConnection(NamedTuple):
 
 
 class TlsListener:
-    """One listener. It is closed like an `asyncio.Server`.
+    """A TLS listener that is closed like an `asyncio.Server`.
 
     Args:
         trust: Knows neighbours' addresses, and counts failed handshakes.
@@ -85,12 +85,12 @@ class TlsListener:
         self._loop.add_reader(listener, self._accept)
 
     def close(self) -> None:
-        """Stop accepting connections, and drop those without a complete handshake. May be called again."""
+        """Stop accepting connections, and drop those without a complete handshake. Idempotent."""
         for timer in (self._start_timer, self._accept_timer):
             if timer is not None:
                 timer.cancel()
-        for number in list(self._waiting):
-            self._drop(number)
+        for descriptor in list(self._waiting):
+            self._drop(descriptor)
         for task in self._handshakes:
             task.cancel()
         for listener in self.sockets:
@@ -126,30 +126,32 @@ class TlsListener:
             connection.close()
             return
         connection.setblocking(False)  # noqa: FBT003 - the socket module's own
-        number = connection.fileno()
-        deadline = Deadline(self._loop, self._limits.handshake_s, partial(self._on_timeout, number))
-        self._waiting[number] = _WaitingConnection(connection, address, neighbour, deadline)
-        dropped = self._queue.add(number, address, neighbour=neighbour)
+        descriptor = connection.fileno()
+        deadline = Deadline(
+            self._loop, self._limits.handshake_s, partial(self._on_timeout, descriptor)
+        )
+        self._waiting[descriptor] = _WaitingConnection(connection, address, neighbour, deadline)
+        dropped = self._queue.add(descriptor, address, neighbour=neighbour)
         if dropped is not None:
             self._connections.counters.handshakes_dropped += 1
             self._drop(dropped)
-        if number in self._waiting:
-            self._loop.add_reader(connection, self._on_first_bytes, number)
+        if descriptor in self._waiting:
+            self._loop.add_reader(connection, self._on_first_bytes, descriptor)
 
-    def _on_first_bytes(self, number: int) -> None:
-        self._loop.remove_reader(self._waiting[number].socket)
-        self._queue.mark_ready(number)
+    def _on_first_bytes(self, descriptor: int) -> None:
+        self._loop.remove_reader(self._waiting[descriptor].socket)
+        self._queue.mark_ready(descriptor)
         if self._start_timer is None:
             self._start_next()
 
-    def _on_timeout(self, number: int) -> None:
-        address = self._waiting[number].address
-        self._drop(number)
+    def _on_timeout(self, descriptor: int) -> None:
+        address = self._waiting[descriptor].address
+        self._drop(descriptor)
         self._trust.refuse_handshake(TimeoutError(), address)
 
-    def _drop(self, number: int) -> None:
-        self._queue.remove(number)
-        dropped = self._waiting.pop(number)
+    def _drop(self, descriptor: int) -> None:
+        self._queue.remove(descriptor)
+        dropped = self._waiting.pop(descriptor)
         dropped.deadline.cancel()
         self._loop.remove_reader(dropped.socket)
         dropped.socket.close()
@@ -161,20 +163,20 @@ class TlsListener:
         self._start_timer = None
         now_s = self._loop.time()
         if now_s >= self._next_s:
-            number = self._queue.pop()
-            if number is None:
+            descriptor = self._queue.pop()
+            if descriptor is None:
                 return
             self._next_s = now_s + 1 / self._limits.handshakes_per_s
-            connection = self._waiting.pop(number)
+            connection = self._waiting.pop(descriptor)
             connection.deadline.cancel()
-            self._make_room()
-            idle = [connection.socket]
-            task = self._loop.create_task(self._shake_hands(idle, connection.address))
+            self._evict_if_full()
+            unclaimed = [connection.socket]
+            task = self._loop.create_task(self._shake_hands(unclaimed, connection.address))
             self._handshakes[task] = connection.neighbour
-            task.add_done_callback(partial(self._end_handshake, idle))
+            task.add_done_callback(partial(self._end_handshake, unclaimed))
         self._start_timer = self._loop.call_at(self._next_s, self._start_next)
 
-    def _make_room(self) -> None:
+    def _evict_if_full(self) -> None:
         if len(self._handshakes) >= self._limits.handshakes_max:
             unknown = (task for task, neighbour in self._handshakes.items() if not neighbour)
             oldest = next(unknown, next(iter(self._handshakes)))
@@ -182,16 +184,16 @@ class TlsListener:
             del self._handshakes[oldest]
             oldest.cancel()
 
-    def _end_handshake(self, idle: list[socket.socket], task: asyncio.Task[None]) -> None:
+    def _end_handshake(self, unclaimed: list[socket.socket], task: asyncio.Task[None]) -> None:
         self._handshakes.pop(task, None)
-        for connection in idle:  # the task was cancelled before it began
+        for connection in unclaimed:  # the task was cancelled before it began
             connection.close()
 
-    async def _shake_hands(self, idle: list[socket.socket], address: str) -> None:
-        """Take the connection out of `idle`; asyncio closes it from then on."""
+    async def _shake_hands(self, unclaimed: list[socket.socket], address: str) -> None:
+        """Run a handshake. The socket is removed from `unclaimed`, since asyncio is then responsible for closing it."""
         try:
             await shake_hands(
-                idle.pop(), self._context, self._limits.handshake_s, self._make_protocol
+                unclaimed.pop(), self._context, self._limits.handshake_s, self._make_protocol
             )
         except (OSError, EOFError) as error:
             self._trust.refuse_handshake(error, address)

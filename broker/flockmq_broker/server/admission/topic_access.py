@@ -1,8 +1,8 @@
-"""Remembers what the topic-access plugins decided about one client.
+"""Caches the topic-access plugins' decisions about one client.
 
-Decides: a decision holds until the client connects again, and the oldest one goes when there are too many. Assumes: an
-`ask` that raises `PluginFailed` where no plugin can decide. On failure: the client is disconnected, since a message
-must neither be lost nor reach a client that may not see it.
+Decides: a decision is valid until the client reconnects, and the oldest is evicted when the cache is full. Assumes:
+`ask` raises `PluginFailedError` if no plugin can decide. On failure: the client is disconnected, since a message must
+neither be lost nor reach a client that may not see it.
 """
 
 import asyncio
@@ -17,7 +17,8 @@ PUBLISH: Final = "publish"
 RECEIVE: Final = "receive"
 
 _ASKED_AT_ONCE: Final = 64
-"""Topics of messages that wait for one client. A plugin that asks a server then costs one round trip for all. Guess."""
+"""Topics of one client's queued messages that are checked concurrently, so that a plugin which queries a server costs
+one round trip for all of them. The value is an estimate."""
 
 
 class PluginFailed(Exception):
@@ -29,11 +30,11 @@ class AccessUndecided(Exception):
 
 
 class TopicAccess:
-    """The decisions about one client while it is connected.
+    """The cached access decisions about one connected client.
 
     Args:
-        ask: Asks the plugins; takes the action and the topic or filter.
-        decisions_max: How many decisions are remembered.
+        ask: Asks the plugins about an action and a topic or filter.
+        decisions_max: The size of the cache.
     """
 
     def __init__(self, ask: Callable[[str, str], Awaitable[bool]], decisions_max: int) -> None:
@@ -42,15 +43,15 @@ class TopicAccess:
         self._decisions: dict[tuple[str, str], bool] = {}
         self._asking: asyncio.Task[None] | None = None
         self.on_decided: Callable[[], None] = lambda: None
-        """Called when `may_receive` knows more."""
+        """Called when the decisions that `may_receive` requested are available."""
         self.on_failure: Callable[[], None] = lambda: None
-        """Called when a plugin failed for `may_receive`."""
+        """Called when a plugin failed on a request of `may_receive`."""
 
     def may_publish(self, topic: str) -> bool:
         """Return whether the client may publish to a topic.
 
         Raises:
-            AccessUndecided: Call `decide` first.
+            AccessUndecidedError: The decision is not cached; call `decide` first.
         """
         decision = self._decisions.get((PUBLISH, topic))
         if decision is None:
@@ -58,14 +59,14 @@ class TopicAccess:
         return decision
 
     async def decide(self, action: str, topic: str) -> bool:
-        """Return a decision, and ask the plugins if it is not known.
+        """Return a decision, asking the plugins unless it is cached.
 
         Raises:
-            PluginFailed: A plugin failed.
+            PluginFailedError: A plugin failed.
         """
         decision = self._decisions.get((action, topic))
         if decision is None:
-            # Traces tell about topics that the client may not read.
+            # Always deny traces, since they reveal topics that the client may not read.
             decision = not belongs_to_trace(topic) and await self._ask(action, topic)
             self._decisions[action, topic] = decision
             if len(self._decisions) > self._decisions_max:
@@ -78,10 +79,10 @@ class TopicAccess:
         return self._asking is not None
 
     def may_receive(self, topic_field: bytes, following: Iterable[bytes] = ()) -> bool:
-        """Return whether the client may receive a message, by the encoded topic.
+        """Return whether the client may receive a message with this encoded topic.
 
-        False as well where that is undecided. The plugins are then asked about this topic and the first of the
-        `following` ones, and `is_asking` is true until `on_decided` is called.
+        Also returns False if the decision is not cached. The plugins are then asked about this topic and the first few
+        of the `following` ones, and `is_asking` is true until `on_decided` is called.
         """
         topic = topic_field[2:].decode()
         decision = self._decisions.get((RECEIVE, topic))
@@ -92,7 +93,7 @@ class TopicAccess:
         return decision or False
 
     def close(self) -> None:
-        """Stop asking: the client is gone."""
+        """Cancel pending requests to the plugins, since the client has disconnected."""
         if self._asking is not None:
             self._asking.cancel()
             self._asking = None

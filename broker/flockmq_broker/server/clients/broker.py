@@ -1,11 +1,11 @@
-"""The MQTT broker inside a device: its listeners, and what the node calls.
+"""The embedded MQTT broker: its listeners, and its interface to the node.
 
-Decides: who listens where, and in which order things start and stop. Every message passes through the node (`Ingress`).
-amqtt's authentication and topic-access plugins are asked about plain clients where some are configured
+Decides: which listeners are opened, and the order in which components start and stop. Every message passes through the
+node (`Ingress`). If amqtt's authentication or topic-access plugins are configured, they are asked about plain clients
 (`admission/plugins.py`).
 
 Assumes: a running event loop, asyncio's or uvloop's. On failure: `start` raises `CannotListen` or `PluginUnusable` and
-leaves nothing open. After that a client's fault ends that client alone.
+leaves nothing open. After the start, a client's fault disconnects only that client.
 
 Why amqtt's own broker does not serve the clients: see `connection.py`, `sessions/router.py` and `sessions/session.py`;
 `tests/broker/server/clients/test_against_amqtt.py` shows each defect.
@@ -61,7 +61,7 @@ _USERS_CHECK_S: Final = 1.0  # a removed user stays connected for at most this l
 
 
 class _Listener(Protocol):
-    """A server of asyncio, of `websockets` or for TLS."""
+    """The common interface of asyncio's server, that of `websockets`, and `TlsListener`."""
 
     @property
     def sockets(self) -> Iterable[socket.socket]: ...
@@ -76,18 +76,18 @@ class EmbeddedBroker:
 
     Args:
         ingress: The node.
-        links: Takes the links that neighbours dial.
+        links: Receives the links that neighbours dial.
         device: This device's name, as in `mesh/v1/{to}/{from}`.
         host: Address to listen on.
         port: TCP port; 0 picks a free one, see `port`.
-        websocket_port: The same for WebSocket; None for no such listener.
-        tls: Where to listen for TLS, and who is admitted there; None for no such listener. If there is one,
-            links must use it.
-        users: Who may connect by name and password; None: names are ignored.
+        websocket_port: WebSocket port; 0 picks a free one, and None opens no such listener.
+        tls: The TLS listener's address and trust settings; None opens no such listener. If there is one, links must use
+            it.
+        users: The users who may log in by name and password; with None, names are ignored.
         plugins: amqtt's plugins for plain clients: options by the dotted path of the class.
-        limits: Bounds.
-        sessions: The persistent sessions as they were stored.
-        log: The same of the delivery log; None: it has only memory.
+        limits: The broker's limits.
+        sessions: The stored persistent sessions.
+        log: The stored delivery log; with None, the log is only in memory.
 
     Raises:
         PluginUnusable: A plugin cannot be imported, or is of a kind that cannot work here.
@@ -124,9 +124,9 @@ class EmbeddedBroker:
         self._will_copies = WillCopies(
             self._router.wills, links, device, limits, secured=tls is not None
         )
-        self.route = self._router.route  # without a call more for each message
+        self.route = self._router.route  # bound directly, to save a call per message
         self.filters = self._router.trie
-        """What clients have subscribed to."""
+        """The topic filters of all subscribers."""
         self.counters = counters = self._router.counters
         self._connections = ConnectionTable(limits, counters, self._router.slices)
         self._trust = tls.trust if tls is not None else None
@@ -155,17 +155,17 @@ class EmbeddedBroker:
 
     @property
     def router(self) -> Router:
-        """The sessions and subscriptions, for what moves them between devices."""
+        """The router with all sessions and subscriptions, for session migration."""
         return self._router
 
     @property
     def wills(self) -> Wills:
-        """The wills of the clients, and of the program that this broker is a part of."""
+        """The wills of the clients, and of the program that embeds this broker."""
         return self._router.wills
 
     @property
     def shares(self) -> SharedSubscriptions:
-        """The shared subscriptions, whose members are clients and that program."""
+        """The shared subscriptions. Their members are clients, or the program that embeds this broker."""
         return self._router.shares
 
     @property
@@ -174,15 +174,15 @@ class EmbeddedBroker:
         return self._router.sessions
 
     def keep_place(self, name: str, topic_filter: str) -> Callable[[], None]:
-        """See `Router.keep_place`."""
+        """Keep a program's membership of a shared subscription: see `Router.keep_membership`."""
         return self._router.keep_place(name, topic_filter)
 
     def log_reader(self, name: str, filters: Iterable[str], keep_s: float) -> Reader:
-        """Log what matches valid filters for a bridge, and keep it so long at most. Call before `start`."""
+        """Open a bridge's log reader for valid filters, with a retention of `keep_s`. Call before `start`."""
         return self._router.log_reader(Kind.BRIDGE, name, filters, keep_s)
 
     def keep_past(self, filters: Iterable[str], keep_s: float) -> None:
-        """Keep messages that match valid filters for those who subscribe with `$past/`. Call before `start`."""
+        """Log the messages that match valid filters for `$past/` subscriptions. Call before `start`."""
         kept = self._router.backlogs.kept = list(filters)
         self._router.log_reader(Kind.PAST, "", kept, keep_s)
 
@@ -192,11 +192,11 @@ class EmbeddedBroker:
 
     @property
     def site(self) -> str:
-        """The only site whose topics the mesh can bring; empty: all. Others are routed with `named`."""
+        """The only site whose topics are delivered from the mesh; empty for all. Other sites' topics need `named`."""
         return self._router.trie.site
 
     def keep_to(self, site: str) -> None:
-        """From now on, clients and programs get nothing that the mesh has on topics of other sites."""
+        """Set the site filter: hide the mesh's messages on other sites' topics from clients and programs."""
         self._router.trie.keep_to(site)
 
     def filters_below(self, *levels: str) -> Iterator[str]:
@@ -213,7 +213,7 @@ class EmbeddedBroker:
         self._router.wills.on_replaced(event)
 
     def take_changes(self) -> SessionChanges | None:
-        """Return what changed in persistent sessions, to be stored before the next `flush`."""
+        """Return the changes of persistent sessions, which must be stored before the next `flush`."""
         self._router.writes.prepare()
         log = self.log.take() if self.log.entries.is_changed else None
         self._taken_log = log
@@ -226,7 +226,7 @@ class EmbeddedBroker:
         self._router.shares.report()
 
     def changes_lost(self) -> None:
-        """Note that the changes taken last were not stored. The next ones describe all sessions."""
+        """Record that the last `take_changes` result was not stored. The next one will describe all sessions."""
         self._router.journal.on_store_failed()
         if self._taken_log is not None:
             self.log.entries.put_back(self._taken_log)
@@ -244,11 +244,11 @@ class EmbeddedBroker:
             self._will_copies.send()
 
     def on_synced(self, durable: int) -> None:
-        """Acknowledge what was published in turns up to `durable`, since the disk has synced them."""
+        """Acknowledge the publishes of turns up to `durable`, which are now synced to disk."""
         self._router.writes.on_synced(durable)
 
     async def keep_users(self) -> None:
-        """Disconnect users who are removed or changed, until cancelled."""
+        """Watch the users file until cancelled, and disconnect users who are removed or changed."""
         if self._users is None:
             return
         version, problem = self._users.version, ""
@@ -267,7 +267,7 @@ class EmbeddedBroker:
             problem = self._users.problem
 
     def judge_again(self) -> None:
-        """Disconnect clients whose certificates are no longer valid. The wills of revoked members are dropped."""
+        """Recheck all certificates: disconnect clients with invalid ones, and drop the wills of revoked members."""
         for peer in self._seals.revoked_devices() if self._seals is not None else ():
             self._will_copies.revoke(peer)
         for name, session in list(self._router.sessions.items()):
@@ -281,7 +281,7 @@ class EmbeddedBroker:
                 output.drop(f"its certificate is {standing.value}", ADMINISTRATIVE_ACTION)
 
     def statistics(self) -> BrokerStatistics:
-        """Return the current numbers, and a copy of the counters."""
+        """Return the current gauges, and a copy of the counters."""
         sessions = self._router.sessions
         return BrokerStatistics(
             connections=len(self._connections.open),
@@ -296,22 +296,22 @@ class EmbeddedBroker:
 
     @property
     def port(self) -> int:
-        """The TCP port; after `start`."""
+        """The TCP port. Available after `start`."""
         return self._listening_port(_TCP)
 
     @property
     def websocket_port(self) -> int:
-        """The WebSocket port; after `start`, and only if there is such a listener."""
+        """The WebSocket port. Available after `start`, if there is such a listener."""
         return self._listening_port(_WEBSOCKET)
 
     @property
     def link_port(self) -> int:
-        """The port that neighbours dial, that of TLS if there is one; after `start`."""
+        """The port that neighbours dial: the TLS port if there is one. Available after `start`."""
         return self._listening_port(_TCP if self._trust is None else _TLS)
 
     @property
     def ports(self) -> frozenset[int]:
-        """All ports on which it listens; after `start`."""
+        """All ports on which the broker listens. Available after `start`."""
         return frozenset(map(self._listening_port, self._listeners))
 
     def _listening_port(self, listener: str) -> int:
@@ -355,9 +355,9 @@ class EmbeddedBroker:
         self._router.sys_topics.start()
 
     async def shutdown(self) -> None:
-        """Close the listeners, then every connection. Their wills are left to the next start.
+        """Close the listeners, then every connection. The clients' wills are left to the next start.
 
-        Harmless when the broker is not running.
+        Does nothing if the broker is not running.
         """
         if not self._listeners:
             return
@@ -394,7 +394,8 @@ class EmbeddedBroker:
                 )
                 tls.listen(host, port)
                 return tls
-            # On `::`, asyncio would listen on IPv6 alone. For any address it starts a resolver, which takes 0.4 MB.
+            # Create the socket here: on `::` asyncio would listen on IPv6 only, and for any address it starts a
+            # resolver, which takes 0.4 MB.
             if is_any_ipv6(host) or is_ipv4(host):
                 address = {"sock": listen_on(host, port)}
             if name == _WEBSOCKET:
@@ -419,7 +420,7 @@ class EmbeddedBroker:
         return connection
 
     def publish_for_plugin(self, topic: str, payload: bytes, qos: int, retained: bool) -> None:  # noqa: FBT001 - a callback
-        """Publish what an amqtt plugin publishes, through the node like everything else."""
+        """Publish an amqtt plugin's message through the node, like any other message."""
         try:
             self._router.publisher.publish(None, topic, payload, qos, retained=retained)
         except Refused:

@@ -1,4 +1,4 @@
-"""The clients of a device as people see them: who they are, what they publish and what they subscribe to."""
+"""Lists a device's clients for display: their identities, published topics and subscriptions."""
 
 from __future__ import annotations
 
@@ -15,40 +15,40 @@ if TYPE_CHECKING:
 __all__ = ["ClientRow", "Shown", "list_clients", "writers_of"]
 
 SHOWN_MAX: Final = 5
-"""Topics of a client that are named; the others are counted. More do not fit in a row."""
+"""Maximum topics that are listed per client; the rest are only counted. More do not fit in a row."""
 
 
 class Shown(NamedTuple):
-    """The first of some topics or filters, and how many there are."""
+    """The first few entries of a list of topics or filters, and the list's length."""
 
     first: tuple[str, ...]
     total: int
 
 
 class ClientRow(NamedTuple):
-    """One client."""
+    """One client in the list."""
 
     name: str
-    """Its client id."""
+    """The client id."""
     who: str
-    """Its certificate or user; empty for a program on this device."""
+    """The client's certificate identity or user; empty for a program on this device."""
     is_connected: bool
     publishes: Shown
-    """The topics on which it has published lately."""
+    """The topics on which the client has recently published."""
     subscribes: Shown
     waiting: int
-    """Messages that wait until it reads them."""
+    """The number of messages that wait for the client."""
 
 
 def list_clients(sessions: Iterable[Session]) -> list[ClientRow]:
-    """Return the clients, those that are connected first."""
+    """Return the clients, connected ones first."""
     rows = [
         ClientRow(
             session.sent_id,
             session.client.described(""),
             session.output is not None,
-            _shown(session.writable_topics),
-            _shown(session.subscriptions),
+            _preview(session.writable_topics),
+            _preview(session.subscriptions),
             session.waiting,
         )
         for session in _clients(sessions)
@@ -62,9 +62,9 @@ def writers_of(sessions: Iterable[Session], topic: str) -> list[str]:
 
 
 def _clients(sessions: Iterable[Session]) -> Iterator[Session]:
-    """Leave out the links of other devices."""
+    """Return the sessions of ordinary clients, without the links of other devices."""
     return (session for session in sessions if claimed_device(session.client_id) is None)
 
 
-def _shown(topics: Collection[str]) -> Shown:
+def _preview(topics: Collection[str]) -> Shown:
     return Shown(tuple(sorted(islice(topics, SHOWN_MAX))), len(topics))

@@ -1,14 +1,14 @@
-"""Serves one client: connects it to its session, and turns its MQTT packets into calls of the router.
+"""Serves one client connection: attaches it to its session, and turns its MQTT packets into router calls.
 
 Decides: what each packet does to the client's session, and whether the connection is a link to a neighbour. The client
-is authenticated first; only then is anything of its session touched. Unless a connection ends with DISCONNECT, its will
-is due (`wills/registry.py`).
+is authenticated before its session is touched. Unless a connection ends with DISCONNECT, its will is due
+(`wills/registry.py`).
 
-Assumes: calls of `ingress` return at once. On failure: a client that is refused gets a CONNACK with the reason. While
-the node is full, a publisher is not read from and its publish is retried; after `refused_stall_s` it is disconnected
-without an acknowledgement.
+Assumes: calls of `ingress` return at once. On failure: a refused client gets a CONNACK with the reason. While the node
+is full, a publisher is not read from and its publish is retried; after `refused_stall_s` it is disconnected without an
+acknowledgement.
 
-Why not amqtt's handler: it makes several tasks per message (57 % of its time) and acknowledges before the message was
+Why not amqtt's handler: it creates several tasks per message (57 % of its time) and acknowledges before the message is
 handed on. It publishes the will of a client that sends DISCONNECT right after CONNACK, does not close the old
 connection on a clean take-over, and touches a session before its client is authenticated.
 """
@@ -96,16 +96,16 @@ class Connection(ByteStream):
         self._admission: asyncio.Task[None] | None = None
         self._session: Session | None = None
         self._will: HeldWill | None = None
-        self._options: ConnectOptions | None = None  # of an MQTT 5 client
-        self._resolve_alias: Callable[[bytes, int], bytes] | None = None  # the same, once connected
-        self._is_connected = False  # between CONNACK and the end
+        self._options: ConnectOptions | None = None  # only for MQTT 5
+        self._resolve_alias: Callable[[bytes, int], bytes] | None = None  # MQTT 5, once connected
+        self._is_connected = False  # True from CONNACK until the connection ends
         self.is_command = False  # whether the client is one of flockmq's own commands
         self._lag_deadline: Deadline | None = None
         self._links = links
         self._pipe: AcceptedLinkPipe | None = None
-        self._published = False  # since the last read
-        self._refusals = 0  # of the current publish
-        # Continues with a packet that waits for the node or for a plugin. Nothing is read meanwhile.
+        self._published = False  # whether an early write is due after this read
+        self._refusals = 0  # how often the node has refused the current publish
+        # The timer or task that resumes a packet which waits for the node or a plugin. Reading is paused meanwhile.
         self._retry: asyncio.Handle | asyncio.Task[None] | None = None
         self._handlers: dict[int, Callable[[Session, bytes], None]] = {
             packets.PUBACK: self._on_puback,
@@ -166,12 +166,12 @@ class Connection(ByteStream):
         self._router.ingress.request_flush()
 
     def pause_writing(self) -> None:
-        """Hold back QoS 0: the client reads more slowly than we write."""
+        """Hold back QoS 0 messages, since the client reads more slowly than the broker writes."""
         if self._session is not None:
             self._session.set_congested(congested=True)
 
     def resume_writing(self) -> None:
-        """Write what waited, in the session or in the node's queue for a link."""
+        """Write the messages that waited in the session or, for a link, in the node's queue."""
         if self._session is not None:
             self._session.set_congested(congested=False)
             self._writes.touch(self._session)
@@ -180,24 +180,24 @@ class Connection(ByteStream):
     # Called by its session.
 
     def set_lagging(self, *, lagging: bool) -> None:
-        """Let local publishers wait until the client has caught up, but not for long."""
+        """Apply or release back pressure: local publishers wait for a lagging client, for at most `lag_max_s`."""
         if self._lag_deadline is not None:
             self._lag_deadline.cancel()
             self._lag_deadline = None
         if lagging:
-            let_go_on = partial(self._writes.let_publishers_go_on, self)
-            self._lag_deadline = Deadline(self._loop, self._limits.lag_max_s, let_go_on)
+            release = partial(self._writes.let_publishers_go_on, self)
+            self._lag_deadline = Deadline(self._loop, self._limits.lag_max_s, release)
             self._writes.lagging.add(self)
         else:
             self._writes.let_publishers_go_on(self)
 
     @property
     def heard_s(self) -> float:
-        """The time of the loop's clock at which the client has last sent something."""
+        """The loop time at which the client last sent data."""
         return self._last_received_s
 
     def on_taken_over(self) -> None:
-        """Leave the session to a new connection with the same client id (3.1.4-2)."""
+        """Hand the session to a new connection with the same client id (3.1.4-2)."""
         if self._session is not None:
             self._router.shared_ids.on_taken_over(self._session.sent_id)
         self._release()
@@ -212,7 +212,7 @@ class Connection(ByteStream):
         return True
 
     def _write_fitting(self, options: ConnectOptions, *choices: bytes) -> None:
-        """Write the first packet that is not longer than the client accepts, if there is one (3.1.2-24)."""
+        """Write the first of these packets that fits the client's maximum packet size, if any does (3.1.2-24)."""
         fitting = (packet for packet in choices if len(packet) <= options.packet_bytes_max)
         self.write(next(fitting, b""))
 
@@ -247,33 +247,33 @@ class Connection(ByteStream):
         client_id = self.name
         is_link = claimed_device(client_id) is not None
         name = client_id if is_link else client.session_name(client_id)
-        before = self._router.sessions.get(name)
-        if before is not None and before.output is not None:
-            with suppress(TimeoutError):  # it may wait for a peer that takes nothing any more
+        previous = self._router.sessions.get(name)
+        if previous is not None and previous.output is not None:
+            with suppress(TimeoutError):  # the old connection may be stuck on a stalled peer
                 async with asyncio.timeout(self._limits.refused_stall_s):
-                    await before.output.finish()
+                    await previous.output.finish()
         moves = None if is_link else self._router.moves
         address = "" if is_local(transport) else peer_address(transport)
-        is_here = True
+        has_session = True
         if moves is not None and address:
-            is_here = await moves.bring(name, client, address, clean=connect.clean)
+            has_session = await moves.bring(name, client, address, clean=connect.clean)
         if self._is_closed:
             return
-        if not is_here:
+        if not has_session:
             self._connections.count_refused(f"client {self.name}: its session is still on its way")
             self._refuse(REFUSED_UNAVAILABLE)
             return
         if client.holder is not None and not is_link:
-            most = self._limits.connections_per_member_max
+            limit = self._limits.connections_per_member_max
             others = self._router.connections_of(client.holder) - self._router.is_connected(name)
-            if others >= most:
+            if others >= limit:
                 who = client.described(self.name)
                 self._connections.count_refused(
-                    f"client {self.name}: {who} has {most} connections already"
+                    f"client {self.name}: {who} has {limit} connections already"
                 )
                 self._refuse(REFUSED_UNAVAILABLE)
                 return
-        if not self._take_place(name, client):
+        if not self._take_slot(name, client):
             self._refuse(REFUSED_UNAVAILABLE)
             return
         if connect.will is not None and not self._router.wills.has_room(name, connect.will):
@@ -294,7 +294,7 @@ class Connection(ByteStream):
         self._resume_reading()
 
     def _keep_alive_s(self, connect: Connect) -> int:
-        """Return the keep-alive that counts. If it is shorter than an MQTT 5 client asked for, CONNACK has it."""
+        """Return the effective keep-alive. If it is shorter than an MQTT 5 client requested, CONNACK reports it."""
         if connect.options is None:
             return connect.keep_alive_s
         return min(connect.keep_alive_s, self._limits.keep_alive_s_max)
@@ -336,10 +336,10 @@ class Connection(ByteStream):
         *,
         session_present: bool = False,
     ) -> bytes:
-        """Encode what an MQTT 5 client must know of this broker and its session.
+        """Encode an MQTT 5 CONNACK with the broker's limits and the session's properties.
 
-        There is no maximum packet size. A longer packet would have to end the connection (3.2.2.3.6), and many clients,
-        such as paho for Python, would send it again after each reconnect.
+        No maximum packet size is announced. A longer packet would have to end the connection (3.2.2.3.6), and many
+        clients, such as paho for Python, would send it again after each reconnect.
         """
         limits = self._limits
         values: list[tuple[int, properties.Value]] = [
@@ -362,8 +362,8 @@ class Connection(ByteStream):
         self._writes.touch(session)
         self._router.ingress.request_flush()
 
-    def _take_place(self, name: str, client: AdmittedClient) -> bool:
-        """Take a place among the connections. Returns False if there is none."""
+    def _take_slot(self, name: str, client: AdmittedClient) -> bool:
+        """Take a connection slot. Return False if none is free."""
         assert self._transport is not None, "a packet has arrived"
         if claimed_device(self.name) is not None:
             kind = Place.NEIGHBOUR
@@ -377,13 +377,13 @@ class Connection(ByteStream):
         replaces = self._router.is_connected(name)
         self.place = self._connections.places.take(kind, replaces=replaces)
         if self.place is None:
-            most = self._limits.connections_max
-            self._connections.count_refused(f"client {self.name}: {most} are connected already")
+            limit = self._limits.connections_max
+            self._connections.count_refused(f"client {self.name}: {limit} are connected already")
             return False
         return True
 
     def _take_will(self, session: Session, client_id: str, connect: Connect) -> None:
-        """Hold the client's will. One that cannot be published is dropped, and the client is served without it."""
+        """Register the client's will. A will that cannot be published is dropped, and the client is served anyway."""
         will = connect.will
         if connect.unfit_will:
             self._router.publisher.count_unfit(session, f"a will on {connect.unfit_will}")
@@ -400,14 +400,14 @@ class Connection(ByteStream):
             return
         self._admission = None
         self.write(packets.encode_connack(code))
-        self.close(f"CONNECT refused with {code}", told=True)
+        self.close(f"CONNECT refused with {code}", reason_sent=True)
 
     def _refuse_mqtt5(self, options: ConnectOptions, code: int, reason: str = "") -> None:
         self._admission = None
         encode = packets.encode_connack
         values = [(properties.REASON_STRING, reason)] if reason else []
         self._write_fitting(options, encode(code, values), encode(code, []))
-        self.close(f"CONNECT refused with {code:#04x}", told=True)
+        self.close(f"CONNECT refused with {code:#04x}", reason_sent=True)
 
     # PUBLISH and acknowledgements.
 
@@ -420,7 +420,7 @@ class Connection(ByteStream):
             self._drop_unfit(session, packets.PUBLISH, flags, body, unfit)
             return
         qos = flags >> 1 & 3
-        if qos == 2 and self._is_repetition(session, packet_id):
+        if qos == 2 and self._is_duplicate(session, packet_id):
             self._acknowledge(session, qos, packet_id)
             return
         try:
@@ -442,21 +442,21 @@ class Connection(ByteStream):
             return
         self._refusals = 0
         self._counters.messages_in += 1
-        # If more was read, `_after_read` writes several messages together.
+        # If more packets were read, `_after_read` writes their messages together.
         self._published = self._parser.has_rest
         if not self._published:
             self._writes.write_early()
-        if qos == 1 and code == SUCCESS:  # as most messages, without a call more
+        if qos == 1 and code == SUCCESS:  # fast path for the common case; saves a call
             session.replies.acknowledge(packets.PUBACK, packet_id)
             self._writes.touch(session)
         elif qos:
             self._acknowledge(session, qos, packet_id, code)
 
-    def _is_repetition(self, session: Session, packet_id: int) -> bool:
-        """Return whether a QoS 2 message was received before.
+    def _is_duplicate(self, session: Session, packet_id: int) -> bool:
+        """Return whether a QoS 2 message is a duplicate.
 
         Raises:
-            MalformedPacket: It is new, and too many before it were never released.
+            MalformedPacket: The message is new, and too many earlier ones are unreleased.
         """
         incoming = session.replies.incoming
         if packet_id not in incoming and len(incoming) >= self._limits.incoming_qos2_max:
@@ -474,7 +474,7 @@ class Connection(ByteStream):
 
     def _on_oversized(self, session: Session, flags: int, head: bytes) -> None:
         try:
-            # Its topic alias counts, although the message is dropped.
+            # Parse it anyway: its topic alias takes effect although the message is dropped.
             topic, _, packet_id, _ = packets.read_publish(
                 flags, head, self._resolve_alias, skipped=True
             )
@@ -488,13 +488,13 @@ class Connection(ByteStream):
     def _drop_unfit(
         self, session: Session, kind: int, flags: int, body: bytes, unfit: packets.UnfitPublish
     ) -> None:
-        """Drop a publish that cannot be passed on. It is acknowledged, or the client would send it for ever.
+        """Drop a publish that cannot be forwarded. It is acknowledged, or the client would resend it for ever.
 
-        The retained value that it would have replaced is deleted, since it is outdated.
+        The retained value that it would have replaced is deleted, since that value is outdated.
         """
         qos, code = flags >> 1 & 3, QUOTA_EXCEEDED
-        if qos == 2 and self._is_repetition(session, unfit.packet_id):
-            code = SUCCESS  # as before, since the packet id stays in use until PUBREL
+        if qos == 2 and self._is_duplicate(session, unfit.packet_id):
+            code = SUCCESS  # a duplicate: its packet id stays in use until PUBREL
         else:
             ingress = self._router.ingress
             if flags & packets.FLAG_RETAIN and any(ingress.retained_matching(unfit.topic)):
@@ -513,7 +513,7 @@ class Connection(ByteStream):
             self._acknowledge(session, qos, unfit.packet_id, code)
 
     def _retry_later(self, kind: int, flags: int, body: bytes) -> None:
-        """Keep a refused publish and read nothing more until the node takes it or the time is up."""
+        """Pause reading, and retry a refused publish until the node accepts it or `refused_stall_s` has passed."""
         self._refusals += 1
         if self._refusals * self._limits.refused_retry_s > self._limits.refused_stall_s:
             self._counters.refused += 1
@@ -546,7 +546,7 @@ class Connection(ByteStream):
     def _ask_plugins(
         self, session: Session, topic: str, kind: int, flags: int, body: bytes
     ) -> None:
-        """Let the topic-access plugins decide about a publish, and handle it again."""
+        """Ask the topic-access plugins about a publish, and then handle the packet again."""
         assert session.access is not None, "only they can be undecided"
         self._wait_for_plugins(self._decide_publish(session.access, topic, kind, flags, body))
 
@@ -561,7 +561,7 @@ class Connection(ByteStream):
             self._retry_publish(kind, flags, body)
 
     def _on_puback(self, session: Session, body: bytes) -> None:
-        is_plain = len(body) == 2  # as nearly all are
+        is_plain = len(body) == 2  # the common case: only a packet id
         packet_id = (
             packets.parse_packet_id(body)
             if is_plain
@@ -612,10 +612,9 @@ class Connection(ByteStream):
         self._run_steps(session, self._unsubscribe(session, body))
 
     def _run_steps(self, session: Session, steps: Iterator[None]) -> bool:
-        """Run all steps, or continue in a later turn when the time slice is over.
+        """Run the steps of a packet, deferring the rest when the time slice ends. Return whether all have run.
 
-        A packet may bring thousands of filters, and each is matched against all retained messages. Returns whether
-        all steps have run.
+        A packet may have thousands of filters, and each is matched against all retained messages.
         """
         slices = self._connections.slices
         for _ in steps:
@@ -652,7 +651,7 @@ class Connection(ByteStream):
         self._subscribed(session, self._encode_suback(session, packet_id, bytes(codes)), peer)
 
     def _encode_suback(self, session: Session, packet_id: int, codes: bytes) -> bytes:
-        """Encode a SUBACK, with the session's remark if the client accepts it (3.1.2-29, 3.9.2-1)."""
+        """Encode a SUBACK, with the session's reason string if the client accepts one (3.1.2-29, 3.9.2-1)."""
         remark, session.remark, options = session.remark, "", self._options
         if remark and options is not None and options.wants_problem_information:
             suback = packets.encode_suback(packet_id, codes, mqtt5=True, reason=remark)
@@ -674,7 +673,7 @@ class Connection(ByteStream):
         self._published = True
 
     def keep_rhythm(self, rhythm: Rhythm, topic_field: bytes) -> None:
-        """Write at this rhythm from now on, with padding on this topic."""
+        """Switch this connection to constant-rate padding, with the padding sent on this topic."""
         assert self._transport is not None, "the link is open"
         self._transport = rhythm.steady(self._transport, topic_field, self.resume_writing)
 
@@ -696,7 +695,7 @@ class Connection(ByteStream):
             return
         moves = self._router.moves
         if moves is not None and moves.delays(session, partial(self._answer_late, session, packet)):
-            self._router.journal.binding = True  # for the changes of this turn
+            self._router.journal.binding = True  # this turn's changes must still be made durable
         else:
             session.replies.reply_when_durable(packet)
         self._writes.touch(session)

@@ -1,8 +1,8 @@
 """Publishes the broker's statistics on `$SYS`, with Mosquitto's topics and formats, for monitoring tools.
 
-A subscriber gets all values at once, as retained messages, and then each INTERVAL_S those that have changed. Without a
-subscriber there is no timer. Rates start as the average since the start, and then follow the last minutes while there
-is a subscriber. The values stay on this device.
+A subscriber gets all values at once, as retained messages, and then the changed values every INTERVAL_S. Without a
+subscriber there is no timer. Rates begin as the average since the start, and become moving averages over the last
+minutes while there is a subscriber. The values stay on this device.
 
 Source: mosquitto(8), "Broker status".
 """
@@ -29,7 +29,7 @@ _MINUTES: Final = (1, 5, 15)
 
 
 class MonitoredSessions(Protocol):
-    """What `SysTopics` needs of the router."""
+    """The part of the router's interface that `SysTopics` uses."""
 
     ingress: Ingress
     counters: Counters

@@ -1,18 +1,18 @@
-"""Keeps a link to one neighbour up: connects, introduces this device, waits until the link ends, and connects again.
+"""Keeps a link to one neighbour up: connects, introduces this device, waits until the link ends, and reconnects.
 
-When a cut swallows a SYN, the kernel repeats it only after 1, 3 and 7 s. So the dialler starts another attempt every
-ATTEMPT_S beside those that are pending, and the first to get through becomes the link. A neighbour that is reachable
-again has a link within half a second. The cost is a SYN each ATTEMPT_S for an absent neighbour, 150 bytes a second with
-its answer. After ABSENT_S attempts become rarer, down to one each ATTEMPT_S_MAX, until `dial_now` is called.
+When a network cut swallows a SYN, the kernel repeats it only after 1, 3 and 7 s. So the dialler starts another attempt
+every ATTEMPT_S in addition to the pending ones, and the first to get through becomes the link. A neighbour that is
+reachable again has a link within half a second. For an absent neighbour this costs one SYN per ATTEMPT_S, 150 bytes a
+second with its answer. After ABSENT_S, attempts back off to one per ATTEMPT_S_MAX, until `dial_now` is called.
 
-While one attempt's TLS handshake runs, no further one starts: each costs both ends some 10 ms on a Pi. A neighbour that
-is too busy to answer in time, say when the whole fleet boots, gets twice as long at the next attempt. Otherwise devices
-that repeat their handshakes could keep each other busy for ever.
+No attempt starts while another's TLS handshake is running, since each costs both ends some 10 ms on a Pi. A neighbour
+that is too busy to answer in time, say when the whole fleet boots, gets twice the timeout at the next attempt.
+Otherwise devices that repeat their handshakes could keep each other busy for ever.
 
-A neighbour that answers with the wrong identity, or rejects this device's, is unlikely to change that soon: after each
-such refusal the pause doubles, up to UNWELCOME_S_MAX.
+A neighbour that presents the wrong identity, or rejects this device's, is unlikely to change soon: after each such
+refusal the back-off doubles, up to REFUSED_BACKOFF_S_MAX.
 
-One that refuses or hangs up at once is tried again, and the reason is kept for the statistics.
+A neighbour that refuses the TCP connection or hangs up at once is retried, and the reason is kept for the statistics.
 """
 
 from __future__ import annotations
@@ -42,29 +42,34 @@ __all__ = ["Dialler", "LinkPresence"]
 logger = get_logger(__name__)
 
 CONNECT_TIMEOUT_S: Final = 2.0
-"""From SYN to connection, and again from CONNECT to SUBACK. A LAN answers in milliseconds, a busy Pi in tenths of a
-second, a neighbour behind a mobile network in one. Guess."""
+"""Timeout from SYN to connection, and again from CONNECT to SUBACK. A LAN answers in milliseconds, a busy Pi in tenths
+of a second, and a neighbour behind a mobile network in one second. The value is an estimate."""
 BUSY_TIMEOUT_S: Final = 10.0
-"""The longest time for each of both, with a busy neighbour. Its broker waits no longer either."""
+"""The maximum of each of these timeouts, for a busy neighbour. The neighbour's broker waits no longer either."""
 ATTEMPT_S: Final = 0.4
 """Time between the starts of two attempts, less up to a quarter at random. With 100 ms for connecting and introducing,
 a link takes half a second."""
 ATTEMPT_S_MAX: Final = 5.0
 ABSENT_S: Final = 120.0
-"""A cut that heals within this time heals at once. After a longer one the machine is probably off. Guess."""
+"""Outage after which attempts back off. A shorter cut heals at once; after a longer one the machine is probably off.
+The value is an estimate."""
 RARER_S: Final = 60.0
-"""After ABSENT_S the interval doubles each time this passes, up to ATTEMPT_S_MAX."""
+"""After ABSENT_S, the interval between attempts doubles once per this period, up to ATTEMPT_S_MAX."""
 UNWELCOME_S_MAX: Final = 20.0
-"""A refusal ends when a certificate is renewed, a setting corrected, or a clock set, which takes a newly booted device
-up to half a minute. A handshake costs both ends some 10 ms on a Pi. Guess."""
+"""Maximum back-off after a refusal. A refusal ends when a certificate is renewed, a setting corrected, or a clock set,
+which takes a newly booted device up to half a minute. A handshake costs both ends some 10 ms on a Pi. The value is an
+estimate."""
 NAME_TAKEN_S_MAX: Final = 5.0
-"""The same while another device has this one's name: it may be switched off at any time, and asking is cheap."""
+"""Maximum back-off while another device has this node's id. That device may be switched off at any time, and retrying
+is cheap."""
 ATTEMPTS_MAX: Final = 8
-"""Pending attempts: CONNECT_TIMEOUT_S over the shortest interval is 7."""
+"""Maximum pending attempts. CONNECT_TIMEOUT_S divided by the shortest interval is 7."""
 AGAIN_S: Final = 0.05
-"""Maximum pause after a link that lasted: both ends dial again, and should not do so at the same moment."""
+"""Maximum jitter before redialling after a stable link: both ends dial again, and should not do so at the same moment.
+"""
 LIVED_S_MIN: Final = 1.0
-"""A link that ends sooner counts as a failure, so that a neighbour that rejects links is not dialled in a loop."""
+"""Minimum lifetime of a stable link. A shorter one is a failure, so that a neighbour that rejects links is not dialled
+in a tight loop."""
 
 _DISCONNECTS: Final = f"it disconnects during the TLS handshake; {MIXED_UP}"
 
@@ -73,9 +78,9 @@ class LinkPresence(NamedTuple):
     """Functions that report whether there is a link to a neighbour. The dialler works while there is none."""
 
     has_link: Callable[[str], bool]
-    """Returns whether there is a link."""
+    """Returns whether there is a link to the neighbour."""
     link_lost: Callable[[str], Awaitable[None]]
-    """Returns when there is none."""
+    """Waits until there is no link to the neighbour."""
 
 
 class Dialler:
@@ -112,12 +117,12 @@ class Dialler:
         self._loop = asyncio.get_running_loop()
         self._absent_since = self._loop.time()
         self._wake_up = asyncio.Event()
-        self._patience_s = CONNECT_TIMEOUT_S
-        """Time for a handshake, and for the introduction."""
-        self._shaking_hands = 0
-        """Attempts whose TLS handshake runs."""
-        self._unwelcome = 0
-        """Refusals in a row."""
+        self._timeout_s = CONNECT_TIMEOUT_S
+        """The current timeout for a handshake, and for the introduction."""
+        self._handshakes = 0
+        """The number of attempts whose TLS handshake is running."""
+        self._refusals = 0
+        """The number of consecutive refusals."""
         self._pause_s_max = UNWELCOME_S_MAX
         self.failures = 0
         """Failed attempts since the last link."""
@@ -125,17 +130,17 @@ class Dialler:
 
     @property
     def absent_s(self) -> float:
-        """How long dialling has failed; 0 while it has not."""
+        """How long dialling has been failing; 0 if it is not failing."""
         return self._loop.time() - self._absent_since if self.failures else 0.0
 
     def dial_now(self) -> None:
-        """Try at once, and often again, if attempts had become rare: the neighbour has been seen on the network."""
+        """Reset the back-off and dial at once, since the neighbour has been seen on the network."""
         if self.absent_s > ABSENT_S:
             self._absent_since = self._loop.time()
             self._wake_up.set()
 
     async def run(self) -> None:
-        """Dial until cancelled. A link that is up stays."""
+        """Dial until cancelled. Cancelling leaves an established link up."""
         name = self.neighbour.name
         while True:
             if self._state.has_link(name):
@@ -166,26 +171,26 @@ class Dialler:
             await asyncio.sleep(self._pause_s())
 
     async def _connected(self) -> DialledPipe | None:
-        """Return the first of overlapping attempts that gets through; None if another link came up meanwhile.
+        """Return the first of the overlapping attempts that connects; None if another link came up meanwhile.
 
         Raises:
-            Unwelcome: It got through, and one end rejected the other's identity.
+            Unwelcome: An attempt connected, but one end rejected the other's identity.
         """
         attempts: set[asyncio.Task[None]] = set()
-        through: list[DialledPipe | Unwelcome] = []
+        results: list[DialledPipe | Unwelcome] = []
         chosen: DialledPipe | None = None
         try:
             while not self._state.has_link(self.neighbour.name):
-                if len(attempts) < ATTEMPTS_MAX and not self._shaking_hands:
-                    task = self._loop.create_task(self._attempt(through))
+                if len(attempts) < ATTEMPTS_MAX and not self._handshakes:
+                    task = self._loop.create_task(self._attempt(results))
                     attempts.add(task)
                     task.add_done_callback(attempts.discard)
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._interval_s()):
                         await self._wake_up.wait()
                 self._wake_up.clear()
-                if through:
-                    first = through.pop(0)
+                if results:
+                    first = results.pop(0)
                     if isinstance(first, Unwelcome):
                         raise first
                     chosen = first
@@ -193,7 +198,7 @@ class Dialler:
         finally:
             for task in attempts:
                 task.cancel()
-            for pipe in through:
+            for pipe in results:
                 if isinstance(pipe, DialledPipe):
                     pipe.abandon()
             try:
@@ -204,7 +209,7 @@ class Dialler:
                 raise
         return chosen
 
-    async def _attempt(self, through: list[DialledPipe | Unwelcome]) -> None:
+    async def _attempt(self, results: list[DialledPipe | Unwelcome]) -> None:
         pipe = DialledPipe(self._device, self.neighbour.name, self._owner, self._trust)
         context = self._trust.client if self._trust is not None else None
         answered = False
@@ -213,8 +218,8 @@ class Dialler:
             nonlocal answered
             if not answered:  # the host may have several addresses
                 answered = True
-                self._shaking_hands += 1
-            limit.reschedule(self._loop.time() + self._patience_s)
+                self._handshakes += 1
+            limit.reschedule(self._loop.time() + self._timeout_s)
 
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S) as limit:
@@ -232,39 +237,39 @@ class Dialler:
             if isinstance(error, HANGS_UP):
                 self._record_failure(OSError(_DISCONNECTS))
                 return
-            through.append(Unwelcome(explain(error)))
+            results.append(Unwelcome(explain(error)))
             self._wake_up.set()
         except (OSError, TimeoutError, ValueError, OverflowError) as error:
             pipe.abandon()
             if answered and isinstance(error, TimeoutError):
-                self._wait_longer()
+                self._double_timeout()
             disconnects = context is not None and isinstance(error, ConnectionResetError)
             self._record_failure(OSError(_DISCONNECTS) if disconnects else error)
         except BaseException:
             pipe.abandon()
             raise
         else:
-            through.append(pipe)
+            results.append(pipe)
             self._wake_up.set()
         finally:
-            self._shaking_hands -= answered
+            self._handshakes -= answered
 
     async def _introduced(self, pipe: DialledPipe) -> None:
         try:
-            async with asyncio.timeout(self._patience_s):
+            async with asyncio.timeout(self._timeout_s):
                 pipe.introduce()
                 await pipe.ready
         except TimeoutError:
             pipe.abandon()
-            self._wait_longer()
+            self._double_timeout()
             raise
         except BaseException:
             pipe.abandon()
             raise
 
-    def _wait_longer(self) -> None:
+    def _double_timeout(self) -> None:
         """Give a busy neighbour more time at the next attempt."""
-        self._patience_s = min(2 * self._patience_s, BUSY_TIMEOUT_S)
+        self._timeout_s = min(2 * self._timeout_s, BUSY_TIMEOUT_S)
 
     def _interval_s(self) -> float:
         late_s = max(0.0, self.absent_s - ABSENT_S)
@@ -272,19 +277,19 @@ class Dialler:
         return ceiling * (1 - self._random.random() / 4)
 
     def _pause_s(self) -> float:
-        if not self._unwelcome:
+        if not self._refusals:
             return self._interval_s()
-        pause_s = min(self._pause_s_max, ATTEMPT_S * 2.0 ** min(10, self._unwelcome))
+        pause_s = min(self._pause_s_max, ATTEMPT_S * 2.0 ** min(10, self._refusals))
         return pause_s * (1 - self._random.random() / 4)
 
     def _reset_failures(self) -> None:
-        self.failures = self._unwelcome = 0
-        self._patience_s = CONNECT_TIMEOUT_S
+        self.failures = self._refusals = 0
+        self._timeout_s = CONNECT_TIMEOUT_S
         self._absent_since = self._loop.time()
 
     def _record_failure(self, error: Exception) -> None:
         self.failures += 1
-        self._unwelcome = self._unwelcome + 1 if isinstance(error, Unwelcome) else 0
+        self._refusals = self._refusals + 1 if isinstance(error, Unwelcome) else 0
         self._pause_s_max = NAME_TAKEN_S_MAX if isinstance(error, NameTaken) else UNWELCOME_S_MAX
         reason = error_text(error)
         if reason != self.last_failure:

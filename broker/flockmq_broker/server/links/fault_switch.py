@@ -1,9 +1,9 @@
-"""Silences links without closing their sockets, like a lost radio connection. For fault drills.
+"""Fault injection: silences links without closing their sockets, like a lost radio connection.
 
-`flockmq demo` cuts the fleet in two with it. While a neighbour is silenced, nothing is read from its link or written to
-it, and dialling it gets no answer. It is dialled again as late as on a real network, since no event reports that the
-network is back. A pipe that is closed meanwhile keeps its socket open until then, because a FIN would not reach the
-other side.
+`flockmq demo` uses this to partition the fleet. While a neighbour is silenced, nothing is read from its link or written
+to it, and dialling it gets no answer. It is redialled as late as on a real network, since no event reports that the
+network is back. A pipe that is closed meanwhile keeps its socket open until the neighbour is restored, because a FIN
+would not reach the other side.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class FaultSwitch:
         self.silenced |= set(peers)
 
     def restore(self) -> None:
-        """Reconnect all neighbours, and close the sockets that were given up meanwhile."""
+        """Restore all neighbours, and close the sockets of the pipes that were closed meanwhile."""
         self.silenced.clear()
         pipes, self._closed_pipes = self._closed_pipes, []
         for pipe in pipes:

@@ -1,4 +1,4 @@
-"""The two ends of a link, as pipes of frames: the one that has dialled, and the one whose broker has accepted it.
+"""The two ends of a link, as pipes of frames: the dialling end, and the end whose broker has accepted it.
 
 A link is an ordinary MQTT session at the neighbour's broker, with client id `mesh-{device}`. It subscribes to
 `mesh/v1/{device}/{neighbour}` and publishes frames on `mesh/v1/{neighbour}/{device}` at QoS 0. So one port and one
@@ -52,22 +52,22 @@ _CLIENT_PREFIX: Final = "mesh-"
 
 
 class Unwelcome(ConnectionError):
-    """One end does not accept the other's identity, or does not let it in; this seldom changes soon."""
+    """The link is refused: one end rejects the other's identity or does not admit it. This seldom changes soon."""
 
 
 class NameTaken(Unwelcome):
-    """Another device with this one's name is there; this ends as soon as that device leaves."""
+    """Another device in the mesh has this node's id. The refusal ends as soon as that device leaves."""
 
 
 class Neighbour(NamedTuple):
     """A neighbour's name and the address of its broker."""
 
     name: str
-    """As that device calls itself."""
+    """The neighbour's own device id."""
     host: str
-    """Its address or host name."""
+    """The neighbour's address or host name."""
     port: int
-    """Its port for TLS if the devices have identities, else that for plain MQTT."""
+    """The neighbour's TLS port if the devices have identities, and otherwise its port for plain MQTT."""
 
 
 class Owner(Protocol):
@@ -77,16 +77,16 @@ class Owner(Protocol):
     """The ports on which this device listens."""
 
     def link_dialled(self, peer: str, pipe: Pipe) -> None:
-        """Take a link that has come up."""
+        """Add a link that has come up."""
 
     def link_frame(self, peer: str, pipe: Pipe, frame: bytes) -> None:
-        """Take a frame."""
+        """Handle a frame from the neighbour."""
 
     def link_detached(self, peer: str, pipe: Pipe) -> None:
         """Remove a link that has closed."""
 
     def request_flush(self) -> None:
-        """End this turn with a flush: the pipe has room again."""
+        """End this turn with a flush, since the pipe can accept data again."""
 
 
 class DialledPipe(PacketConnection):
@@ -125,7 +125,7 @@ class DialledPipe(PacketConnection):
         self.abort()
 
     def keep_rhythm(self, rhythm: Rhythm) -> bool:
-        """Write at this rhythm from now on. Returns True."""
+        """Switch to constant-rate padding. Always returns True."""
         assert self._transport is not None, "the link is open"
         self.ahead_bytes = rhythm.beat_bytes
         self._transport = rhythm.steady(self._transport, self._topic_field, self.resume_writing)
@@ -136,7 +136,7 @@ class DialledPipe(PacketConnection):
         self.write(packets.encode_connect(_CLIENT_PREFIX + self._device, KEEP_ALIVE_S))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Check who is there. Nothing is sent yet: only one of several connections becomes the link."""
+        """Check the peer's identity. Nothing is sent yet, since only one of several connections becomes the link."""
         super().connection_made(transport)
         here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
         if here and there and here[0] == there[0] and there[1] in self._owner.own_ports:
@@ -153,7 +153,7 @@ class DialledPipe(PacketConnection):
                 self.fail(Unwelcome(str(error)))
 
     def data_received(self, data: bytes) -> None:
-        """Take bytes from the neighbour's broker. Work beyond this turn's time slice continues in the next turn."""
+        """Handle bytes from the neighbour's broker. Work beyond this turn's time slice continues in the next turn."""
         if not self._waiting and self._slices.is_over_for(len(data)):
             self._waiting = True
             if self._transport is not None:
@@ -223,13 +223,13 @@ class DialledPipe(PacketConnection):
         """Pass on what the neighbour sent before the connection closed, from either end. Then clean up."""
         if self._attached and exc is not None:
             assert self._transport is not None, "the link was up"
-            # With TLS the rest was read before, but may wait for its time slice.
+            # With TLS the remaining data has been read already, but may still be waiting for its time slice.
             self.take_packets(read_rest(self._transport) if self._trust is None else b"")
         if self._attached:
             self._attached = False
             self._owner.link_detached(self._peer, self)
         if isinstance(exc, ssl.SSLError):
-            # With TLS 1.3 the other side checks this one's certificate after the handshake.
+            # With TLS 1.3, the peer checks this device's certificate after the handshake.
             self.lost(Unwelcome(explain(exc)))
         else:
             hint = "" if self._trust else "; if that port is for TLS, this device needs [tls]"
@@ -237,7 +237,7 @@ class DialledPipe(PacketConnection):
 
 
 class _HasOutput(Protocol):
-    """A session."""
+    """The part of a session that `choose_session` reads."""
 
     @property
     def output(self) -> object | None:
@@ -245,7 +245,7 @@ class _HasOutput(Protocol):
 
 
 class Carrier(Protocol):
-    """The connection under a pipe."""
+    """The accepted connection that carries a pipe."""
 
     def write(self, data: bytes) -> None:
         """Write whole packets."""
@@ -254,7 +254,7 @@ class Carrier(Protocol):
         """Close once everything written is sent."""
 
     def keep_rhythm(self, rhythm: Rhythm, topic_field: bytes) -> None:
-        """Write at this rhythm from now on, with padding on this topic."""
+        """Switch to constant-rate padding, with the padding sent on this topic."""
 
     @property
     def unsent_bytes(self) -> int:
@@ -271,8 +271,8 @@ def claimed_device(client_id: str) -> str | None:
 def choose_session(client_id: str, sessions: Mapping[str, _HasOutput]) -> str:
     """Return the name of the session that a client opens.
 
-    A neighbour has two, since two devices may have the same name; the node decides whose link stays. While both
-    sessions are connected, a third connection takes over the later one.
+    A neighbour's id has two sessions, since two devices may have the same name; the node decides whose link stays.
+    While both sessions are connected, a third connection takes over the later one.
     """
     if claimed_device(client_id) is None:
         return client_id
@@ -316,7 +316,7 @@ class AcceptedLinkPipe:
         self._carrier.close("the link was closed from this side")
 
     def keep_rhythm(self, rhythm: Rhythm) -> bool:
-        """Write at this rhythm from now on. Returns True."""
+        """Switch to constant-rate padding. Always returns True."""
         self.ahead_bytes = rhythm.beat_bytes
         self._carrier.keep_rhythm(rhythm, self._field)
         return True

@@ -55,15 +55,16 @@ __all__ = ["LINKS_MAX", "Links"]
 logger = get_logger(__name__)
 
 LINKS_MAX: Final = 64
-"""Links of one device. Plumtree and HyParView work with 5; a hub of a small site may have more. Guess."""
+"""Maximum links of one device. Plumtree and HyParView work with 5; a hub of a small site may have more. The value is an
+estimate."""
 
 QUIET_S: Final = 10.0
-"""How long link messages are logged at debug level after another device with this name was found. Links to it are tried
-every 5 s for as long as it is there."""
+"""How long link events are logged at debug level after a duplicate of this node's id was found. Links are retried every
+5 s for as long as the duplicate exists."""
 
 
 _LINK_MESSAGES: Final = bytes((DIRECT,))
-"""The kinds of link messages and padding begin here."""
+"""The lowest record kind of link messages and padding."""
 
 
 class _Link(NamedTuple):
@@ -71,7 +72,8 @@ class _Link(NamedTuple):
     dialled_by: str | None
     """None for a link through a hub, which both ends dialled."""
     rank: tuple[int, int]
-    """The smaller one stays: (0, 0 if the smaller id dialled, else 1), or (1, rank of the session at a hub)."""
+    """The link with the smaller rank wins: (0, 0 if the smaller id dialled, else 1), or (1, the session's rank at a
+    hub)."""
 
 
 class Links:
@@ -80,9 +82,9 @@ class Links:
     Args:
         device: This device's id.
         mesh: The mesh.
-        fault_switch: Which neighbours can be reached.
+        fault_switch: Determines which neighbours can be reached.
         random: For jitter.
-        tls: Checks certificates of neighbours, and says whether links are steady; None: plain MQTT.
+        tls: Checks neighbours' certificates, and configures constant-rate padding; None for plain MQTT.
         request_flush: Ends this turn with a flush.
     """
 
@@ -98,9 +100,9 @@ class Links:
         self._trust = tls.trust if tls is not None else None
         steady_kbit_s = tls.steady_kbit_s if tls is not None else None
         self.rhythm = Rhythm(steady_kbit_s) if steady_kbit_s is not None else None
-        """When new links write; None: when there is something to send."""
+        """The constant-rate schedule of new links; None if links write whenever there is data."""
         self._padded: set[str] = set()
-        """Neighbours whose end of the link is steady."""
+        """The neighbours whose end of the link uses constant-rate padding."""
         self._device = device
         self._mesh = mesh
         self._fault_switch = fault_switch
@@ -113,7 +115,7 @@ class Links:
         self._name_taken_s = -QUIET_S
         self._watchers: list[Callable[[str, bool], None]] = []
         self._receivers: dict[int, list[Callable[[str, bytes], None]]] = {DIRECT: [], WILLS: []}
-        """By kind of link message."""
+        """The callbacks for each kind of link message."""
         self.own_ports: frozenset[int] = frozenset()
         """The ports on which this device listens, so that it notices if it dials itself."""
         self.refused = ""
@@ -152,13 +154,13 @@ class Links:
         return sent
 
     def is_all_written(self) -> bool:
-        """Return whether the kernel has accepted all that was written to the neighbours that can be sent to."""
+        """Return whether the kernel has accepted everything that was written to the reachable neighbours."""
         return not any(self._links[peer].pipe.unsent_bytes for peer in self.reachable())
 
     def is_direct(self, peer: str) -> bool:
-        """Return whether messages may go straight to a device: it is a neighbour, and nothing waits in its link.
+        """Return whether messages may bypass the mesh to a device: it is a neighbour, and its link's buffer is empty.
 
-        On steady links everything waits, and the mesh knows what is urgent.
+        With constant-rate padding this is never so: all data waits there, and only the mesh knows what is urgent.
         """
         link = self._links.get(peer)
         return (
@@ -171,13 +173,13 @@ class Links:
         )
 
     def is_steady(self, peer: str) -> bool:
-        """Return whether an end of a link waits for its rhythm, so that the round trip says little of the network."""
+        """Return whether either end of a link uses constant-rate padding, which distorts its round-trip time."""
         return self.rhythm is not None or peer in self._padded
 
     def send_direct(self, peer: str, message: bytes) -> bool:
-        """Send a message to a neighbour for which `is_direct` is true, past the mesh. Return False if it is too long.
+        """Send a message past the mesh to a neighbour for which `is_direct` is true. Return False if it is too long.
 
-        It arrives once, unless the link breaks, which `watch` reports.
+        The message arrives exactly once, unless the link breaks, which `watch` reports.
         """
         if len(message) > LINK_MESSAGE_BYTES_MAX:
             return False
@@ -196,7 +198,7 @@ class Links:
     def send_wills(self, peer: str, message: bytes) -> bool:
         """Send a neighbour a message about wills. Return False if its end of the link is not up yet.
 
-        At a hub, where names are not proven, nothing is sent.
+        Nothing is sent through a hub, where names are not authenticated.
         """
         link = self._links.get(peer)
         if link is None or not self._mesh.is_established(peer):
@@ -210,7 +212,7 @@ class Links:
         self._receivers[WILLS].append(callback)
 
     def boot_of(self, peer: str) -> int:
-        """Return the number of a neighbour's process; 0 if it is unknown."""
+        """Return a neighbour's boot number, which identifies its process; 0 if it is unknown."""
         return self._mesh.boot_of(peer)
 
     def judge_again(self) -> None:
@@ -239,7 +241,7 @@ class Links:
             self.drop(peer)
 
     def dial_now(self, peer: str) -> None:
-        """Dial a neighbour at once if attempts had become rare: it has been seen on the network."""
+        """Reset the back-off and dial a neighbour at once, since it has been seen on the network."""
         if peer in self._diallers:
             self._diallers[peer][0].dial_now()
 
@@ -260,21 +262,21 @@ class Links:
     # Called by pipes: accepted ones, dialled ones (`Owner`) and those at hubs (`HubOwner`).
 
     def link_attached(self, peer: str, pipe: Pipe) -> None:
-        """Take a connection that a neighbour dialled."""
+        """Add a connection that a neighbour dialled, after the check for a duplicate node id."""
         self.name_check.add(peer, pipe, partial(self._attach_direct, peer, pipe, dialled_by=peer))
 
     def link_dialled(self, peer: str, pipe: Pipe) -> None:
-        """Take a connection that this device dialled."""
+        """Add a connection that this device dialled, after the check for a duplicate node id."""
         attach = partial(self._attach_direct, peer, pipe, dialled_by=self._device)
         self.name_check.add(peer, pipe, attach)
 
     def link_at_hub(self, peer: str, pipe: Pipe, rank: int) -> None:
-        """Take a session at a hub."""
+        """Add a link through a hub, after the check for a duplicate node id."""
         link = _Link(pipe, None, (1, rank))
         self.name_check.add(peer, pipe, partial(self._attach, peer, link))
 
     def wants_link(self, peer: str) -> bool:
-        """Return whether there is no link to a device, and room for one."""
+        """Return whether a device has no link yet, and a link slot is free."""
         room = len(self._links) < LINKS_MAX and not self._closed
         return room and peer not in self._links and peer not in self._silenced
 
@@ -284,27 +286,27 @@ class Links:
         if link is None or link.pipe is not pipe:
             self.name_check.on_frame(pipe, frame)
             return
-        found = None
+        link_message = None
         if frame[HEAD_BYTES : HEAD_BYTES + 1] >= _LINK_MESSAGES and link.dialled_by is not None:
-            found = decode_link_message(frame)
-        if found is not None and found[0] == PADDING:
-            if peer not in self._silenced:  # it shows that the neighbour is there
+            link_message = decode_link_message(frame)
+        if link_message is not None and link_message[0] == PADDING:
+            if peer not in self._silenced:  # padding is a sign of life
                 self._padded.add(peer)
                 self._mesh.on_direct(peer, 0, time.monotonic_ns())
             return
         if peer in self._silenced:
-            if found is not None:  # the mesh repeats what is lost, but not these
+            if link_message is not None:  # the mesh repeats lost frames, but not link messages
                 self.drop(peer)
             return
-        if found is not None and (receivers := self._receivers[found[0]]):
+        if link_message is not None and (receivers := self._receivers[link_message[0]]):
             self._mesh.on_direct(peer, len(frame), time.monotonic_ns())
             for callback in receivers:
-                callback(peer, found[1])
+                callback(peer, link_message[1])
             return
         if is_telemetry(frame) and self._telemetry.hold(peer, frame):
             return
         if peer in self._telemetry.waiting:
-            self._telemetry.pass_on(peer)  # so that this frame does not overtake them
+            self._telemetry.pass_on(peer)  # so that this frame does not overtake held telemetry
         self._mesh.receive(peer, frame, time.monotonic_ns())
         self.request_flush()
 
@@ -325,7 +327,7 @@ class Links:
             self._fault_switch.close(peer, link.pipe)
 
     def drop_all_name_taken(self) -> None:
-        """Close all links because another device has this one's name. Diallers go on asking."""
+        """Close all links because another device has this node's id. The diallers keep retrying."""
         self._name_taken_s = time.monotonic()
         for peer, link in list(self._links.items()):
             if isinstance(link.pipe, DialledPipe):
@@ -345,7 +347,7 @@ class Links:
             self.drop(peer)
         self._fault_switch.restore()
 
-    # Inside.
+    # Internals.
 
     def _attach_direct(self, peer: str, pipe: Pipe, *, dialled_by: str) -> None:
         if dialled_by == self._device and peer not in self._diallers:
@@ -403,7 +405,7 @@ class Links:
             task.cancel()
 
     def _log_level(self) -> int:
-        """Links that come and go while another device has this one's name are logged at debug level."""
+        """Return the log level of link events: debug while another device has this node's id."""
         quiet = time.monotonic() - self._name_taken_s < QUIET_S
         return logging.DEBUG if quiet else logging.INFO
 

@@ -1,6 +1,6 @@
-"""Checks that a new connection does not use the name of another device that is already there.
+"""Detects duplicate node ids: checks that a new connection does not use the name of another live device.
 
-Most connections become links at once, and `manager.py` chooses between them and existing ones:
+Most connections become links at once, and `manager.py` chooses between them and existing ones. These are connections:
 
 - from a process that already has a link here;
 - from a version that does not send its boot number;
@@ -10,8 +10,9 @@ For any other connection the mesh searches for another device with that name. If
 that its name is taken, and its connection is closed. If none answers, the newcomer becomes the link, and the old
 connection is closed.
 
-A device answers within ANSWER_S. One that is too busy may lose its place to its namesake, and then counts as the
-newcomer. Both ends of a connection may be waiting here for each other, so each sends its boot number at once.
+A device must answer within ANSWER_S. A device that is too busy may lose its link to the duplicate, and is then treated
+as the newcomer. Both ends of a connection may be waiting for each other in this check, so each sends its boot number at
+once.
 """
 
 from __future__ import annotations
@@ -31,15 +32,16 @@ if TYPE_CHECKING:
 __all__ = ["NameCheck"]
 
 RESTART_S: Final = 60.0
-"""A device whose link was lost no longer ago has restarted if it connects from a later process. A small computer boots
-in 40 s."""
+"""If a device connects from a newer process within this time of losing its link, it is assumed to have restarted. A
+small computer boots in 40 s."""
 ANSWER_S: Final = 0.5
-"""A device on the same network answers in milliseconds, one that is busy or behind a radio in a tenth of a second. A
-device that restarts has closed its connections long before, so it does not wait for this. Guess."""
+"""Timeout of the check. A device on the same network answers in milliseconds, and a busy one or one behind a radio in a
+tenth of a second. A restarting device has closed its connections long before, so it does not wait for this timeout. The
+value is an estimate."""
 LEAVE_S: Final = 1.0
-"""A device that is notified that its name is taken closes the connection. After this time this device closes it."""
+"""How long a rejected newcomer has to close the connection before this device closes it."""
 PENDING_MAX: Final = 64
-"""As many as there may be links. Further connections are not checked."""
+"""Maximum concurrent checks, equal to the maximum number of links. Further connections are not checked."""
 
 
 class LinkTable(Protocol):
@@ -66,7 +68,7 @@ class _Pending:
         self.peer = peer
         self.pipe = pipe
         self.attach = attach
-        """Makes it a link, or closes it if there is a better one."""
+        """Makes the connection a link, or closes it if there is a better one."""
         self.boot = 0
         self.first_frame = b""
         """The frame with the boot number; the mesh gets it as well."""
@@ -74,7 +76,7 @@ class _Pending:
 
 
 class NameCheck:
-    """The new connections of one device.
+    """Checks one device's new connections for duplicate node ids.
 
     Args:
         mesh: The mesh.
@@ -86,7 +88,7 @@ class NameCheck:
         self._links = links
         self._pending: dict[Pipe, _Pending] = {}
         self._lost: dict[str, tuple[int, float]] = {}
-        """By name: boot number of the neighbour whose link was lost last, and when."""
+        """By name: the boot number of the neighbour whose link was lost last, and the time of the loss."""
 
     def add(self, peer: str, pipe: Pipe, attach: Callable[[], None]) -> None:
         """Check a new connection, then call `attach` to make it a link."""
@@ -98,7 +100,7 @@ class NameCheck:
         pipe.send([boot_frame(self._mesh.boot, taken=False)])
 
     def on_frame(self, pipe: Pipe, frame: bytes) -> None:
-        """Take a frame from a connection that is not a link."""
+        """Handle a frame from a connection that is not a link yet."""
         pending = self._pending.get(pipe)
         if pending is None or pending.boot:
             return
@@ -110,9 +112,9 @@ class NameCheck:
         if boot in (0, self._mesh.boot_of(peer)) or self._has_restarted(peer, boot):
             self._accept(pending)
             return
-        is_sought = self._is_sought(peer, boot)
+        is_pending = self._is_search_pending(peer, boot)
         pending.boot = boot
-        if not is_sought:
+        if not is_pending:
             self._mesh.search_name(peer, boot, time.monotonic_ns())
             self._links.request_flush()
 
@@ -124,7 +126,7 @@ class NameCheck:
             del self._lost[next(iter(self._lost))]
 
     def on_answer(self, peer: str, boot: int, *, name_taken: bool) -> None:
-        """Take the mesh's answer: whether another device with this name is there."""
+        """Handle the result of the mesh's search for another device with this name."""
         for pending in list(self._pending.values()):
             if (pending.peer, pending.boot) == (peer, boot):
                 if name_taken:
@@ -146,8 +148,8 @@ class NameCheck:
 
     def _has_restarted(self, peer: str, boot: int) -> bool:
         lost_boot, lost_s = self._lost.get(peer, (boot, 0.0))
-        is_gone = peer not in self._links and time.monotonic() - lost_s < RESTART_S
-        return is_gone and boot > lost_boot
+        was_lost_recently = peer not in self._links and time.monotonic() - lost_s < RESTART_S
+        return was_lost_recently and boot > lost_boot
 
     def _accept(self, pending: _Pending) -> None:
         self._forget(pending)
@@ -166,9 +168,9 @@ class NameCheck:
         del self._pending[pending.pipe]
         if pending.timer is not None:
             pending.timer.cancel()
-        if pending.boot and not self._is_sought(pending.peer, pending.boot):
+        if pending.boot and not self._is_search_pending(pending.peer, pending.boot):
             self._mesh.cancel_name_search(pending.peer, pending.boot)
 
-    def _is_sought(self, peer: str, boot: int) -> bool:
+    def _is_search_pending(self, peer: str, boot: int) -> bool:
         """Return whether another connection waits for the same answer."""
         return any((other.peer, other.boot) == (peer, boot) for other in self._pending.values())

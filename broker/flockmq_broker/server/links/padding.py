@@ -1,15 +1,15 @@
-"""Steady links: each beat writes the same number of bytes to every link, so that whoever watches learns nothing.
+"""Constant-rate padding for links (steady links), against traffic analysis.
 
-An encrypted link hides what is said, but not when and how much. So the bytes of a steady link wait for the next beat,
-and padding fills what is missing. Frames may continue in the next beat. Everything that the connection writes passes
-here, whatever protocol it belongs to.
+Encryption hides the content of a link, but not the timing and size of its messages. So a steady link writes the same
+number of bytes at each beat: its data waits for the next beat, and padding fills the rest. Frames may continue in the
+next beat. Everything that the connection writes passes through here, whatever protocol it belongs to.
 
-What takes longer than BEATS_MAX is written at once, and can be seen: models, and the largest pictures. Otherwise the
-neighbour would give up the link, or ask for the same again. The mesh sends other long records in parts
-(`peer/outbox.py`).
+Data that would take longer than BEATS_MAX is written at once, and is visible to an observer: models, and the largest
+images. Otherwise the neighbour would give up the link, or request the same data again. The mesh sends other long
+records in parts (`peer/outbox.py`).
 
-The rhythm counts for what this device writes; the neighbour decides about the other direction. If the device was busy,
-beats are late, and if the network does not accept a beat, the next one is left out.
+The padding applies to what this device writes; the neighbour decides about the other direction. If the device was busy,
+beats are late, and if the network does not accept a beat, the next one is skipped.
 """
 
 from __future__ import annotations
@@ -26,47 +26,49 @@ if TYPE_CHECKING:
 __all__ = ["Rhythm", "SteadyTransport"]
 
 BEAT_S: Final = 0.2
-"""A message waits half of this on average. With shorter beats, headers take more than a sixth of the traffic."""
+"""The interval between beats. A message waits half of it on average. With shorter beats, headers take more than a sixth
+of the traffic."""
 KBIT_S_MIN: Final = 16
-"""400 bytes at each beat: less than that hardly holds the heads of a message."""
+"""The minimum rate: 400 bytes per beat. Less would hardly hold the headers of a message."""
 KBIT_S_MAX: Final = 2_000
-"""50 KB at each beat: with more, padding would not fit into one frame."""
+"""The maximum rate: 50 KB per beat. With more, the padding would not fit into one frame."""
 FRAME_BEATS: Final = 5
-"""The longest frame of the mesh takes a second, half of LINK_TIMEOUT_MS. Urgent messages wait for it."""
+"""Beats for the mesh's longest frame: one second, half of LINK_TIMEOUT_MS. Urgent messages wait behind that frame."""
 BEATS_MAX: Final = FRAME_BEATS + 2
-"""What the mesh may have written ahead: such a frame, and a beat before it; and the headers of MQTT."""
+"""The most that the mesh may have written ahead, in beats: the longest frame, one beat before it, and the MQTT headers.
+"""
 PADDING_HEAD_BYTES: Final = 3 + 5 + 5
-"""Of a packet with padding, besides its topic: the heads of the packet, the frame and the record."""
+"""Overhead of a padding packet besides its topic: the headers of the packet, the frame and the record."""
 
 
 class Rhythm:
-    """The beat of one device's links.
+    """The timer that drives the constant-rate writes of one device's links.
 
     Args:
-        kbit_s: What each link sends, without the headers of TLS and TCP.
+        kbit_s: The rate of each link, without the headers of TLS and TCP.
     """
 
     def __init__(self, kbit_s: int) -> None:
         self.beat_bytes = round(kbit_s * 1000 / 8 * BEAT_S)
-        """What a link writes at each beat."""
+        """The number of bytes that a link writes at each beat."""
         self.frame_bytes = self.beat_bytes * FRAME_BEATS
-        """The longest frame that may wait for the rhythm."""
+        """The size of the longest frame that may be paced."""
         self._links: list[SteadyTransport] = []
         self._next_s = 0.0
 
     def steady(
         self, transport: asyncio.Transport, topic_field: bytes, on_room: Callable[[], None]
     ) -> SteadyTransport:
-        """Return a transport that writes to this one at each beat, until it closes.
+        """Wrap a transport so that it is written to at each beat, until it closes.
 
         Args:
-            transport: The connection. Everything else must be written to the result from now on.
+            transport: The connection. From now on, all data must be written to the returned wrapper.
             topic_field: The encoded topic of frames to the neighbour, for padding.
-            on_room: Called when there is room again after a beat had more to write than it could.
+            on_room: Called when the buffer drains below one beat, after having held a full beat or more.
         """
         link = SteadyTransport(transport, topic_field, on_room, self.beat_bytes)
         if not self._links:
-            # Not at whole seconds: if sensors report then, the device would be busy at each beat.
+            # Do not align beats with whole seconds: if sensors report then, the device would be busy at each beat.
             self._next_s = asyncio.get_running_loop().time()
             self._schedule()
         self._links.append(link)
@@ -82,13 +84,14 @@ class Rhythm:
         self._links = [link for link in self._links if not link.is_closing()]
         if self._links:
             self._schedule()
-        # All are written first, so that the time of a write does not depend on what the others have to send.
+        # Write to all links before any callback, so that the time of a write does not depend on what the others have to
+        # send.
         for link in [link for link in self._links if link.beat()]:
             link.on_room()
 
 
 class SteadyTransport(asyncio.Transport):
-    """A transport that keeps what is written until the next beat."""
+    """A transport that buffers written data until the next beat."""
 
     def __init__(
         self,
@@ -104,10 +107,10 @@ class SteadyTransport(asyncio.Transport):
         self._beat_bytes = beat_bytes
         self._waiting = bytearray()
         self._has_begun = False
-        """Whether anything was written. The neighbour takes no padding before the first frame."""
+        """Whether anything was written. The neighbour accepts no padding before the first frame."""
 
     def beat(self) -> bool:
-        """Write as much as each time. Returns whether there is room again that there was not before."""
+        """Write one beat of data and padding. Return whether the buffer has just drained below one beat."""
         waiting, beat_bytes = self._waiting, self._beat_bytes
         if not self._has_begun or self._transport.get_write_buffer_size():
             return False
@@ -115,25 +118,25 @@ class SteadyTransport(asyncio.Transport):
         if not was_full:
             self._pad()
         beats = len(waiting) // beat_bytes if len(waiting) > BEATS_MAX * beat_bytes else 1
-        for _ in range(beats):  # so that all records of TLS have one size
+        for _ in range(beats):  # so that all TLS records have the same size
             self._transport.write(bytes(waiting[:beat_bytes]))
             del waiting[:beat_bytes]
         return was_full and len(waiting) < beat_bytes
 
     def _pad(self) -> None:
-        """Fill the beat. Padding that is too short for a packet continues in the next one."""
+        """Fill the beat with padding. If the gap is too short for a packet, the packet continues in the next beat."""
         head_bytes = len(self._topic_field) + PADDING_HEAD_BYTES
         while (missing := self._beat_bytes - len(self._waiting)) > 0:
             padding = encode_padding(max(0, missing - head_bytes))
             self._waiting += publish_frames(self._topic_field, [padding])
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Keep whole packets for the next beats."""
+        """Buffer whole packets for the next beats."""
         self._waiting += data
         self._has_begun = True
 
     def get_write_buffer_size(self) -> int:
-        """Return how many bytes wait, here and for the kernel."""
+        """Return the number of bytes that are buffered here and in the underlying transport."""
         return len(self._waiting) + self._transport.get_write_buffer_size()
 
     def close(self) -> None:
@@ -144,7 +147,7 @@ class SteadyTransport(asyncio.Transport):
         self._transport.close()
 
     def abort(self) -> None:
-        """Close at once. What waits is lost."""
+        """Close at once. Buffered data is lost."""
         self._waiting.clear()
         self._transport.abort()
 
@@ -153,11 +156,11 @@ class SteadyTransport(asyncio.Transport):
         return self._transport.is_closing()
 
     def can_write_eof(self) -> bool:
-        """Return False: one side alone is never closed."""
+        """Return False: half-closing is not supported."""
         return False
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return what is known of the connection."""
+        """Return information about the underlying transport."""
         return self._transport.get_extra_info(name, default)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:

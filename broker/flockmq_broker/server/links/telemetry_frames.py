@@ -1,7 +1,7 @@
-"""Holds frames back that contain only heartbeats, readings and the like, and passes them to the mesh together.
+"""Batches incoming frames that contain only telemetry, such as heartbeats and readings, before the mesh gets them.
 
-In a large fleet such a frame arrives every 40 ms, and finds the processor's caches cold each time. Four in a row take
-half as long as four apart (measured). Other frames of the same neighbour never overtake them.
+In a large fleet such a frame arrives every 40 ms, and finds the CPU's caches cold each time. Four in a row take half as
+long as four apart (measured). Other frames of the same neighbour never overtake the held ones.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 __all__ = ["TelemetryFrames"]
 
 WAIT_S: Final = 0.1
-"""How long after the last ones the next ones are passed on. Over seven links that adds 0.4 s on average; a heartbeat is
-valid for 3 s."""
+"""Minimum interval between batches. Over seven links that adds 0.4 s on average; a heartbeat is valid for 3 s."""
 WAITING_BYTES_MAX: Final = 64 * 1024
-"""Further frames are passed on at once. Fifty heartbeats a second need 1 KiB, a thousand 20 KiB."""
+"""Maximum size of the held frames; further frames are passed on at once. Fifty heartbeats a second need 1 KiB, and a
+thousand need 20 KiB."""
 
 
 class TelemetryFrames:
@@ -41,7 +41,7 @@ class TelemetryFrames:
         self._timer: asyncio.TimerHandle | None = None
 
     def hold(self, peer: str, frame: bytes) -> bool:
-        """Take a frame that `is_telemetry`. Return False if too many wait already."""
+        """Hold a frame that `is_telemetry`. Return False if the buffer is full."""
         if self._waiting_bytes + len(frame) > WAITING_BYTES_MAX:
             return False
         self.waiting.setdefault(peer, []).append(frame)
@@ -52,7 +52,7 @@ class TelemetryFrames:
         return True
 
     def pass_on(self, peer: str) -> None:
-        """Pass on what waits of one neighbour."""
+        """Pass one neighbour's held frames to the mesh."""
         for frame in self.waiting.pop(peer, ()):
             self._waiting_bytes -= len(frame)
             self._receive(peer, frame)

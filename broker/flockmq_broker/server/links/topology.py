@@ -1,22 +1,22 @@
 """Chooses which devices to dial, for the topologies `static`, `ring`, `full` and `nearest`.
 
-Chooses names only; `discovery/neighbourhood.py` knows the devices. No I/O: time and randomness are passed in. All known
-devices form a circle, ordered by name. These rules keep the graph connected:
+This module chooses names only; `discovery/neighbourhood.py` knows the addresses. It does no I/O: time and randomness
+are passed in. All known devices form a circle, ordered by name. These rules keep the graph connected:
 
-- In every topology a device dials the next one on the circle, and past those that do not answer the next that does. So
-  when all devices know all others that are up, the links contain a ring.
+- In every topology a device dials its successor on the circle. If that does not answer, it also dials the first
+  successor that does. So when all devices know all others that are up, the links contain a ring.
 - Where views differ, a device dials known devices from which the mesh delivers nothing, one at a time. It keeps such a
-  link, since it may be the only one between two parts. So parts grow together as soon as one knows a device of the
-  other. (A link that was dialled for another reason and connects the parts may be closed once; then it is missed,
-  dialled again, and kept.)
-- A link is closed only when every wanted link is up, and RELEASE_MS later, one at a time. By then the links of new
-  devices, for which a ring was opened, are up too.
-- Devices behind a cut are still dialled, beside those that replace them: their links are back as soon as the network
-  is.
+  repair link, since it may be the only link between two partitions. So partitions merge as soon as one knows a device
+  of the other. (A link that was dialled for another reason and connects the partitions may be closed once; its loss is
+  then noticed, and it is dialled again and kept.)
+- A link is closed only when every wanted link is up, and RELEASE_MS later, one at a time. By then any new device that
+  was inserted into the ring has its own links too.
+- Devices behind a network split are still dialled, in addition to their replacements, so their links return as soon as
+  the network does.
 
-Ids must be unique. Where two devices cannot reach each other at all, the next one on the circle takes the place; where
-no device of one part can reach any of another, no choice helps. Sources: Chord (successor lists), HyParView (few near
-links, some random ones), Kleinberg's small worlds (why long links shorten paths).
+Ids must be unique. If two devices cannot reach each other at all, the next device on the circle is used instead; if no
+device of one partition can reach any device of another, no choice helps. Sources: Chord (successor lists), HyParView
+(few near links, some random ones), Kleinberg's small worlds (why long links shorten paths).
 """
 
 from __future__ import annotations
@@ -33,28 +33,29 @@ __all__ = ["FAR_MAX", "NEAR_MAX", "Candidate", "Kind", "Topology"]
 Kind: TypeAlias = Literal["static", "ring", "full", "nearest"]
 
 NEAR_MAX: Final = 16
-"""Largest `near`; with FAR_MAX and links that others dial it stays below the 64 links of a device."""
+"""Largest `near`. With FAR_MAX and the links that others dial, a device stays below its limit of 64 links."""
 FAR_MAX: Final = 8
 """Largest `far`."""
 FULL_MAX: Final = 32
-"""In `full` each device dials this many next ones on the circle and is dialled by as many: 64 links, the maximum. Up to
-33 devices the graph is complete."""
+"""In `full` each device dials this many successors on the circle and is dialled by as many: 64 links, the maximum. Up
+to 33 devices the graph is complete."""
 AWAY_ON_CIRCLE_MAX: Final = 3
-"""Next devices on the circle that are dialled although they do not answer. Guess."""
+"""Maximum successors on the circle that are dialled although they do not answer. The value is an estimate."""
 AWAY_KEPT_MAX: Final = 8
-"""Other devices that are still dialled after they went away: the links of one device, so that all are back after a cut.
-Each costs a SYN every 0.4 s, later every 5 s (flockmq_broker/server/links/dialler.py)."""
+"""Maximum other devices that are still dialled after they went away: as many as one device has links, so that all
+return after a network split. Each costs a SYN every 0.4 s, later every 5 s (flockmq_broker/server/links/dialler.py)."""
 MENDS_MAX: Final = 8
-"""Links that a device keeps because they may connect two parts. Beyond that the oldest may be closed, and is dialled
-again if it is missed. Guess."""
+"""Maximum repair links, which a device keeps because they may connect two partitions. Beyond that the oldest may be
+closed, and is dialled again if it turns out to be needed. The value is an estimate."""
 RELEASE_MS: Final = 30_000
-"""How long a link is unwanted before it is closed: several times what a new device needs for its own links. Guess."""
+"""How long a link must be unwanted before it is closed: several times what a new device needs to establish its own
+links. The value is an estimate."""
 UNWANTED_MAX: Final = 8
-"""With more unwanted links than this, one is closed without that wait, as soon as all wanted ones are up."""
+"""With more unwanted links than this, one is closed without waiting, as soon as all wanted links are up."""
 NEARER_FACTOR: Final = 0.8
 NEARER_MS: Final = 1.0
-"""Another device must be nearer by a fifth and by a millisecond to replace a near link: jitter on a LAN must not move
-links. Guess."""
+"""Hysteresis: a device must be nearer by a fifth and by a millisecond to replace a near link, so that jitter on a LAN
+does not move links. Both values are estimates."""
 
 
 class Randomness(Protocol):
@@ -74,17 +75,18 @@ class Candidate(NamedTuple):
     rtt_ms: float | None = None
     """Round trip; None: not measured yet."""
     away: bool = False
-    """It was dialled, or its address is known, and it has not answered for a while."""
+    """Whether the device has not answered for a while, although it was dialled or its address is known."""
     on_mesh: bool = True
-    """Its messages arrive through the mesh, or it has had no time to send any yet."""
+    """Whether the device's messages arrive through the mesh, or it has had no time to send any yet."""
 
 
 class Topology:
     """Chooses the links of one device.
 
-    A device wants 2 links in `ring`, FULL_MAX in `full`, and near + far + 1 in `nearest`; where parts were connected up
-    to MENDS_MAX more, and until they are closed UNWANTED_MAX + 1 more. Others dial as many, on average. In vain it
-    dials up to AWAY_ON_CIRCLE_MAX (twice that in `ring`) and AWAY_KEPT_MAX. `static` dials all known devices.
+    A device wants 2 links in `ring`, FULL_MAX in `full`, and near + far + 1 in `nearest`. It may have up to MENDS_MAX
+    repair links in addition, and UNWANTED_MAX + 1 links that wait to be closed. On average, other devices dial it as
+    often. It also dials up to AWAY_ON_CIRCLE_MAX (twice that in `ring`) plus AWAY_KEPT_MAX devices that do not answer.
+    `static` dials all known devices.
 
     Args:
         device: This device's id.
@@ -103,24 +105,24 @@ class Topology:
         self._near = near
         self._far = far
         self._dialled: dict[str, int | None] = {}
-        """By device: since when it is unwanted; None: it is wanted."""
+        """By dialled device: since when its link is unwanted; None if it is wanted."""
         self._near_names: set[str] = set()
         self._far_names: list[str] = []
-        self._mended: list[str] = []
-        """Links that may connect two parts, oldest first; the last may not be up yet."""
+        self._repair_names: list[str] = []
+        """Repair links, which may connect two partitions, oldest first. The last may not be up yet."""
         self._order: dict[str, float] = {}
-        """By candidate: its random place among those not measured, so that not all devices dial them in the order of
-        ids."""
+        """By candidate: a random sort key for unmeasured devices, so that not all devices dial them in the order of
+        their ids."""
 
     def choose(
         self, candidates: Iterable[Candidate], links: Collection[str], now_ns: int
     ) -> frozenset[str]:
-        """Return the devices to dial. Links to others that this device dialled are to be closed.
+        """Return the devices to dial. The caller must close links that it dialled to any other device.
 
         Args:
             candidates: All known devices except this one.
             links: Names of the devices that are linked, whichever end dialled.
-            now_ns: Monotonic time. Calls may come at any rate; the result does not depend on how often they come.
+            now_ns: Monotonic time. The result does not depend on how often this method is called.
         """
         known = {candidate.name: candidate for candidate in candidates}
         circle = self._circle(known)
@@ -133,20 +135,20 @@ class Topology:
         return frozenset(self._dialled)
 
     def _circle(self, known: dict[str, Candidate]) -> list[Candidate]:
-        """Return all known devices, from the one after this device around to the one before it."""
+        """Return all known devices in circle order, from this device's successor to its predecessor."""
         names = sorted(known)
         after = [name for name in names if name > self._device]
         return [known[name] for name in (*after, *names[: len(names) - len(after)])]
 
     def _wanted(self, circle: list[Candidate], links: Collection[str]) -> set[str]:
-        wanted = _next_ones(circle, FULL_MAX if self._kind == "full" else 1)
+        wanted = _successors(circle, FULL_MAX if self._kind == "full" else 1)
         if self._kind == "ring":
-            wanted |= _next_ones(circle[::-1], 1)
+            wanted |= _successors(circle[::-1], 1)
         live = [candidate for candidate in circle if not candidate.away]
         if self._kind == "nearest":
             near = self._nearest(live)
             wanted |= near | self._farther(live, wanted | near)
-        return wanted | self._mend(live, wanted, links)
+        return wanted | self._repair_links(live, wanted, links)
 
     def _nearest(self, live: list[Candidate]) -> set[str]:
         order = {c.name: self._order.get(c.name) or self._randomness.random() for c in live}
@@ -154,10 +156,10 @@ class Topology:
 
         def distance(candidate: Candidate) -> tuple[bool, float, float]:
             name, rtt_ms = candidate.name, candidate.rtt_ms
-            has = name in self._near_names
-            if rtt_ms is None:  # a link measures its own soon, and is not given up before
-                return not has, 0.0, order[name]
-            if has:
+            is_near = name in self._near_names
+            if rtt_ms is None:  # a new link soon measures its round trip, and is kept until then
+                return not is_near, 0.0, order[name]
+            if is_near:
                 rtt_ms = min(rtt_ms * NEARER_FACTOR, rtt_ms - NEARER_MS)
             return False, rtt_ms, order[name]
 
@@ -175,17 +177,19 @@ class Topology:
             self._far_names.append(self._randomness.choice(free))
         return set(self._far_names)
 
-    def _mend(self, live: list[Candidate], wanted: set[str], links: Collection[str]) -> set[str]:
-        """Return the devices that were not on the mesh when they were dialled, and one more that is not."""
+    def _repair_links(
+        self, live: list[Candidate], wanted: set[str], links: Collection[str]
+    ) -> set[str]:
+        """Return the repair links. Once all are up, add one more device that is not on the mesh."""
         live_names = {candidate.name for candidate in live}
-        self._mended = [name for name in self._mended if name in live_names]
-        if all(name in links for name in self._mended):
+        self._repair_names = [name for name in self._repair_names if name in live_names]
+        if all(name in links for name in self._repair_names):
             taken = {*wanted, *links}
             missing = [c.name for c in live if not c.on_mesh and c.name not in taken]
             if missing:
-                self._mended.append(self._randomness.choice(missing))
-                del self._mended[:-MENDS_MAX]
-        return set(self._mended)
+                self._repair_names.append(self._randomness.choice(missing))
+                del self._repair_names[:-MENDS_MAX]
+        return set(self._repair_names)
 
     def _update(
         self,
@@ -194,7 +198,7 @@ class Topology:
         links: Collection[str],
         now_ns: int,
     ) -> None:
-        """Add wanted devices, note since when others are unwanted, and remove those without a link to close."""
+        """Add wanted devices, record since when others are unwanted, and drop unwanted devices that have no link."""
         for name in wanted:
             self._dialled[name] = None
         for name, since_ns in list(self._dialled.items()):
@@ -205,13 +209,13 @@ class Topology:
                 del self._dialled[name]
             elif since_ns is None:
                 self._dialled[name] = now_ns
-        kept = [n for n in self._dialled if n not in links and n not in wanted]
-        kept.sort(key=lambda name: (-(self._dialled[name] or 0), name))
-        for name in kept[AWAY_KEPT_MAX:]:
+        unanswered = [n for n in self._dialled if n not in links and n not in wanted]
+        unanswered.sort(key=lambda name: (-(self._dialled[name] or 0), name))
+        for name in unanswered[AWAY_KEPT_MAX:]:
             del self._dialled[name]
 
     def _release(self, known: dict[str, Candidate], links: Collection[str], now_ns: int) -> None:
-        """Release at most one link, the one that has been unwanted longest; it stays unwanted."""
+        """Release at most one link: the link that has been unwanted longest."""
         waiting = [
             (since_ns, name)
             for name, since_ns in self._dialled.items()
@@ -224,8 +228,8 @@ class Topology:
             del self._dialled[name]
 
 
-def _next_ones(circle: list[Candidate], count: int) -> set[str]:
-    """Return the first `count` that answer, and the first AWAY_ON_CIRCLE_MAX before the last of them that do not."""
+def _successors(circle: list[Candidate], count: int) -> set[str]:
+    """Return the first `count` live devices, and up to AWAY_ON_CIRCLE_MAX away devices before the last of them."""
     live: list[str] = []
     away: list[str] = []
     for candidate in circle:

@@ -1,11 +1,12 @@
-"""Brings a client's session to the device that it connects to: from its holder if that answers, else from its copy.
+"""Session migration's entry point: fetches a connecting client's session from its owner, or else its replica.
 
-Decides: which session a client gets. One that is here counts, since a stale one is dropped as soon as that is known.
-Otherwise it is the newest that the directory has under its name and roles. A clean start ends all of these.
+Decides: which session a client gets. A local session wins, since a superseded one is dropped as soon as that is known.
+Otherwise the client gets the newest session that the directory lists under its name and roles. A clean start ends all
+of these sessions.
 
-Assumes: one event loop. On failure: if the session cannot be fetched in time, the client is told to try again, and the
-fetch goes on. If no device that has it answers, the client gets a new session, and the loss is named. The source keeps
-a session until this device has it on its disk.
+Assumes: one event loop. On failure: if the session cannot be fetched in time, the client is refused so that it retries,
+and the fetch continues. If no device that has the session responds, the client gets a new session, and the loss is
+recorded. The source keeps a session until this device has it on disk.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ logger = get_logger(__name__)
 
 
 class Moving:
-    """The sessions that move to and from one device; it is the `Moves` of its router."""
+    """Migrates sessions to and from one device. Implements `MigrationHooks` for the device's router."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -67,14 +68,14 @@ class Moving:
         self.keeper = Keeper(host, self._channel, self.directory)
         self._lender = Lender(host, self.holder, self.keeper)
         self._arriving: dict[str, asyncio.Task[None]] = {}
-        """By name."""
+        """The running fetches, by session name."""
         self._failed: WeakSet[asyncio.Task[None]] = WeakSet()
-        self._mending = asyncio.Semaphore(FETCHES_MAX)
+        self._repair_slots = asyncio.Semaphore(FETCHES_MAX)
         self._gaps = 0
-        self._lost: deque[str] = deque(maxlen=LINKS_MAX)
-        """The last neighbours whose links have ended, and are not up again."""
+        self._lost_neighbours: deque[str] = deque(maxlen=LINKS_MAX)
+        """The most recent neighbours whose links went down and have not come up again."""
         self.keeps_copies = True
-        """Whether neighbours may choose this device as their keeper."""
+        """Whether neighbours may choose this device as their replica holder."""
         self.directory.on_notice = self._on_notice
         self.on_left, self.on_filter = self.holder.on_left, self.holder.on_filter
         self.on_removed, self.delays = self.holder.on_removed, self.holder.delays
@@ -83,41 +84,41 @@ class Moving:
     # Called by the node.
 
     def start(self) -> None:
-        """Go on with what was stored. Call before any message arrives."""
+        """Resume from the stored state. Call this before any message arrives."""
         self.directory.start()
         self.holder.start()
         self.keeper.start()
 
     async def stop(self) -> list[asyncio.Task[None]]:
-        """Hand the sessions to the keeper, while the links are still up. Returns the tasks that it has cancelled."""
+        """Hand the sessions to the replica holder while the links are still up. Return the cancelled tasks."""
         await self.holder.leave()
         self.keeper.close()
         return self._host.close()
 
     def on_link(self, peer: str, up: bool) -> None:  # noqa: FBT001 - called for each link
         """Note that the link to a neighbour came up or went down."""
-        if peer in self._lost:
-            self._lost.remove(peer)
+        if peer in self._lost_neighbours:
+            self._lost_neighbours.remove(peer)
         if up:
             self._host.linked.add(peer)
             self.directory.on_link_up()
         else:
             self._host.linked.discard(peer)
-            self._lost.append(peer)
+            self._lost_neighbours.append(peer)
             self.keeper.on_link_down(peer)
         self.holder.reports.on_link(peer, up=up)
 
-    # Called by the broker: see `Moves`.
+    # Called by the broker: see `MigrationHooks`.
 
     async def bring(self, name: str, client: AdmittedClient, address: str, *, clean: bool) -> bool:
-        """Bring a session here if it is elsewhere. Return False if its client must try again."""
+        """Fetch a client's session if another device has it. Return False if the client must retry."""
         key = key_of(name, client)
         if key is not None and not clean:
             await wait_until(lambda: self.directory.is_known, START_S)
             if (held := self.holder.sessions.get(name)) is not None and held.is_contested:
                 self.holder.give_up(held)
             if name not in self._host.router.sessions and self.directory.lines(key):
-                self._begin(Open(name, key, 0, address))
+                self._start_fetch(Open(name, key, 0, address))
         if (task := self._arriving.get(name)) is not None:
             if clean:
                 task.cancel()
@@ -129,31 +130,31 @@ class Moving:
         return not self.holder.is_leaving
 
     def on_connected(self, session: Session, address: str, *, clean: bool) -> None:
-        """Note that a client has connected; without an address it is on this machine."""
+        """Record that a client has connected. An empty address means a client on this machine."""
         key = key_of(session.client_id, session.client) if address else None
         for rows in self.directory.lines(key) if key is not None and clean else ():
             row = rows[0][1]
-            if (copy := self.keeper.copies.get(row.line)) is not None:
-                self.keeper.remove(copy)
+            if (replica := self.keeper.copies.get(row.line)) is not None:
+                self.keeper.remove(replica)
             self.directory.put(Row(row.key, row.line, self._host.epoch_above(row.epoch), Has.END))
         self.holder.on_connected(session, key, address)
 
     def statistics(self) -> Movable:
-        """Return how many sessions can move, and how many of them have a copy."""
+        """Return the numbers of migratable and replicated sessions, and of the replicas kept here."""
         keeper, sessions = self.directory.keeper, self.holder.sessions.values()
-        is_there = keeper in self._host.linked
-        copied = sum(is_there and held.is_copied for held in sessions)
+        is_linked = keeper in self._host.linked
+        copied = sum(is_linked and held.is_copied for held in sessions)
         return Movable(len(sessions), copied, keeper if copied else "", len(self.keeper.copies))
 
     def on_message(self, payload: bytes, sender: str) -> None:
-        """Take a message of another device that begins with MOVING_PART or MOVING_LIST."""
+        """Handle another device's message that begins with MOVING_PART or MOVING_LIST."""
         if payload.startswith(MOVING_PART):
             self._channel.on_message(payload, sender)
         else:
-            # Not now, in the middle of a turn's messages.
+            # Deferred to a task, since this call comes in the middle of a turn's deliveries.
             self._host.spawn(self._read_notice(payload, sender))
 
-    # Other devices.
+    # Notices and requests of other devices.
 
     async def _read_notice(self, payload: bytes, sender: str) -> None:
         self.directory.on_message(payload, sender)
@@ -177,38 +178,43 @@ class Moving:
         return await self._lender.go_on(sender, request)
 
     def _reported(self) -> list[Held]:
-        """Return the sessions to report about. After a gap, the keeper may have more of them than this device."""
+        """Return the sessions to include in progress reports.
+
+        After a gap in the mesh, a replica may have more messages than its session, so this also starts their repair.
+        """
         sessions = self.holder.sessions
         if self._gaps != (gaps := self._host.gaps()):
             self._gaps = gaps
             for name, held in sessions.items():
                 if not held.is_visited:
-                    self._begin(Open(name, held.name.key, held.name.line, ""))
+                    self._start_fetch(Open(name, held.name.key, held.name.line, ""))
         return [
             held
             for name, held in sessions.items()
             if not held.is_contested and name not in self._arriving
         ]
 
-    # Sessions that arrive.
+    # Incoming sessions.
 
-    def _begin(self, request: Open) -> None:
+    def _start_fetch(self, request: Open) -> None:
         if request.name not in self._arriving:
-            task = self._arriving[request.name] = self._host.spawn(self._arrive(request))
-            # Not in the task, which may be cancelled before it begins.
+            task = self._arriving[request.name] = self._host.spawn(self._run_fetch(request))
+            # Clean up in a callback, since the task may be cancelled before it starts.
             task.add_done_callback(lambda _: self._arriving.pop(request.name))
 
-    async def _arrive(self, request: Open) -> None:
+    async def _run_fetch(self, request: Open) -> None:
         try:
-            await (self._mend(request) if request.line else self._find(request))
+            await (
+                self._repair_from_replica(request) if request.line else self._fetch_newest(request)
+            )
         except (NotMoved, StoreFailed) as error:
             level = logging.WARNING if request.address else logging.INFO
             logger.log(level, "the session of %s cannot be fetched: %s", request.name, error)
             if request.address:
                 self._failed.add(self._arriving[request.name])
 
-    async def _find(self, request: Open) -> None:
-        """Fetch the newest session with a name, from the first device that answers."""
+    async def _fetch_newest(self, request: Open) -> None:
+        """Fetch the newest session with the requested name from the first source that responds."""
         rows = next(iter(self.directory.lines(request.key)), [])
         if not rows:
             return
@@ -218,36 +224,38 @@ class Moving:
         sources += [device for device, row in rows if row.holder == holder]
         for source in sources:
             if source == self._host.device:
-                await self._take_copy(request, newest.epoch)
+                await self._promote_replica(request, newest.epoch)
                 return
-            seconds = self._patience_s(source, is_last=source == sources[-1])
+            seconds = self._probe_timeout_s(source, is_last=source == sources[-1])
             try:
-                has = await self._channel.call(source, Ask(request.line), bool, seconds)
+                has_session = await self._channel.call(source, Ask(request.line), bool, seconds)
             except NotMoved:
                 continue
-            if has:
+            if has_session:
                 fetched = await Fetch(self._host, self._channel, source, request).run()
                 if fetched is not None:
-                    fetched.state.is_whole &= source == holder or not _shares(fetched.filters)
-                    await self._settle_in(request, fetched, newest.epoch, holder)
+                    fetched.state.is_whole &= source == holder or not _has_shared_subscriptions(
+                        fetched.filters
+                    )
+                    await self._install(request, fetched, newest.epoch, holder)
                 return
-        now = [
+        newest_now = [
             each[0] for each in self.directory.lines(request.key) if each[0][1].line == newest.line
         ]
-        if now == rows[:1]:
+        if newest_now == rows[:1]:
             self._host.lose(request.name, 0, Cause.UNREACHABLE)
-        elif now:
-            raise NotMoved("it has moved meanwhile")
+        elif newest_now:
+            raise NotMoved("the session moved to another device during the search")
 
-    def _patience_s(self, source: str, *, is_last: bool) -> float:
-        """Return how long a device may take to say that it has a session."""
+    def _probe_timeout_s(self, source: str, *, is_last: bool) -> float:
+        """Return how long a source may take to confirm that it has a session."""
         if is_last:
             return CALL_S if source in self._host.linked else LAST_ANSWER_S
-        return LOST_ANSWER_S if source in self._lost else ANSWER_S
+        return LOST_ANSWER_S if source in self._lost_neighbours else ANSWER_S
 
-    async def _mend(self, request: Open) -> None:
-        """Replace a session of this device by its copy, if that has messages that the mesh has given up here."""
-        async with self._mending:
+    async def _repair_from_replica(self, request: Open) -> None:
+        """Replace a local session by its replica if the replica has messages that were lost here in a gap."""
+        async with self._repair_slots:
             held, keeper = self.holder.sessions.get(request.name), self.directory.keeper
             if held is None or keeper not in self._host.linked:
                 return
@@ -261,35 +269,38 @@ class Moving:
         is_same = fetched.filters == session.subscriptions and held.visit == visit
         if has_more and is_same and self.holder.sessions.get(request.name) is held:
             self.holder.give_up(held)
-            await self._settle_in(request, fetched, held.name.epoch, keeper, is_only=True)
+            await self._install(request, fetched, held.name.epoch, keeper, is_only=True)
         else:
             self._host.log.close(fetched.reader)
 
-    async def _take_copy(self, request: Open, epoch: int) -> None:
-        if (copy := await self._lender.copy_of(request)) is None:
+    async def _promote_replica(self, request: Open, epoch: int) -> None:
+        if (replica := await self._lender.copy_of(request)) is None:
             return
-        await copy.drop_done()
-        reader, limits = copy.reader, self._host.router.limits
-        found = await reader.read(
+        await replica.drop_done()
+        reader, limits = replica.reader, self._host.router.limits
+        batch = await reader.read(
             reader.position, limits.inflight_messages_max, 4 * limits.inflight_bytes_max
         )
-        if copy.is_closed:
-            raise NotMoved("its copy has changed meanwhile")
-        copy.state.is_whole &= not _shares(copy.filters)
-        copy.use_log()
-        copy.store()
-        self.keeper.remove(copy, passes_on=True)
+        if replica.is_closed:
+            raise NotMoved("the session's replica changed while it was read")
+        replica.state.is_whole &= not _has_shared_subscriptions(replica.filters)
+        replica.use_log()
+        replica.store()
+        self.keeper.remove(replica, keep_reader=True)
         fetched = Fetched(
-            copy.filters, copy.state, reader, list(takewhile(is_in_flight, found.entries))
+            replica.filters, replica.state, reader, list(takewhile(is_in_flight, batch.entries))
         )
-        await self._settle_in(request, fetched, epoch, copy.record.holder, is_only=True)
+        await self._install(request, fetched, epoch, replica.record.holder, is_only=True)
 
-    async def _settle_in(
+    async def _install(
         self, request: Open, fetched: Fetched, epoch: int, source: str, *, is_only: bool = False
     ) -> None:
-        """Make a session of what has arrived, and claim it once it is stored, or at once if it `is_only` here."""
+        """Open a fetched session, and claim ownership once it is durable.
+
+        With `is_only`, no other device keeps the session until then, so it is claimed at once.
+        """
         host, name = self._host, request.name
-        if name in host.router.sessions:  # a program of this machine has taken its name
+        if name in host.router.sessions:  # a local program has taken the name
             host.log.close(fetched.reader)
             return
         doubtful = doubtful_ids(fetched)
@@ -303,16 +314,18 @@ class Moving:
             raise
         if session.is_removed or session.output is not None:
             return
-        if (copy := self.keeper.copies.get(request.line)) is not None:
-            self.keeper.remove(copy)
+        if (replica := self.keeper.copies.get(request.line)) is not None:
+            self.keeper.remove(replica)
         epoch = host.epoch_above(max(epoch, fetched.state.epoch))
-        known = Name(request.key, request.line, epoch, fetched.state.ahead_ms, frozenset({source}))
-        held = self.holder.hold(session, known)
+        identity = Name(
+            request.key, request.line, epoch, fetched.state.ahead_ms, frozenset({source})
+        )
+        held = self.holder.hold(session, identity)
         held.doubtful_ids = doubtful
         name_losses(host, name, fetched)
         logger.info("the session of %s has moved here, with %d messages", name, session.waiting)
 
 
-def _shares(filters: Filters) -> bool:
-    """Return whether a session has shared subscriptions. A copy lacks what waited for them at its holder."""
+def _has_shared_subscriptions(filters: Filters) -> bool:
+    """Return whether filters include a shared subscription. A replica lacks the messages of these."""
     return any(each.startswith(PREFIX) for each in filters)

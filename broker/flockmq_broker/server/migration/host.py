@@ -1,4 +1,4 @@
-"""What sessions that move need of their device: its sessions, its place in the mesh, and its disk."""
+"""The device services that session migration uses: sessions, version vectors, messaging, storage and tasks."""
 
 from __future__ import annotations
 
@@ -31,19 +31,19 @@ __all__ = ["Declined", "Host", "NotMoved", "wait_until"]
 logger = get_logger(__name__)
 
 _PREFIX: Final = "moving "
-"""Of the names of stored values, among those of the delivery log."""
+"""Prefix of this package's stored values, which share a namespace with those of the delivery log."""
 
 
 class NotMoved(Exception):
-    """A session cannot be fetched now. Its source still has all of it."""
+    """A session cannot be fetched now. The source still has the whole session."""
 
 
 class Declined(NotMoved):
-    """The other device has answered that it cannot go on, mostly since the session has changed."""
+    """The other device responded with an error, usually because the session changed during the transfer."""
 
 
 async def wait_until(condition: Callable[[], object], seconds: float) -> bool:
-    """Wait for a condition, but no longer than this. Return whether it holds."""
+    """Poll a condition for at most `seconds`, and return whether it became true."""
     until_s = time.monotonic() + seconds
     while not condition():
         if time.monotonic() >= until_s:
@@ -53,15 +53,15 @@ async def wait_until(condition: Callable[[], object], seconds: float) -> bool:
 
 
 class Host:
-    """One device.
+    """The services of one device, shared by all components of session migration.
 
     Args:
-        router: Its sessions.
-        mesh: Its mesh.
-        values: What its delivery log had stored.
+        router: The device's sessions.
+        mesh: The device's mesh.
+        values: The values that were stored with the delivery log.
         settle: Ends the turn. Returns whether sessions then have exactly the messages that the mesh has passed.
         saved: Returns when all changes so far survive a power cut, or raises `StoreFailed`.
-        gaps: Returns how many gaps the mesh has given up.
+        gaps: Returns the number of gaps that the mesh has given up repairing.
     """
 
     def __init__(
@@ -77,48 +77,56 @@ class Host:
         self.settle, self.saved, self.gaps = settle, saved, gaps
         self.compared = Compared(mesh)
         self.linked: set[str] = set()
-        """Its neighbours."""
+        """The neighbours whose links are up."""
         self._values = {name: value for name, value in values.items() if name.startswith(_PREFIX)}
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_closed = False
 
     def vector(self) -> Vector:
-        """Return how far it has come. Call `settle` first."""
+        """Return this device's current version vector. Call `settle` first."""
         return self.mesh.positions()
 
     def passed(self) -> Vector:
-        """Return all that it will never deliver again: also what it had sent, but not stored, when it was killed."""
-        vector, begun = self.mesh.positions(), (self.mesh.incarnation, 0)
+        """Return the version vector up to which this device will never deliver a message again.
+
+        Unlike `vector`, it also covers own messages that were sent but not stored before the process was killed.
+        """
+        vector, boot_position = self.mesh.positions(), (self.mesh.incarnation, 0)
         for priority in range(PRIORITIES):
             stream = self.device, priority << 1 | KEPT
-            vector[stream] = max(vector.get(stream, begun), begun)
+            vector[stream] = max(vector.get(stream, boot_position), boot_position)
         return vector
 
     async def reach(self, vector: Vector, seconds: float) -> bool:
-        """Wait until sessions have all messages up to a vector, and return whether they have. It is then settled.
+        """Wait until the sessions have all messages up to a vector, and return whether they did in time.
+
+        The device is settled on return.
 
         Raises:
-            NotMoved: It does not settle, since large messages follow each other without a pause.
+            MigrationError: The device does not settle, because large messages are being delivered continuously.
         """
         has_all = await wait_until(lambda: covers(self.passed(), vector), seconds)
         if not await wait_until(self.settle, seconds):
-            raise NotMoved("large messages leave no pause")
+            raise NotMoved("session transfer timed out: large messages are still being delivered")
         return has_all
 
     def epoch_above(self, epoch: int) -> int:
-        """Return a higher epoch. Of two that are unrelated, the later one is higher if clocks are right."""
+        """Return an epoch above `epoch`. It follows the hybrid clock, so later claims win if clocks are right."""
         return min(max(epoch + 1, self.router.ingress.clock()), NUMBER_MAX)
 
     def lose(
         self, name: str, messages: int, cause: Cause, since_ms: int = 0, to_ms: int = 0
     ) -> None:
-        """Name what a client has lost between two times, by default now. 0 messages: nobody knows how many."""
+        """Record that a client lost messages between two wall times, which default to now.
+
+        If `messages` is 0, their number is unknown.
+        """
         now_ms = self.log.entries.clock.now_ms()
         self.log.lose(Kind.CLIENT, name, messages, (since_ms or now_ms, to_ms or now_ms), cause)
         self.router.ingress.request_flush()
 
     def send(self, payload: bytes, to: str = "", deadline_s: float = 0.0) -> bool:
-        """Send a message to one device or to all, where no client gets it. Return False if the mesh has no room."""
+        """Send a message to one device or to all, hidden from clients. Return False if the mesh is full."""
         now_ns, lifetime_ms = time.monotonic_ns(), int(deadline_s * 1000)
         try:
             self.mesh.publish(CLIENTS_TOPIC, payload, now_ns, qos=1, to=to, lifetime_ms=lifetime_ms)
@@ -128,24 +136,24 @@ class Host:
         return True
 
     def store(self, kind: str, name: str, value: object) -> None:
-        """Store a value in the same commit as sessions and log; None deletes it."""
+        """Store a value in the same commit as the sessions and the log. None deletes the value."""
         encoded = None if value is None else msgspec.msgpack.encode(value)
         self.log.entries.set_value(f"{_PREFIX}{kind} {name}", encoded)
         self.router.ingress.request_flush()
 
-    def take_stored(self, kind: str, form: object) -> Iterator[tuple[str, Any]]:
-        """Yield the names and values of a kind that were stored before the start. Damaged ones are left out."""
+    def take_stored(self, kind: str, value_type: object) -> Iterator[tuple[str, Any]]:
+        """Yield the names and values of one kind that were stored before the start, skipping corrupt ones."""
         prefix = f"{_PREFIX}{kind} "
         for name in [each for each in self._values if each.startswith(prefix)]:
             try:
-                value = msgspec.msgpack.decode(self._values.pop(name), type=form)
+                value = msgspec.msgpack.decode(self._values.pop(name), type=value_type)
             except ValueError:
-                logger.error("what is stored as %r is damaged, and ignored", name)
+                logger.error("ignoring the corrupt stored value %r", name)
             else:
                 yield name.removeprefix(prefix), value
 
     def spawn(self, coroutine: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        """Run a task until it ends, or the device stops."""
+        """Start a task that is cancelled when the device stops."""
         task = start_task(coroutine, f"{self.device} moving sessions")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -1,86 +1,99 @@
-"""Limits of sessions that move, each with its reason. "Guess" means that the number has not been measured."""
+"""Limits and timeouts of session migration, each with its reason. An "estimate" has not been measured."""
 
 from typing import Final
 
 from flockmq_broker.mqtt.limits import KIB, MIB
 
-# A client that connects
+# A connecting client
 CONNECT_S: Final = 5.0
-"""How long it waits for its session; then it is told to try again. Many clients give up soon after. Guess."""
+"""How long a client waits for its session before it is refused and must retry. Many clients give up soon after. The
+value is an estimate."""
 ANSWER_S: Final = 1.0
-"""How long the holder may take to answer before the copy is used: half of the 2 s that a move may take."""
+"""Timeout for the owner's response before the replica is used: half of the 2 s that a migration may take."""
 LOST_ANSWER_S: Final = 0.3
-"""The same if the link to the holder has just ended, so it is probably dead. A way through others is quicker."""
+"""Replaces ANSWER_S if the link to the owner has just gone down, so that the owner is probably dead. A response routed
+through other devices takes less time."""
 LAST_ANSWER_S: Final = 3.0
-"""The same for the last device that has the session. Then the client begins a new one. A neighbour has CALL_S."""
+"""Timeout for the last device that has the session, after which the client starts a new session. A neighbour gets
+CALL_S instead."""
 PROBE_S: Final = 1.25
-"""How long a connection has to show that it lives. The kernel probes it after a second of silence."""
+"""How long a connection has to prove that it is alive. The kernel probes it after a second of silence."""
 START_S: Final = 3.0
-"""How long a device that has started waits for the lists of the others before it serves a session. Guess."""
+"""How long after its start a device waits for the directory before it serves a session. The value is an estimate."""
 SUBACK_S: Final = 1.0
-"""How long a SUBACK waits for the copy to have its filters. That takes five round trips and the backlog. Guess."""
+"""How long a SUBACK waits for the replica to get the new filters, which takes five round trips plus the transfer of the
+backlog. The value is an estimate."""
 
 # Fetching a session
 CALL_S: Final = 10.0
-"""For one request and its answer: a page takes 2 s at 1 Mbit/s."""
+"""Timeout for one request and its response. A page takes 2 s at 1 Mbit/s."""
 REPEATS_S: Final = 3.0
-"""How long to wait for messages that the source has passed. Those that come later are repeated. Guess."""
+"""How long the destination waits for messages that the source has already passed. Messages that arrive later are
+delivered twice. The value is an estimate."""
 CATCH_UP_S: Final = 20.0
-"""How long the source waits for messages that the new device has passed. The mesh gives a gap up after 15 s."""
+"""How long the source waits for messages that the destination has already passed. The mesh gives up on a gap after 15
+s."""
 LOAN_S: Final = 30.0
-"""How long the source waits for the next request: longer than the other device waits for anything."""
+"""How long the source waits for the next request of a transfer: longer than any timeout of the destination."""
 LOOK_S: Final = 0.01
-"""Between two looks at something that is waited for."""
+"""Polling interval while waiting for a condition."""
 PAGE_MESSAGES: Final = 2_000
 PAGE_BYTES: Final = 256 * KIB
-"""What one answer has: 10 ms of work (guess), and an eighth of what may be on its way to one device."""
+"""Size limits of one page: an estimated 10 ms of work, and an eighth of what may be in transit to one device."""
 STAGED_BYTES_MAX: Final = 64 * MIB
-"""Live messages that wait in memory while the backlog of one session is fetched: 300,000 small ones."""
+"""Memory for live messages that are staged while one session's backlog is fetched: 300,000 small messages."""
 SEEN_MAX: Final = 200_000
-"""Messages that the source remembers while a fetch begins, 8 bytes each. Later ones are repeated."""
+"""Message hashes that the source records between open and cut, 8 bytes each. Further messages are delivered twice."""
 FETCHES_MAX: Final = 8
-"""Copies that a device fetches at once, so that clients which move do not wait behind a thousand. Guess."""
+"""Concurrent replica fetches of one device, so that a migrating client does not wait behind a thousand of them. The
+value is an estimate."""
 COMPARED_S: Final = 60.0
-"""How long a value that came by comparing maps may take to reach the other devices. Guess."""
+"""How long a reconciled retained value may take to reach the other devices. The value is an estimate."""
 COMPARED_MAX: Final = 1_000
-"""Such values that a device remembers, and a copy. Each fetch matches them all, which takes 3 ms (guess)."""
+"""Reconciled values that a device, or one replica, remembers. Each fetch matches all of them against its filters, which
+takes an estimated 3 ms."""
 REQUESTS_MAX: Final = 1_024
-"""Requests that a device serves at once, and sessions that it lends: twice as many as it has clients."""
+"""Limit on the requests that a device serves at once, and on its open transfers: twice its number of clients."""
 
-# Copies
+# Replicas
 TICK_S: Final = 0.25
-"""Between two marks, and two reports. After a kill, the messages of up to three ticks are repeated."""
+"""Interval of checkpoints and progress reports. After a kill, the messages of up to three ticks are repeated."""
 MARKS_PARTS: Final = 32
-"""Marks are at least a 32nd of the backlog apart, so a million messages need 400. So much may be repeated."""
+"""Checkpoints are at least 1/32 of the backlog apart, so a million messages need 400. The messages between two
+checkpoints may be delivered twice."""
 RECENT_S: Final = 2.0
 RECENT_MESSAGES_MAX: Final = 10_000
 RECENT_BYTES_MAX: Final = 4 * MIB
-"""What a copy holds in memory before it uses the disk. A client that keeps up needs less than a second."""
+"""Limits of a replica's memory buffer, beyond which it uses the disk. A client that keeps up needs under a second."""
 COPIES_MAX: Final = 2_048
-"""Copies on one device: all sessions of two others. Further sessions move only while their device runs."""
+"""Replicas on one device: all sessions of two other devices. Further sessions migrate only while their owner runs."""
 KEEPER_AWAY_S: Final = 10.0
-"""How long the keeper may be away before another neighbour gets the copies: as long as a restart. Guess."""
+"""How long the replica holder may be unreachable before another neighbour takes over: the duration of a restart. The
+value is an estimate."""
 RETRY_S: Final = 1.0
-"""Between attempts to report, to announce, or to fetch a copy."""
+"""Delay before a report, a directory notice or a replica fetch is retried."""
 ASK_AGAIN_S: Final = 60.0
-"""A neighbour that does not answer probably runs an earlier release. It is asked again with a new link, or then."""
+"""Delay before a neighbour that did not respond is asked again, unless its link is re-established sooner. Such a
+neighbour probably runs an earlier release."""
 EXACT_MESSAGES_MAX: Final = 1_000
-"""When a client leaves, its copy is made exact if no more messages wait: one page."""
+"""When a client disconnects, its replica is made exact if at most this many messages wait. They fit on one page."""
 DRAIN_S: Final = 1.0
-"""How long a device that stops waits for its clients' acknowledgements. Guess."""
+"""How long a device that shuts down waits for its clients' acknowledgements. The value is an estimate."""
 HAND_OVER_S: Final = 3.0
-"""How long it then waits for exact copies. Docker kills it after 10 s."""
+"""How long a device that shuts down waits for exact replicas, after DRAIN_S. Docker kills it after 10 s."""
 ENDED_FILTERS_MAX: Final = 256
-"""Filters that a session remembers as ended, so that the other side of a split does not bring them back. Guess."""
+"""Unsubscribed filters that a session remembers, so that the other side of a network partition does not restore them.
+The value is an estimate."""
 RELEASED_MAX: Final = 4_096
-"""Packet ids that are released after a kill: a full window, and what a fast client gets between two reports."""
+"""Maximum packet ids to release after a kill: a full window, plus what a fast client gets between two reports."""
 
 # The directory
 LINKED_S: Final = 0.3
-"""From a new link to the question for all lists. A device that joins takes earlier messages for history."""
+"""Delay from a new link to the request for all lists. A joining device treats earlier messages as history."""
 ROWS_MAX: Final = 100_000
-"""Rows of all other devices, 300 bytes each (guess). Beyond it, those of the longest silent device are forgotten."""
+"""Maximum rows of all other devices, an estimated 300 bytes each. Beyond it, the rows of the least recently updated
+device are evicted."""
 NOTICE_ROWS_MAX: Final = 1_000
 """Rows in one notice: 100 KB."""
 ENDED_MAX: Final = 512
-"""Ended sessions that a device remembers, for devices that return with them. Guess."""
+"""Tombstones of ended sessions that a device keeps for devices that return with them. The value is an estimate."""

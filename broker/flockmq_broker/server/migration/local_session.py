@@ -1,4 +1,4 @@
-"""A session of this device that may move, and up to where its client has acknowledged everything."""
+"""A migratable session on its owner, and the version vector up to which its client has acknowledged everything."""
 
 from __future__ import annotations
 
@@ -24,99 +24,100 @@ __all__ = ["Held", "Name", "new_number"]
 
 
 def new_number() -> int:
-    """Return a number that no other device chooses."""
+    """Return a random 53-bit id, which is unique among devices for practical purposes."""
     return secrets.randbits(53)
 
 
 class Name(Struct, array_like=True):
-    """What other devices know a session by, as it is stored: see `Row`."""
+    """The stored identity by which other devices know a session. See `DirectoryRow` for the first three fields."""
 
     key: Number
     line: Number
     epoch: Number
     ahead_ms: Number = 0
-    """Wall time since which a device with the session or its copy may lack a change of its filters; or 0."""
+    """Wall time of the first filter change that another device with the session or its replica may lack; 0 if none."""
     others: frozenset[str] = frozenset()
-    """The devices that had the session or its copy. After a restart in a split network, the directory lacks them."""
+    """The other devices that had the session or its replica. They are stored because the directory lacks them after a
+    restart in a partitioned network."""
 
 
 class Held:
-    """One session."""
+    """The migration state of one session that this device owns."""
 
     def __init__(self, host: Host, session: Session, name: Name) -> None:
         self.session, self.name = session, name
         self.address = ""
-        """Of its client."""
+        """The network address of the session's client."""
         self.visit = new_number()
         self.is_visited = False
-        """Whether its client may have got messages that the keeper takes for waiting."""
+        """Whether the client may have received messages that the replica holder still considers pending."""
         self.is_defended = False
-        """Whether this connection has been kept against a higher epoch."""
+        """Whether this connection has already kept the session against a higher epoch once."""
         self.is_given_away = False
-        """Whether the machine of this connection has asked for the session elsewhere."""
+        """Whether a client with this connection's address has requested the session on another device."""
         self.is_contested = False
-        """Whether another device claims it, and its connection has not shown yet that it lives."""
+        """Whether another device claims the session, and this connection has not yet proved to be alive."""
         self.pauses_until_s = 0.0
-        """Monotonic time before which the keeper has no room for it."""
+        """Monotonic time before which no replica is requested again, since the replica holder had no capacity."""
         self.doubtful_ids: list[int] = []
-        """Packet ids that a killed device may have left in use."""
+        """Packet ids that a killed owner may have left unreleased at the client."""
         self.ended: set[int] = set()
-        """The hashes of the filters that have ended since `ahead_ms`."""
+        """The hashes of the filters that the client has unsubscribed from since `ahead_ms`."""
         self.is_copy_late = False
-        """Whether an answer to its client has waited for the copy in vain, which has not caught up since."""
+        """Whether a SUBACK or UNSUBACK timed out waiting for the replica, which has not caught up since."""
         self.wants_exact = False
         self.is_changed = True
-        """Whether the keeper must hear of it, even if no message is done."""
+        """Whether the next report must include this session, even if no more messages were acknowledged."""
         self.verdict = Verdict.MISSING
-        """The keeper's last one, or WAITING if messages have come since."""
+        """The status that the replica holder last returned, or WAITING if messages have arrived since."""
         self.copied_version: int | None = None
-        """That of the last report."""
+        """The hash of the filters in the last report."""
         self.done: Vector = {}
         self.reported: Vector = {}
-        """The last `done` that the keeper has."""
+        """The last `done` vector that the replica holder has received."""
         self._host, self._router = host, host.router
         self._version: int | None = None
         self._last_id = session.window.last_id
         self._was_busy = False
         self._in_log, self._in_queue = Marks(), Marks()
-        """By positions in the log, and by serials in the journal."""
+        """Checkpoints, numbered by log position and by journal serial respectively."""
 
     @property
     def row(self) -> Row:
-        """Its row in the directory."""
+        """The session's row in the directory."""
         return Row(self.name.key, self.name.line, self.name.epoch, Has.SESSION)
 
     @property
     def version(self) -> int:
-        """The hash of its filters."""
+        """The hash of the session's filters."""
         if self._version is None:
             self._version = version_of(self.session.subscriptions)
         return self._version
 
     @property
     def is_copied(self) -> bool:
-        """Whether the keeper has said that it has a copy with these filters."""
+        """Whether the replica holder has confirmed a replica with the current filters."""
         return self.verdict < Verdict.MISSING and self.copied_version == self.version
 
     @property
     def standing(self) -> Standing:
-        """How it stands with its client."""
+        """The session's current connection and expiry status."""
         session = self.session
         left_s = None if session.output is not None else self._router.expiry.left_s(session)
         return Standing(self.visit, session.expiry_s, left_s, session.window.oldest_id)
 
     async def is_alive(self, since_s: float) -> bool:
-        """Return whether its client shows soon that it is connected, after a time of the loop's clock."""
+        """Probe the connection for up to PROBE_S. Return whether it shows life after `since_s` (loop time)."""
         output = self.session.output
         if output is None:
             return False
-        is_over = await wait_until(
+        is_decided = await wait_until(
             lambda: self.session.output is not output or output.is_heard_since(since_s), PROBE_S
         )
-        return is_over and self.session.output is not None
+        return is_decided and self.session.output is not None
 
     async def speaks(self) -> bool:
-        """Return whether its client sends another packet before its connection ends."""
+        """Wait until the client sends another packet (True) or its connection ends (False)."""
         output, since_s = self.session.output, asyncio.get_running_loop().time()
         while output is not None and self.session.output is output:
             if output.heard_s > since_s:
@@ -125,11 +126,14 @@ class Held:
         return self.session.output is not None
 
     def store(self) -> None:
-        """Store its name."""
+        """Store the session's identity."""
         self._host.store("session", self.session.client_id, self.name)
 
     def on_copied(self, keeper: str, others: frozenset[str]) -> None:
-        """Note that the keeper has its filters. They are ahead no longer if it is the only one of the others."""
+        """Record that the replica holder has the current filters.
+
+        `ahead_ms` is cleared only if no further device has the session or a replica of it.
+        """
         name, others = self.name, others | {keeper}
         ahead_ms = name.ahead_ms if len(others) > 1 else 0
         if not ahead_ms:
@@ -139,21 +143,21 @@ class Held:
             self.store()
 
     def on_filter(self, topic_filter: str) -> None:
-        """Note that a filter has begun, changed or ended."""
+        """Record that a subscription was added, changed or removed."""
         if not self.name.ahead_ms:
             self.name.ahead_ms = max(1, self._host.log.entries.clock.now_ms())
             self.store()
         if topic_filter not in self.session.subscriptions and len(self.ended) < ENDED_FILTERS_MAX:
             self.ended.add(text_hash(topic_filter))
-        # The marks know nothing of the retained messages of a new filter.
+        # Discard the checkpoints, since they do not cover the retained messages of a new filter.
         self._version, self.is_changed = None, True
         self._in_log, self._in_queue, self.done, self.reported = Marks(), Marks(), {}, {}
 
     def follow(self, vector: Vector) -> None:
-        """Move `done` on, now that the session has been given all messages up to a vector."""
+        """Advance the `done` watermark, given that all messages up to `vector` have been routed to the session."""
         session, reader = self.session, self.session.reader
         oldest = session.oldest_serial
-        # The copy also has what a client with No Local has published itself.
+        # The replica also collects the messages that a client with No Local has published itself.
         if session.window.last_id != self._last_id or self._was_busy or session.skips_own:
             self.verdict = max(self.verdict, Verdict.WAITING)
         self._last_id, self._was_busy = session.window.last_id, oldest is not None or bool(reader)

@@ -1,7 +1,7 @@
-"""Retained values that a device has got by comparing its map with a neighbour's.
+"""Tracks retained values that arrived by reconciliation (anti-entropy) with a neighbour's retained map.
 
-They come in no stream, so no vector says whether a session on another device has had them. Where that is unsure, the
-session gets the value after its backlog, unless another one has replaced it.
+Such values are in no stream, so no version vector shows whether a session on another device has received them. When in
+doubt, a migrated session gets the value after its backlog, unless the value has been superseded.
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ __all__ = ["Compared"]
 
 
 class Compared:
-    """The latest such values of one device."""
+    """The most recent retained values that this device received by reconciliation."""
 
     def __init__(self, mesh: Mesh) -> None:
         self._mesh = mesh
         self._latest: OrderedDict[str, tuple[int, float]] = OrderedDict()
-        """By topic, the oldest first: the value's clock, and the monotonic time at which it came."""
+        """By topic, oldest first: the value's clock and the monotonic time of its arrival."""
 
     def note(self, topic: str, clock: int) -> None:
-        """Note a value before sessions get it."""
+        """Record a reconciled value. Call this before the value is delivered to sessions."""
         value = self._mesh.retained.get(topic)
         if value is not None and value.clock == clock and value.qos:
             self._latest[topic] = clock, time.monotonic()
@@ -40,11 +40,11 @@ class Compared:
                 self._latest.popitem(last=False)
 
     def has(self, entry: Entry) -> bool:
-        """Return whether a message is such a value."""
+        """Return whether a message is one of the reconciled values."""
         return entry.topic in self._latest and self._latest[entry.topic][0] == entry.clock
 
     def recent(self, matches: Callable[[str], bool]) -> Versions:
-        """Return those on matching topics that other devices may not have yet."""
+        """Return the versions of recent values on matching topics, which other devices may not have yet."""
         since_s, retained = time.monotonic() - COMPARED_S, self._mesh.retained
         return {
             topic: (*value.version, bool(value.payload))
@@ -56,7 +56,7 @@ class Compared:
         }
 
     def lacking(self, versions: Versions) -> Unsure:
-        """Return those of another device that have not come here."""
+        """Return the subset of another device's reconciled values that has not reached this device."""
         retained = self._mesh.retained
         return {
             topic: (clock, has_payload)
@@ -67,11 +67,14 @@ class Compared:
         }
 
     def entries(self, unsure: Unsure) -> Iterator[Entry]:
-        """Yield the values that still hold. Those that this device lacks will come like any message."""
+        """Yield log entries for the unconfirmed values that are still current.
+
+        Values that this device lacks are skipped: they will arrive later like any other message.
+        """
         retained = self._mesh.retained
-        for topic, wanted in unsure.items():
+        for topic, expected in unsure.items():
             value = None if topic in retained.missing else retained.get(topic)
-            if value is not None and value.qos and (value.clock, bool(value.payload)) == wanted:
+            if value is not None and value.qos and (value.clock, bool(value.payload)) == expected:
                 entry = Entry(0, 0, b"", topic, value.payload, value.qos, value.origin, value.clock)
                 entry.retained = True
                 entry.properties = retained.current_properties(topic, time.monotonic_ns())

@@ -1,4 +1,4 @@
-"""Listens with the filters of a session that is not here, or not yet, and says which messages may leave a device."""
+"""Taps the message flow with the filters of a remote session, and has helpers for filters and messages."""
 
 from __future__ import annotations
 
@@ -29,27 +29,34 @@ __all__ = ["Listening", "check_filters", "hash_of", "may_leave", "version_of"]
 
 
 def may_leave(topic: str) -> bool:
-    """Return whether every device gets the messages on a topic. Others, such as calls, are never handed out."""
+    """Return whether a topic's messages may be transferred with a session.
+
+    Only topics that reach every device qualify. Others, such as calls, never leave their device.
+    """
     return classify(topic).route in {Route.TREE, Route.FLOOD} and topic != CLIENTS_TOPIC
 
 
 def hash_of(entry: Entry) -> bytes:
-    """Return what identifies a message on all devices."""
+    """Return an 8-byte hash that identifies a message on all devices."""
     return text_hash(f"{entry.origin}\0{entry.clock}\0{entry.topic}").to_bytes(8, "big")
 
 
 def version_of(filters: Filters) -> int:
-    """Return the hash of a session's filters, whatever their order."""
+    """Return an order-independent hash of a session's filters."""
     hashes = (text_hash(f"{each}\0{options}") for each, options in filters.items())
     return reduce(xor, hashes, 0) & NUMBER_MAX
 
 
 def check_filters(router: Router, filters: Filters, share: float) -> None:
-    """Raise `NotMoved` unless a client could have these filters, and all then fit into a share of the device's room."""
+    """Check that filters are valid for a client, and fit into a `share` of the device's subscription limits.
+
+    Raises:
+        MigrationError: A filter is invalid, or a limit would be exceeded.
+    """
     for topic_filter, options in filters.items():
         matched = matched_filter(topic_filter)
         if not is_valid_filter(matched) or first_level(matched) == LINKS or options & QOS_MASK > 2:
-            raise NotMoved(f"its filter {topic_filter[:80]!r} is invalid")
+            raise NotMoved(f"the session's filter {topic_filter[:80]!r} is invalid")
     limits, trie = router.limits, router.trie
     levels = sum(each.count("/") + 1 for each in filters)
     shapes = {tuple(level == "+" for level in each.split("/")) for each in filters if "+" in each}
@@ -59,16 +66,16 @@ def check_filters(router: Router, filters: Filters, share: float) -> None:
         or trie.levels + levels > limits.subscription_levels_max * share
         or (shapes and trie.shapes + len(shapes) > limits.subscription_shapes_max * share)
     ):
-        raise NotMoved("there is no room for its subscriptions")
+        raise NotMoved("the session's filters exceed the subscription limits")
 
 
 class Listening(Tap):
-    """Gets the messages at QoS 1 and 2 that a session with these filters would get on any device.
+    """Receives the QoS 1 and 2 messages that a session with these filters would receive on any device.
 
     Args:
         router: The device's sessions.
         filters: Valid filters.
-        take: Gets each message, and may return a reader for which it is to be logged.
+        take: Called with each message. It may return a log reader for which the message is then logged.
     """
 
     def __init__(
@@ -86,15 +93,15 @@ class Listening(Tap):
         router.reader_filters += len(self._filters)
 
     def take(self, entry: Entry) -> Reader | None:
-        """Take a message."""
+        """Pass a transferable message to the callback, and return the callback's log reader."""
         return self._take(entry) if may_leave(entry.topic) else None
 
     def matches(self, topic: str) -> bool:
-        """Return whether it gets the messages on a topic."""
+        """Return whether the tap receives the messages on a topic."""
         return any(each[0] is self for each in self._router.trie.match(topic)[0])
 
     def close(self) -> None:
-        """Listen no more. Harmless if repeated."""
+        """Remove the tap's subscriptions. Idempotent."""
         filters, self._filters = self._filters, []
         for each in filters:
             self._router.trie.remove(each, self)

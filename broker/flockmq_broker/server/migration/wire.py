@@ -1,4 +1,7 @@
-"""What devices send each other about sessions that move. Fields may be added at the ends, with defaults."""
+"""Wire format of session migration. Fields may be added at the end of a struct, with defaults.
+
+Field names are frozen; the docstring of this package explains `holder`, `keeper`, `line` and `loan`.
+"""
 
 from __future__ import annotations
 
@@ -17,17 +20,17 @@ Seconds: TypeAlias = Annotated[int, Meta(ge=0, le=NEVER_S)]
 PacketId: TypeAlias = Annotated[int, Meta(ge=1, le=65_535)]
 Device: TypeAlias = Annotated[str, Meta(max_length=32)]
 Filters: TypeAlias = dict[str, Annotated[int, Meta(ge=0, lt=1 << 36)]]
-"""With their options, as sessions store them."""
+"""A session's topic filters with their subscription options, as sessions store them."""
 Versions: TypeAlias = dict[str, tuple[int, int, str, bool]]
-"""Retained values by topic: rank, clock, origin, and whether it is no deletion."""
+"""Versions of retained values by topic: rank, clock, origin, and whether the value has a payload (is no deletion)."""
 Unsure: TypeAlias = dict[str, tuple[int, bool]]
-"""The same with the clock and the last field only."""
+"""Retained values that a client may lack, by topic: the clock, and whether the value has a payload."""
 
 NUMBER_MAX: Final = (1 << 62) - 1
 
 
 class Has(IntEnum):
-    """What a device has of a session."""
+    """The kind of a directory row: a removed row, a session, its replica, or the tombstone of an ended session."""
 
     NOTHING = 0
     SESSION = 1
@@ -36,97 +39,101 @@ class Has(IntEnum):
 
 
 class Row(Struct, array_like=True, frozen=True):
-    """One session in a device's list."""
+    """One session in a device's directory list."""
 
     key: Number
-    """The hash of its name and of its client's roles."""
+    """The hash of the session's name and its client's roles."""
     line: Number
-    """Chosen at random when it began. Clients with the same name on two devices have two lines."""
+    """The lineage id, chosen at random when the session began. Two clients with the same name on different devices have
+    different lineages."""
     epoch: Number
-    """Rises with each move. Within a line the highest one counts."""
+    """Increases with each migration. Within a lineage, the highest epoch wins."""
     has: Has
     holder: Device = ""
-    """Of a copy."""
+    """In the row of a replica: the session's owner."""
 
 
 class Notice(Struct):
-    """A device's list, or how it has changed; JSON for all devices."""
+    """A device's full directory list or its changes, broadcast as JSON."""
 
     sessions: list[Row]
     keeper: Device = ""
-    """The neighbour that keeps its copies."""
+    """The sender's replica holder."""
     whole: bool = False
-    """Whether a full list begins, which replaces the last one."""
+    """Whether this notice begins a full list, which replaces the sender's previous list."""
     asks: bool = False
-    """Whether the others are to send their full lists."""
+    """Whether the other devices are requested to send their full lists."""
 
 
 class Standing(Struct, array_like=True):
-    """How a session stands with its client."""
+    """The connection and expiry status of a session."""
 
     visit: Number
-    """Changes with each connection."""
+    """A random id that changes with each connection."""
     expiry_s: Seconds
     left_s: Seconds | None
-    """Until it expires; None while the client is connected."""
+    """Seconds until the session expires; None while the client is connected."""
     packet_id: PacketId
-    """The oldest one that is in use, or else the next."""
+    """The oldest packet id in use, or else the next free one."""
 
 
 class Progress(Struct, array_like=True):
-    """One session in a report."""
+    """The progress of one session in a report."""
 
     name: str
     key: Number
     line: Number
     version: Number
-    """The hash of its filters."""
+    """The hash of the session's filters."""
     standing: Standing
     wants_exact: bool
     vector: Number
-    """The place of a vector in the report, up to which its client has acknowledged everything."""
+    """Index into the report's `vectors`. The client has acknowledged everything up to that vector."""
 
 
 class Verdict(IntEnum):
-    """What a keeper answers about one session."""
+    """The state of one session's replica, with which the replica holder responds to a report."""
 
     DONE = 0
-    """Nothing waits in the copy."""
+    """The replica has no pending messages."""
     WAITING = 1
     MISSING = 2
-    """It has no good copy, and fetches one."""
+    """There is no usable replica, and one is being fetched."""
     NO_ROOM = 3
 
 
 class Report(Struct, array_like=True, tag=1):
-    """From a holder to its keeper, which answers with a `Verdict` for each session."""
+    """A report from an owner to its replica holder. The response is a `ReplicaStatus` for each session."""
 
     sessions: list[Progress]
     vectors: list[Vector]
-    """Each has only the streams that have moved on since the last report about its sessions."""
+    """Delta-encoded vectors: each has only the streams that advanced since the last report on its sessions."""
 
 
 class Ask(Struct, array_like=True, tag=2):
-    """Asks whether a device can lend a session or its copy. The answer is a bool.
+    """Asks whether a session or its replica can be fetched from a device. The response is a bool.
 
-    With line 0 it asks whether the device would keep copies.
+    With lineage 0, it asks whether the device would act as replica holder.
     """
 
     line: Number
 
 
 class Open(Struct, array_like=True, tag=3):
-    """Begins a fetch. The answer is `Opened`, or nil if the session is not there or another client uses it."""
+    """Starts a transfer.
+
+    The response is `OpenResponse`, or nil if the session is absent or in use by another client.
+    """
 
     name: str
     key: Number
     line: Number
     address: str | None
-    """Of the client that moves; None for a copy."""
+    """The address of the migrating client; None if a replica is being fetched."""
 
 
 class Opened(Struct, array_like=True):
-    """From this vector on, the source notes which messages the session gets."""
+    """Confirms the transfer with the id `loan`. From `vector` on, the source records the session's messages."""
 
     loan: Number
     filters: Filters
@@ -134,82 +141,88 @@ class Opened(Struct, array_like=True):
 
 
 class Cut(Struct, array_like=True, tag=4):
-    """From this vector on, the asking device collects messages itself. The answer is `Frozen`."""
+    """Requests the backlog snapshot. From `vector` on, the destination stages live messages itself.
+
+    The response is `CutResponse`.
+    """
 
     loan: Number
     vector: Vector
     compared: Versions = {}
-    """The values for the session that it has lately got by comparing maps."""
+    """The retained values matching the session's filters that the destination recently received by reconciliation."""
 
 
 class State(Struct, array_like=True):
-    """A session without its filters and messages."""
+    """The state of a session, apart from its filters and messages."""
 
     epoch: Number
     standing: Standing
     is_exact: bool
-    """Whether packet ids and messages in flight are as its client knows them."""
+    """Whether the packet ids and in-flight messages match what the client knows."""
     released: list[PacketId]
-    """Of messages at QoS 2 for which only PUBCOMP is missing."""
+    """Packet ids of outgoing QoS 2 messages for which only PUBCOMP is missing."""
     incoming: list[PacketId]
-    """Of the client's messages at QoS 2 that it has not released."""
+    """Packet ids of the client's QoS 2 messages that it has not released."""
     is_whole: bool = True
-    """False if messages may be missing, and nobody knows how many."""
+    """False if an unknown number of messages may be missing."""
     lost: Number = 0
-    """Messages that were lost on the way from its holder."""
+    """The number of messages that were lost between the owner and this device."""
     unsure: Unsure = {}
-    """Retained values that came by comparing maps, and that its client may not have."""
+    """Retained values that arrived by reconciliation, and that the client may not have received."""
     ahead_ms: Number = 0
-    """See `Name`; only for a client that moves."""
+    """See `SessionIdentity.ahead_ms`. Only set for a migrating client."""
     lost_ms: tuple[Number, Number] = (0, 0)
-    """The wall times from and to which a copy has lost messages; zeros: unknown."""
+    """Start and end of the wall-time range in which a replica has lost messages; zeros if unknown."""
 
 
 class Frozen(Struct, array_like=True):
-    """The source has passed that vector, and lends all that waited then."""
+    """Confirms the cut: the source has reached the requested vector and taken a snapshot of the backlog."""
 
     state: State
     vector: Vector
     seen: bytes
-    """The hashes of the messages since `Opened`, 8 bytes each."""
+    """The hashes of the messages that the session has received since `OpenResponse`, 8 bytes each."""
     values: dict[str, tuple[int, str]]
-    """By topic: clock and origin of the last retained one among them."""
+    """By topic: the clock and origin of the last retained message in `seen`."""
 
 
 class Read(Struct, array_like=True, tag=5):
-    """Asks for the next `Page`."""
+    """Requests the next `BacklogPage` of a transfer."""
 
     loan: Number
 
 
 class Page(Struct, array_like=True):
-    """Waiting messages in order. One without an origin is as its session had queued it; its clock is its packet id."""
+    """One page of a session's backlog, in order.
+
+    An entry without an origin comes from the session's own queue or window. Its `clock` holds its packet id, or 0.
+    """
 
     entries: list[Entry]
     is_last: bool
     lost: Number = 0
     withheld: Number = 0
-    """Messages that must not leave their device."""
+    """The number of messages that were left out because they must not leave their device."""
 
 
 class Offer(Struct, array_like=True, tag=6):
-    """The filters of a session that has given way to another one of its line. The answer is nil."""
+    """Offers the filters of a superseded session to the winner of its lineage. The response is nil."""
 
     name: str
     key: Number
     line: Number
     filters: Filters
     since_ms: Number
-    """Wall time since which they may differ."""
+    """Wall time since which the filters of the two sessions may differ."""
 
 
 Request: TypeAlias = Report | Ask | Open | Cut | Read | Offer
 
 
 class Envelope(Struct, array_like=True):
-    """A request or an answer; MessagePack for one device."""
+    """A request or a response, unicast as MessagePack."""
 
     is_answer: bool
     content: msgspec.Raw
     problem: str = ""
-    """Why there is no answer."""
+    """The error message of a failed request; empty on success."""

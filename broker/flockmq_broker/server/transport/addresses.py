@@ -1,8 +1,8 @@
-"""Groups addresses for limits that count by address.
+"""Groups client addresses for per-address rate limits.
 
-An IPv4 address counts alone. An IPv6 address counts together with its /64: no subscriber is given less (RFC 6177), so a
-flood could otherwise use a new address for each packet. Machines of one network therefore share its limits, as those
-behind one IPv4 address do. An attacker may have a shorter prefix.
+An IPv4 address is its own group. An IPv6 address is grouped with its /64: no subscriber is given less (RFC 6177), so a
+flood could otherwise use a new address for each packet. Machines in one network therefore share its limits, like
+machines behind one IPv4 address. An attacker may have a shorter prefix.
 """
 
 from ipaddress import IPv6Address, IPv6Network
@@ -12,11 +12,11 @@ _PREFIX_BITS: Final = 64
 
 
 def network_of(address: str) -> str:
-    """Return what an address is counted as: itself, or its IPv6 network of 64 bits."""
+    """Return the rate-limit key of an address: the IPv4 address itself, or the IPv6 /64 network."""
     if ":" not in address:
         return address
-    whole = IPv6Address(address)
-    if whole.ipv4_mapped is not None:
-        # From a dual-stack listener, which has all of IPv4 in one /64.
-        return str(whole.ipv4_mapped)
-    return str(IPv6Network((int(whole), _PREFIX_BITS), strict=False))
+    parsed = IPv6Address(address)
+    if parsed.ipv4_mapped is not None:
+        # A dual-stack listener maps all of IPv4 into one /64, so use the IPv4 address.
+        return str(parsed.ipv4_mapped)
+    return str(IPv6Network((int(parsed), _PREFIX_BITS), strict=False))

@@ -46,13 +46,13 @@ _NAGLE_BYTES: Final = 4096
 
 
 class ConnectionTable:
-    """All connections of one broker, and what they share."""
+    """All connections of one broker, and their shared limits and buffers."""
 
     def __init__(self, limits: Limits, counters: Counters, slices: TimeSlices) -> None:
         self.limits = limits
         self.counters = counters
         self.open: set[ByteStream] = set()
-        self.slices = slices  # of clients
+        self.slices = slices  # time slices of clients
         self.link_slices = TimeSlices(LINK_SLICE_S)
         self.places = Places(limits)
         self._open_max = (
@@ -66,13 +66,13 @@ class ConnectionTable:
             limits.connections_per_address_per_s,
             limits.addresses_max,
         )
-        self.incomplete_bytes = 0  # of packets that have arrived in part, in all connections
+        self.incomplete_bytes = 0  # bytes of partly received packets, over all connections
         # One buffer for all connections, since the callback that fills it also empties it. A buffer for each read,
         # which asyncio would allocate, costs 256 KiB of fresh memory each time.
         self.read_buffer = memoryview(bytearray(READ_BYTES))
-        self._leaving: dict[
+        self._lingering: dict[
             ByteStream, asyncio.Transport
-        ] = {}  # told why they must, the first one first
+        ] = {}  # lingering after being sent the reason for closing, oldest first
         # WebSocket handshakes, the oldest first.
         self.upgrades: dict[object, asyncio.Transport] = {}
         self._one_removed = asyncio.Event()
@@ -81,12 +81,13 @@ class ConnectionTable:
         self._unauthenticated: dict[bool, dict[ByteStream, None]] = {False: {}, True: {}}
 
     def has_room(self, address: str, *, counted: bool = False, neighbour: bool = False) -> bool:
-        """Return whether a new connection is accepted. Whether the client may stay is decided at CONNECT.
+        """Return whether the rate limit admits a new connection. Whether the client may stay is decided at CONNECT.
 
         Args:
-            address: The peer's.
-            counted: Whether the connection was counted towards its address's rate before.
-            neighbour: Whether the address is a neighbour's, which is counted apart from the rest of its network.
+            address: The peer's address.
+            counted: Whether the connection has already been counted towards its address's rate.
+            neighbour: Whether the address is a neighbour's, which has a token bucket apart from the rest of its
+                network.
         """
         if self._closed or counted:
             return not self._closed
@@ -108,7 +109,7 @@ class ConnectionTable:
         self.open.add(stream)
         waiting = self._unauthenticated[stream.is_tls]
         waiting[stream] = None
-        is_full = len(self.open) - len(self._leaving) > self._open_max
+        is_full = len(self.open) - len(self._lingering) > self._open_max
         if is_full:
             waiting = max(self._unauthenticated.values(), key=len)
         if is_full or len(waiting) > self.limits.unauthenticated_max:
@@ -121,16 +122,16 @@ class ConnectionTable:
         """Note that a connection has sent CONNECT."""
         self._unauthenticated[stream.is_tls].pop(stream, None)
 
-    def add_leaving(self, stream: "ByteStream", transport: asyncio.Transport) -> None:
-        """Add a connection that stays open until its peer closes it."""
-        self._leaving[stream] = transport
-        if len(self._leaving) > self.limits.leaving_max:
-            self._leaving.pop(next(iter(self._leaving))).abort()
+    def add_lingering(self, stream: "ByteStream", transport: asyncio.Transport) -> None:
+        """Add a connection that lingers until its peer closes it."""
+        self._lingering[stream] = transport
+        if len(self._lingering) > self.limits.leaving_max:
+            self._lingering.pop(next(iter(self._lingering))).abort()
 
     def remove(self, stream: "ByteStream") -> None:
         """Remove a connection that has closed."""
         self.open.discard(stream)
-        self._leaving.pop(stream, None)
+        self._lingering.pop(stream, None)
         if stream.place is not None:
             self.places.release(stream.place)
             stream.place = None
@@ -152,7 +153,7 @@ class ConnectionTable:
             await self.one_removed()
 
     async def one_removed(self) -> None:
-        """Return when the next connection was removed."""
+        """Wait until the next connection is removed."""
         self._one_removed.clear()
         await self._one_removed.wait()
 
@@ -173,16 +174,14 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         self._slices = connections.slices
         """The time slices that this connection shares with others."""
         self._is_neighbour = False
-        """Whether the peer is a device. These have Nagle's algorithm switched off."""
+        """Whether the peer is another device. Devices have Nagle's algorithm switched off."""
         self._parser = PacketParser(CONNECT_BYTES_MAX)
         self._incomplete_bytes = 0
         self._transport: asyncio.Transport | None = None
         self._descriptor = -1
         self._is_closed = False
-        self._acks_are_delayed = (
-            True  # by the kernel: see `flockmq_broker/base/runtime/quickack.py`
-        )
-        self._has_written = False  # since the last data came
+        self._acks_are_delayed = True  # whether the kernel delays TCP ACKs: see `flockmq_broker/base/runtime/quickack.py`
+        self._has_written = False  # whether anything was written since the last read
         self._is_paused = False  # whether nothing is read, since packets wait for this device
         self._last_received_s = 0.0  # on the loop's clock
         self._silent_s = 0.0  # for how long the peer had been silent before a time-out or a reset
@@ -353,12 +352,12 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         return self._transport.get_write_buffer_size()
 
     def is_heard_since(self, since_s: float) -> bool:
-        """Return whether the peer has shown since a time of the loop's clock that it is there. If not, probe it."""
+        """Return whether the peer has shown a sign of life since a loop time. If not, start to probe it."""
         if self._transport is None or self._is_closed:
             return False
         acknowledged_s = self._loop.time() - acknowledged_ago_s(self._transport)
         if max(self._last_received_s, acknowledged_s) >= since_s:
-            enable_keepalive(self._transport)  # with the usual pauses again
+            enable_keepalive(self._transport)  # restore the normal probe interval
             return True
         probe(self._transport)
         return False
@@ -366,18 +365,18 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
     # Closing.
 
     async def finish(self) -> None:
-        """If the peer has closed the connection, return once everything is handled that it sent before."""
+        """If the peer has closed the connection, wait until all data that it sent before is handled."""
         while self._transport is not None and not self._is_closed and has_closed(self._transport):
             await self._connections.one_removed()
 
     def _send_disconnect(self, reason: str, code: int) -> bool:  # noqa: ARG002 - for subclasses
-        """Send the reason, if the peer's MQTT version has a packet for that. Returns whether it has."""
+        """Send DISCONNECT with the reason if the peer's MQTT version supports that. Return whether it was sent."""
         return False
 
     def drop(self, reason: str, code: int | None = UNSPECIFIED_ERROR) -> None:
         """Close at once; unsent bytes are lost. `connection_lost` then releases the rest.
 
-        An MQTT 5 client gets the reason code first, if there is one and it reads.
+        If there is a reason code, an MQTT 5 client that is still reading receives it first.
         """
         if self._is_closed:
             return
@@ -387,55 +386,59 @@ class ByteStream(asyncio.BufferedProtocol, abc.ABC):
         if self._transport is None:
             return
         if has_reason:
-            # Not now, since a session may be in the middle of a message for several clients.
+            # Deferred, since the router may be in the middle of delivering a message to several sessions.
             self._loop.call_soon(self._release)
-            self._close_transport(self._transport, told=True)
+            self._close_transport(self._transport, reason_sent=True)
         else:
             self._transport.abort()
 
-    def close(self, reason: str, code: int | None = None, *, told: bool = False) -> None:
+    def close(self, reason: str, code: int | None = None, *, reason_sent: bool = False) -> None:
         """Release the session now, and close once everything written is sent, or after `_LINGER_S`.
 
-        An MQTT 5 client gets the reason code, if there is one. `told` says that the peer was just sent the reason.
+        An MQTT 5 client gets the reason code, if there is one. `reason_sent` means that the peer was just sent the
+        reason.
         """
         if self._is_closed:
             return
         if code is not None:
-            told = self._send_disconnect(reason, code)
+            reason_sent = self._send_disconnect(reason, code)
         logger.debug("closing %s: %s", self.name, reason)
         self._release()
         self._is_closed = True
         if self._transport is not None:
-            self._close_transport(self._transport, told=told)
+            self._close_transport(self._transport, reason_sent=reason_sent)
 
-    def _close_transport(self, transport: asyncio.Transport, *, told: bool) -> None:
-        """Close once everything is sent. A peer that was told why closes first, as MQTT clients do.
+    def _close_transport(self, transport: asyncio.Transport, *, reason_sent: bool) -> None:
+        """Close once everything is sent. If the peer was sent the reason, wait for it to close first, as clients do.
 
-        Otherwise the kernel would answer what the peer is still sending with a reset, and it may never read the reason.
+        Otherwise the kernel would answer the peer's remaining data with a reset, and the peer might never read the
+        reason.
         """
         self._set_deadline(_LINGER_S, transport.abort)
-        if not told:
+        if not reason_sent:
             transport.close()
             return
-        self._connections.add_leaving(self, transport)
+        self._connections.add_lingering(self, transport)
         if transport.can_write_eof():  # not with TLS
             try:
                 transport.write_eof()
-            except OSError:  # the peer has just gone
+            except OSError:  # the peer has just disconnected
                 transport.abort()
                 return
         if self._is_paused:
-            transport.resume_reading()  # `data_received` drops it
+            transport.resume_reading()  # `data_received` discards the data
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Handle what the peer sent before, in several time slices if need be. Then release everything."""
+        """Handle the peer's remaining data, over several time slices if necessary. Then release everything."""
         logger.debug("lost %s: %s", self.name, exc)
         lost = self._transport
         assert lost is not None, "it is lost only once"
         self._transport, self._descriptor = LostTransport(lost, self._end), -1
         try:
             if exc is not None:
-                if not self.is_tls and (rest := read_rest(lost)):  # that of TLS was read before
+                if not self.is_tls and (
+                    rest := read_rest(lost)
+                ):  # with TLS, it has been read already
                     self.data_received(rest)
                 # A board that has restarted resets its old connection only when something is sent there.
                 self._silent_s = self._loop.time() - self._last_received_s

@@ -1,6 +1,6 @@
-"""Limits how many clients may be connected, and keeps places for neighbours and operators.
+"""Connection quota, with reserved slots for neighbours and operators.
 
-Neighbours and operators can connect however many clients there are. A client without a place gets CONNACK 3.
+Neighbours and operators can connect however many ordinary clients there are. A client without a slot gets CONNACK 3.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ if TYPE_CHECKING:
     from flockmq_broker.server.limits import Limits
 
 COMMANDS_PREFIX: Final = "flockmq-"
-"""How the client ids of flockmq's own commands begin."""
+"""Prefix of the client ids of flockmq's own commands."""
 
 
 class Place(Enum):
-    """The kinds of places, by the clients that they are for."""
+    """The kind of a connection slot, by the clients that may use it."""
 
     CLIENT = "client"
     NEIGHBOUR = "neighbour"
@@ -26,30 +26,30 @@ class Place(Enum):
 
 
 class Places:
-    """The places of one broker."""
+    """Counts the connection slots in use at one broker."""
 
     def __init__(self, limits: Limits) -> None:
-        self._most = {
+        self._quota = {
             Place.CLIENT: limits.connections_max,
             Place.NEIGHBOUR: limits.neighbours_max,
             Place.OPERATOR: limits.operators_max,
         }
-        self._taken: Counter[Place] = Counter()
+        self._in_use: Counter[Place] = Counter()
 
     def take(self, kind: Place, *, replaces: bool = False) -> Place | None:
-        """Take an ordinary place, or else one of this kind. Returns None if both are taken.
+        """Take an ordinary slot, or else a reserved slot of this kind. Return None if neither is free.
 
-        A connection that `replaces` another one always gets a place, since that one is about to release its own.
+        A connection that `replaces` another always gets a slot, since the old connection is about to release its own.
         """
         for place in (Place.CLIENT, kind):
-            if self._taken[place] < self._most[place]:
-                self._taken[place] += 1
+            if self._in_use[place] < self._quota[place]:
+                self._in_use[place] += 1
                 return place
         if not replaces:
             return None
-        self._taken[kind] += 1
+        self._in_use[kind] += 1
         return kind
 
     def release(self, place: Place) -> None:
-        """Release a place that was taken."""
-        self._taken[place] -= 1
+        """Release a slot."""
+        self._in_use[place] -= 1

@@ -1,8 +1,8 @@
-"""Deadlines for a peer, which it does not miss because this device was suspended.
+"""Timeouts that do not blame a peer for a suspension of this device.
 
 A device is suspended when its container is paused, its laptop sleeps or its disk hangs. Its event loop then runs its
-timers before it reads what has arrived meanwhile. So when the time is up, the loop first reads the sockets, and only
-then is the deadline missed.
+timers before it reads the data that has arrived meanwhile. So when the time is up, a grace period lets the loop read
+the sockets before the deadline fires.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 READ_GRACE_S: Final = 0.25
-"""Enough to read all clients' sockets: 512 reads of 64 KiB take a tenth of it on a Pi (guess)."""
+"""Grace period for reading all clients' sockets. 512 reads of 64 KiB take an estimated tenth of it on a Pi."""
 
 
 class Deadline:

@@ -1,8 +1,8 @@
-"""Stands in for a transport that is lost, until everything is handled that had arrived.
+"""A stand-in for a lost transport, used until all data that it had received is handled.
 
-A transport may not be used any more once it has reported its loss. But what the peer sent before may take several time
-slices, or wait for a password check. So this one behaves as if the peer had just closed: the stream learns of the end
-when it reads on.
+A transport may not be used once it has reported its loss. But handling the peer's remaining data may take several time
+slices, or wait for a password check. So the stand-in behaves as if the peer had just closed: the stream learns of the
+end when it resumes reading.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from typing import Any
 
 
 class LostTransport(asyncio.Transport):
-    """Drops what is written, and reports the end once nothing pauses reading.
+    """Discards writes, and reports the end of the connection once reading is no longer paused.
 
     Args:
         lost: The transport that is lost.
@@ -36,7 +36,7 @@ class LostTransport(asyncio.Transport):
             self._end = asyncio.get_running_loop().call_soon(self._on_end)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Drop it."""
+        """Discard the data."""
 
     def get_write_buffer_size(self) -> int:
         """Return 0."""
@@ -46,11 +46,11 @@ class LostTransport(asyncio.Transport):
         """Do nothing, since nothing is buffered."""
 
     def close(self) -> None:
-        """Report the end in the next turn, whatever has not been handled."""
+        """Report the end in the next turn, even if data is still unhandled."""
         asyncio.get_running_loop().call_soon(self._on_end)
 
     def abort(self) -> None:
-        """Do the same."""
+        """Report the end in the next turn, like `close`."""
         self.close()
 
     def can_write_eof(self) -> bool:
@@ -62,5 +62,5 @@ class LostTransport(asyncio.Transport):
         return True
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return what is still known of the connection. Its socket may be another one's by now."""
+        """Return the lost transport's information, except its socket, whose descriptor may have been reused."""
         return default if name == "socket" else self._lost.get_extra_info(name, default)

@@ -1,8 +1,7 @@
-"""Options of TCP sockets that asyncio does not set: dual-stack listeners, no delay, and keep-alive probes.
+"""TCP socket options that asyncio does not set: dual-stack listeners, no delay, and keep-alive probes.
 
-Also reads what is left in the socket of a connection that has failed.
-
-Options that the system does not know are left out.
+Also reads the data that is left in the socket of a failed connection. Options that the system does not know are
+skipped.
 """
 
 import asyncio
@@ -18,21 +17,22 @@ from typing import Final
 PROBE_AFTER_S: Final = 120
 PROBE_EACH_S: Final = 30
 PROBES_MAX: Final = 4
-"""Together, a client without an MQTT keep-alive that has lost power is detected after four minutes. Mosquitto relies on
-the system's default of two hours. A radio is woken at most every two minutes. Guess."""
+"""With these settings, a client without an MQTT keep-alive that has lost power is detected after four minutes.
+Mosquitto relies on the system's default of two hours. A radio is woken at most every two minutes. The values are
+estimates."""
 
 _KEEPALIVE_OPTIONS: Final = (
     ("TCP_KEEPINTVL", PROBE_EACH_S),
     ("TCP_KEEPCNT", PROBES_MAX),
 )
 _LAST_ACK_MS: Final = slice(56, 60)
-"""Where Linux's `tcp_info` says how long ago the last acknowledgement came (`linux/tcp.h`)."""
+"""The bytes of Linux's `tcp_info` that hold the time since the last acknowledgement (`linux/tcp.h`)."""
 
 _CLOSED_BY_PEER: Final = frozenset({7, 8})
-"""CLOSE and CLOSE_WAIT, states of a connection that `tcp_info` begins with (`net/tcp_states.h`)."""
+"""The states CLOSE and CLOSE_WAIT, as in the first byte of `tcp_info` (`net/tcp_states.h`)."""
 
 _OWN_SOURCES: Final = frozenset({"127.0.0.1", "::ffff:127.0.0.1"})
-"""Where connections to other loopback addresses come from. Debian gives the machine's own name 127.0.1.1."""
+"""Source addresses of connections to other loopback addresses. Debian gives the machine's own name 127.0.1.1."""
 
 
 def listen_on(host: str, port: int, backlog: int = 128) -> socket.socket:
@@ -47,7 +47,7 @@ def listen_on(host: str, port: int, backlog: int = 128) -> socket.socket:
         backlog=backlog,
         dualstack_ipv6=is_any_ipv6(host) and socket.has_dualstack_ipv6(),
     )
-    # Accepted connections inherit it. asyncio sets it only on those of sockets that it has created itself.
+    # Accepted connections inherit TCP_NODELAY. asyncio sets it only for listening sockets that it has created itself.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
 
@@ -78,7 +78,7 @@ def peer_address(transport: asyncio.Transport) -> str:
 
 
 def enable_keepalive(transport: asyncio.Transport, probe_after_s: int = PROBE_AFTER_S) -> None:
-    """Have the kernel probe a peer that is silent for so long, and close the connection if it does not answer."""
+    """Have the kernel probe a peer after `probe_after_s` of silence, and close the connection if it does not answer."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.family not in {socket.AF_INET, socket.AF_INET6}:
         return
@@ -95,7 +95,7 @@ def probe(transport: asyncio.Transport) -> None:
 
 
 def acknowledged_ago_s(transport: asyncio.Transport) -> float:
-    """Return how long ago the peer's system has last acknowledged anything, probes included; infinity if unknown."""
+    """Return the seconds since the peer's kernel last acknowledged data or a probe; infinity if unknown."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.family not in {socket.AF_INET, socket.AF_INET6}:
         return inf
@@ -107,9 +107,9 @@ def acknowledged_ago_s(transport: asyncio.Transport) -> float:
 
 
 def has_closed(transport: asyncio.Transport) -> bool:
-    """Return whether the peer has closed the connection, although what it sent before may not be read yet.
+    """Return whether the peer has closed the connection, even if its earlier data has not been read yet.
 
-    Elsewhere than on Linux, that is not known before everything is read.
+    On systems other than Linux, this is not known until everything is read.
     """
     if transport.is_closing():
         return True
@@ -122,14 +122,15 @@ def has_closed(transport: asyncio.Transport) -> bool:
 
 
 def read_rest(transport: asyncio.Transport) -> bytes:
-    """Return what the peer of a lost connection had sent before a write failed. It is called in `connection_lost`.
+    """Return the data that the peer of a lost connection sent before a write failed. Call it in `connection_lost`.
 
-    If a client closes with unread messages, its system resets the connection. The rest may hold its DISCONNECT. It is
-    as long as the kernel's buffer at most: usually some 100 KB, and 6 MiB if Linux has enlarged it for a fast client.
+    If a client closes with unread messages, its kernel resets the connection. The remaining data may hold its
+    DISCONNECT. That data is bounded by the kernel's buffer: usually some 100 KB, and 6 MiB if Linux has enlarged it for
+    a fast client.
     """
-    number = transport.get_extra_info("socket").fileno()
+    descriptor = transport.get_extra_info("socket").fileno()
     try:
-        size = int.from_bytes(fcntl.ioctl(number, termios.FIONREAD, bytes(4)), sys.byteorder)
-        return os.read(number, size)
+        size = int.from_bytes(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)), sys.byteorder)
+        return os.read(descriptor, size)
     except OSError:  # nothing is left
         return b""

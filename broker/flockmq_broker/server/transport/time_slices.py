@@ -1,13 +1,13 @@
-"""Limits how long the connections may work within one turn of the event loop, together.
+"""Time slicing: limits how long all connections together may work within one turn of the event loop.
 
-Work that takes longer continues in a later turn, one connection after the other. It must check the time often, and
-whether its connection has closed meanwhile.
+Work that takes longer continues in a later turn, one connection after the other. Such work must check the time often,
+and check whether its connection has closed meanwhile.
 
-A slice limits how long others wait within a turn, but such turns may follow each other without a break. Where
-neighbours share the loop, deferred work therefore continues only after a pause.
+A slice limits how long others wait within a turn, but such turns may follow each other without a break. If neighbours
+share the loop, deferred work therefore continues only after a pause.
 
 Checking the time, and scheduling the end of the slice, cost as much as a small packet. So the first few small reads of
-a turn are handled without it.
+a turn are handled without a check.
 """
 
 import asyncio
@@ -19,10 +19,11 @@ from typing import Final
 from flockmq_broker.server.limits import SLICE_PAUSE_S
 
 _UNCHECKED_BYTES: Final = 2048
-"""Read since the time was last checked. From clients that is 0.1 ms of work, from a neighbour with small signed bundles
-1 ms (measured)."""
+"""Bytes that may be read between two checks of the time. That is 0.1 ms of work from clients, and 1 ms from a neighbour
+with small signed bundles (measured)."""
 _READ_BYTES: Final = 256
-"""What each read counts in addition to its length, so that at most eight are unchecked. Guess."""
+"""Fixed cost that is added to each read's length, so that at most eight reads go unchecked. The value is an estimate.
+"""
 
 
 class TimeSlices:
@@ -34,7 +35,7 @@ class TimeSlices:
     def __init__(self, slice_s: float, is_shared: Callable[[], bool] = lambda: False) -> None:
         self._slice_s = slice_s
         self._is_shared = is_shared
-        self._ends_s: float | None = None  # once the slice has started
+        self._ends_s: float | None = None  # set once the slice has started
         self._unchecked_bytes = 0  # since the last check
         self._deferred: deque[Callable[[], None]] = deque()
 
@@ -48,7 +49,7 @@ class TimeSlices:
         return now_s >= self._ends_s
 
     def is_over_for(self, read_bytes: int) -> bool:
-        """Return the same before a read is handled. A few small reads are not checked, unless the slice has started."""
+        """Return `is_over` before a read is handled. Until the slice has started, a few small reads skip the check."""
         self._unchecked_bytes += _READ_BYTES + read_bytes
         is_checked = self._ends_s is not None or self._unchecked_bytes > _UNCHECKED_BYTES
         return is_checked and self.is_over()

@@ -1,11 +1,12 @@
-"""The TLS handshake of an accepted connection or a dialled link, after which the peer's last words can be read.
+"""TLS handshakes of accepted connections and dialled links, set up so that a peer's final data is not lost.
 
-If a client closes with unread messages, its system resets the connection. The next write fails, but what the client
-sent before, such as DISCONNECT, can still be read from the socket. asyncio's TLS protocol reports the end only once the
-socket is closed. So another protocol stands before it, and gives it the rest first.
+If a client closes with unread messages, its kernel resets the connection. The next write fails, but the data that the
+client sent before, such as DISCONNECT, can still be read from the socket. asyncio's TLS protocol reports the end only
+once the socket is closed. So a wrapper protocol sits in front of the TLS protocol, and feeds it the remaining data
+first.
 
-If a client closes before the application has read everything, uvloop's TLS protocol would drop the rest. So it learns
-of the end afterwards.
+If a client closes before the application has read everything, uvloop's TLS protocol would drop the rest. So the wrapper
+delays the end of the stream until everything is read.
 
 Assumes: asyncio's loop or uvloop's. On failure: the connection is closed, and the caller gets the reason.
 """
@@ -22,11 +23,11 @@ from flockmq_broker.server.transport.byte_stream import ByteStream
 from flockmq_broker.server.transport.sockets import read_rest
 
 _UNREAD_S: Final = 0.005
-"""Between looks whether the application has read everything. Guess."""
+"""Polling interval while waiting for the application to read everything. The value is an estimate."""
 
 
-class _Early(asyncio.Protocol):
-    """Keeps what arrives before the protocol that handles it is there."""
+class _EarlyData(asyncio.Protocol):
+    """Buffers the data that arrives before the real protocol is installed."""
 
     __slots__ = ("_data",)
 
@@ -37,15 +38,16 @@ class _Early(asyncio.Protocol):
         self._data += data
 
     def take(self) -> bytes:
-        """Return it, and keep no copy, since uvloop keeps this object as long as the connection."""
+        """Return the buffered data and clear it, since uvloop keeps this object as long as the connection."""
         data, self._data = self._data, b""
         return data
 
 
-class _BeforeTls(asyncio.BufferedProtocol):
-    """Gives a transport's TLS protocol the early bytes first, and at last what a failed write left.
+class _TlsWrapper(asyncio.BufferedProtocol):
+    """Wraps a TLS protocol, and feeds it the early bytes and the bytes that are left after a failed write.
 
-    Everything in between that protocol reads itself. The end is passed on once the application has read everything.
+    The TLS protocol reads all other data directly. The end of the stream is passed on once the application has read
+    everything.
     """
 
     __slots__ = ("_tls", "_transport", "buffer_updated", "get_buffer", "secured")
@@ -53,12 +55,12 @@ class _BeforeTls(asyncio.BufferedProtocol):
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._tls: asyncio.BufferedProtocol = self
-        self.secured: asyncio.Transport | None = None  # after the handshake
+        self.secured: asyncio.Transport | None = None  # set after the handshake
 
     def begin(self, early: bytes) -> None:
-        """Take the place of the TLS protocol that the transport has."""
+        """Insert this wrapper in front of the transport's TLS protocol."""
         self._tls = cast("asyncio.BufferedProtocol", self._transport.get_protocol())
-        for name in ("get_buffer", "buffer_updated"):  # without a call more for each read
+        for name in ("get_buffer", "buffer_updated"):  # bound directly, to save a call per read
             setattr(self, name, getattr(self._tls, name))
         self._transport.set_protocol(self)
         self._feed(early)
@@ -107,7 +109,7 @@ class _BeforeTls(asyncio.BufferedProtocol):
             self._tls.connection_lost(exc)
 
     def _pass_on_unread(self) -> None:
-        """Give the application what it has not read, since the TLS protocol would drop that."""
+        """Pass the unread data to the application, since the TLS protocol would drop it."""
         secured = self.secured
         if secured is None or secured.is_closing():
             return
@@ -123,7 +125,7 @@ async def shake_hands(
     timeout_s: float,
     make_protocol: Callable[[], asyncio.Protocol | ByteStream],
 ) -> None:
-    """Serve a connection by TLS. It is closed if the handshake fails.
+    """Perform the server's side of a TLS handshake. The connection is closed if the handshake fails.
 
     Args:
         connection: The accepted socket, which belongs to the loop from now on.
@@ -135,7 +137,7 @@ async def shake_hands(
         OSError: The handshake has failed.
     """
     loop = asyncio.get_running_loop()
-    transport, early = await loop.connect_accepted_socket(_Early, connection)
+    transport, early = await loop.connect_accepted_socket(_EarlyData, connection)
     await _secure(transport, early.take(), context, timeout_s, make_protocol, server_side=True)
 
 
@@ -163,19 +165,19 @@ async def _secure(
     if transport.is_closing():
         raise ConnectionResetError
     try:
-        before = _BeforeTls(transport)
-        # Called once `start_tls` has set the TLS protocol, and before that one is read into.
-        loop.call_soon(before.begin, early)
-        first = _Early()
+        wrapper = _TlsWrapper(transport)
+        # Runs after `start_tls` has installed the TLS protocol, and before that protocol receives data.
+        loop.call_soon(wrapper.begin, early)
+        first = _EarlyData()
         secured = await loop.start_tls(
             transport, first, context, server_side=server_side, ssl_handshake_timeout=timeout_s
         )
         assert secured is not None, "the handshake has succeeded"
-        before.secured = secured
+        wrapper.secured = secured
         protocol = make_protocol()
         secured.set_protocol(protocol)
         protocol.connection_made(secured)
-        if data := first.take():  # asyncio's loop reads before this continues
+        if data := first.take():  # asyncio's loop may have read data already
             protocol.data_received(data)
     except BaseException:
         transport.abort()

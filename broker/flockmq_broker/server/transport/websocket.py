@@ -81,7 +81,7 @@ class WebSocketTransport(asyncio.Transport):
         self._websocket.transport.abort()
 
     def is_closing(self) -> bool:
-        """Return whether this side has closed it."""
+        """Return whether this side has closed the connection."""
         return self._closing is not None or self._websocket.transport.is_closing()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
@@ -117,7 +117,7 @@ async def listen_for_websockets(
         subprotocols=[
             Subprotocol("mqtt"),
             Subprotocol("mqttv3.1"),
-        ],  # the second by clients of MQTT 3.1
+        ],  # MQTT 3.1 clients use the second name
         compression=None,
         open_timeout=connections.limits.handshake_s,
         close_timeout=connections.limits.handshake_s,

@@ -1,11 +1,11 @@
 """The server's side of a WebSocket connection, with limits for handshakes.
 
-Limited are how many run at once, how long a request may be, and how often an address may connect. When too many are
-running, the oldest is dropped. A connection that exceeds a limit is closed and counted. The `websockets` library itself
-limits a request to 1 MiB, and does not limit the number of handshakes.
+The limits cover the number of concurrent handshakes, the size of a request, and the connection rate per address. When
+too many handshakes are running, the oldest is dropped. A connection that exceeds a limit is closed and counted. The
+`websockets` library itself limits a request to 1 MiB, and does not limit the number of handshakes.
 
-What each read of the socket brings goes straight to the stream, all at once. The library would pass each message
-through a queue and a task.
+The data of each socket read goes straight to the stream, in one piece. The library would pass each message through a
+queue and a task.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ class WebSocketConnection(ServerConnection):
         self._request_bytes = 0
         self._is_refused = False
         self._stream: ByteStream | None = None
-        self._received: list[bytes] = []  # with one read of the socket, or before there is a stream
+        self._received: list[bytes] = []  # data of the current read, or from before `attach`
         self._has_text = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -48,7 +48,7 @@ class WebSocketConnection(ServerConnection):
         super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
-        """Take bytes, of which a request may have only so many."""
+        """Handle received bytes, and abort a handshake whose request exceeds REQUEST_BYTES_MAX."""
         if self.request is None:
             self._request_bytes += len(data)
             if self._request_bytes > REQUEST_BYTES_MAX:
@@ -94,7 +94,7 @@ class WebSocketConnection(ServerConnection):
             self._stream.resume_writing()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Release the handshake, and handle what is left if a write has failed."""
+        """Remove the handshake from the table, and handle the remaining data if a write has failed."""
         self.connections.upgrades.pop(self, None)
         if self._is_refused:
             return

@@ -1,13 +1,13 @@
-"""Devices that could be dialled: their names and addresses, and whether they have answered.
+"""The address book: names and addresses of devices that could be dialled, and whether they have answered.
 
-An address from the configuration counts before one from a seed, and that before an announced one. The others are kept,
-in case it is withdrawn, or nothing answers there.
+A configured address takes precedence over an address from a seed, which takes precedence over an mDNS announcement. The
+other addresses are kept as fallbacks, in case the preferred address is withdrawn or does not answer.
 
-At most KNOWN_MAX devices are kept. When the book is full, the announced device that has been known longest without ever
-answering makes room, so a flood of fake announcements displaces no real device. If all have answered, the new one is
-refused. Both cases are counted.
+At most KNOWN_MAX devices are kept. When the book is full, the oldest announced device that has never answered is
+evicted, so a flood of fake announcements displaces no real device. If all have answered, the new device is refused.
+Both cases are counted.
 
-Names are checked before, and times are monotonic. No I/O.
+Names must already be validated, and times are monotonic. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 __all__ = ["KNOWN_MAX", "AddressBook", "AddressSource", "KnownDevice"]
 
 KNOWN_MAX: Final = 256
-"""Several floors of devices on one network. About 500 bytes each; choosing among them takes 0.3 ms."""
+"""Enough for several floors of devices on one network. About 500 bytes each; choosing among them takes 0.3 ms."""
 
 
 class AddressSource(IntEnum):
-    """Where an address came from; lower values count more."""
+    """Where an address came from; lower values take precedence."""
 
     CONFIGURED = 0
     SEED = 1
@@ -37,23 +37,23 @@ class AddressSource(IntEnum):
 
 @dataclass(slots=True)
 class KnownDevice:
-    """One device."""
+    """One entry of the address book."""
 
     neighbour: Neighbour
     source: AddressSource
     known_s: float
-    """When it was first learned of."""
+    """When the device was first discovered."""
     answered: bool = False
-    """There was a link to it, or it has answered with its name."""
+    """Whether there was a link to the device, or it has answered with its name."""
     gone: bool = False
-    """It is no longer announced; removed as soon as there is no link to it."""
+    """Whether the device is no longer announced. It is then removed as soon as there is no link to it."""
     rtt_ms: float | None = None
     measured_s: float | None = None
     """When its round trip was last measured; None: never."""
     away_until_s: float = 0.0
-    """It does not answer, and is not tried before this time."""
+    """The device did not answer, and is not tried again before this time."""
     addresses: dict[AddressSource, Neighbour] = field(default_factory=dict)
-    """All its addresses; empty once it is gone."""
+    """All addresses of the device, by source; empty once it is `gone`."""
 
 
 class AddressBook:
@@ -67,9 +67,9 @@ class AddressBook:
         self._device = device
         self._entries: dict[str, KnownDevice] = {}
         self.evicted = 0
-        """Devices that were removed to make room, without ever having answered."""
+        """Number of devices that were evicted without ever having answered."""
         self.refused = 0
-        """Devices for which there was no room."""
+        """Number of devices that were refused because the book was full."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -92,7 +92,7 @@ class AddressBook:
                 return None
             known.addresses[source] = neighbour
             return known if _use_best(known) else None
-        if len(self._entries) >= KNOWN_MAX and not self._make_room():
+        if len(self._entries) >= KNOWN_MAX and not self._evict():
             self.refused += 1
             return None
         self._entries[name] = entry = KnownDevice(neighbour, source, now_s)
@@ -100,9 +100,9 @@ class AddressBook:
         return entry
 
     def withdraw(self, name: str, source: AddressSource) -> None:
-        """Remove an address: the device is no longer announced, or another one answers there.
+        """Remove an address, because the device is no longer announced or another device answers there.
 
-        Without any other address the device is gone.
+        A device without any address left is marked as `gone`.
         """
         entry = self._entries.get(name)
         if entry is None:
@@ -120,7 +120,7 @@ class AddressBook:
             self.withdraw(name, source)
 
     def try_another(self, entry: KnownDevice) -> None:
-        """Use the next address of a device, if it has several: it does not answer at this one."""
+        """Switch to the device's next address, if it has several, because the current address does not answer."""
         sources = sorted(entry.addresses)
         if len(sources) > 1:
             entry.source = sources[(sources.index(entry.source) + 1) % len(sources)]
@@ -130,7 +130,7 @@ class AddressBook:
         """Remove a device."""
         self._entries.pop(name, None)
 
-    def _make_room(self) -> bool:
+    def _evict(self) -> bool:
         for name, entry in self._entries.items():
             if entry.source is AddressSource.MDNS and not entry.answered:
                 del self._entries[name]
@@ -140,11 +140,11 @@ class AddressBook:
 
 
 def _use_best(entry: KnownDevice) -> bool:
-    """Use the address from the best source. Returns whether it is another one, or the device was gone."""
+    """Use the address from the best source. Return whether the address changed, or the device was `gone`."""
     source = min(entry.addresses)
     neighbour = entry.addresses[source]
-    is_news = entry.gone or entry.neighbour != neighbour
+    has_changed = entry.gone or entry.neighbour != neighbour
     entry.neighbour, entry.source, entry.gone = neighbour, source, False
-    if is_news:
+    if has_changed:
         entry.away_until_s = 0.0
-    return is_news
+    return has_changed

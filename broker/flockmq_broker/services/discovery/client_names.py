@@ -1,12 +1,12 @@
-"""Lets MQTT clients find a living device by mDNS: as a service, and by one name that all devices of a site share.
+"""Lets MQTT clients find a live device by mDNS: as a service, and by a host name that all devices of a site share.
 
-Boards that search for `_mqtt._tcp` find each device whose unencrypted listener they can reach, and those that search
-for `_secure-mqtt._tcp` each that has TLS. All devices answer for the shared name, `mqtt.local`, each with its own
-addresses. A dead one does not answer, and clients forget it within TTL_S.
+Clients that browse for `_mqtt._tcp` find each device whose unencrypted listener they can reach, and clients that browse
+for `_secure-mqtt._tcp` find each device that has TLS. All devices answer for the shared name, `mqtt.local`, each with
+its own addresses. A dead device does not answer, and clients forget it within TTL_S.
 
-The name may belong to another site, or to a machine called mqtt, even one that runs a device. A device therefore asks
-before it takes the name, and gives it up as soon as it hears such an owner. Known limit: the name of a machine that is
-off is taken, and that machine may choose another one when it returns. Sources: RFC 6762 and 6763.
+The name may belong to another site, or to a machine called mqtt, even one that runs a device. A device therefore probes
+before it claims the name, and releases the name as soon as it sees such an owner. Known limit: the name of a machine
+that is off gets claimed, and that machine may choose another name when it returns. Sources: RFC 6762 and 6763.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ logger = get_logger(__name__)
 PLAIN_TYPE: Final = "_mqtt._tcp.local."
 TLS_TYPE: Final = "_secure-mqtt._tcp.local."
 NAME_TYPE: Final = "_flockmq-name._tcp.local."
-"""zeroconf answers only for names at which it has a service."""
+"""A dummy service type: zeroconf answers only for host names that have a service."""
 DEFAULT_NAME: Final = "mqtt"
 TTL_S: Final = 10
 """How long clients may remember an address: about as long as they take to notice that its device is dead."""
 ANSWER_S: Final = 1.5
-"""Time for answers to a question. A machine repeats an answer after a second at the earliest (RFC 6762, 6)."""
+"""Time to wait for answers to a probe. A machine repeats an answer after a second at the earliest (RFC 6762, 6)."""
 CHECK_S: Final = 10.0
 """Time between checks of who has the name."""
 QUERY: Final = 0
 A: Final = 1
 IN: Final = 1
-"""Numbers of DNS: the flags of a question, the type of an IPv4 address, and its class."""
+"""DNS constants: the flags of a query, the record type of an IPv4 address, and its class."""
 
 
 class ForClients(NamedTuple):
@@ -83,12 +83,12 @@ class ClientNames:
     async def run(
         self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo, plain_addresses: Sequence[str]
     ) -> None:
-        """Announce until cancelled. Whoever closes `zeroconf` withdraws the announcements.
+        """Announce until cancelled. Closing `zeroconf` withdraws the announcements.
 
         Args:
-            zeroconf: The sockets.
-            own: The announcement for other devices, whose label, host name and addresses clients get, too.
-            plain_addresses: Those of its addresses at which the unencrypted listener is.
+            zeroconf: The mDNS sockets.
+            own: The announcement for other devices. Its label, host name and addresses are reused for clients.
+            plain_addresses: The addresses of `own` at which the unencrypted listener can be reached.
         """
         _, port, tls_port, name = self.clients
         label, addresses = own.name.removesuffix(f".{own.type}"), own.parsed_addresses()
@@ -106,24 +106,24 @@ class ClientNames:
             await self._keep_name(zeroconf, shared)
 
     async def _keep_name(self, zeroconf: AsyncZeroconf, shared: AsyncServiceInfo) -> None:
-        """Answer for the shared name whenever no stranger does."""
+        """Answer for the shared name as long as no foreign host does."""
         assert shared.server is not None
-        name, answers = shared.server.removesuffix("."), False
+        name, is_answering = shared.server.removesuffix("."), False
         while True:
-            if not answers:
+            if not is_answering:
                 question = DNSOutgoing(QUERY)
                 question.add_question(DNSQuestion(shared.server, A, IN))
                 zeroconf.zeroconf.async_send(question)
                 await asyncio.sleep(ANSWER_S)
-            strangers = _strangers(zeroconf, shared.server, self._site_addresses())
-            if strangers and answers:
+            foreign = _foreign_addresses(zeroconf, shared.server, self._site_addresses())
+            if foreign and is_answering:
                 await zeroconf.async_unregister_service(shared)
-            elif not strangers and not answers:
+            elif not foreign and not is_answering:
                 await _announce(zeroconf, shared)
-            answers = not strangers
+            is_answering = not foreign
             self._report(
-                f"{name} is taken by {min(strangers)}; choose another mqtt_name in [discovery]"
-                if strangers
+                f"{name} is taken by {min(foreign)}; choose another mqtt_name in [discovery]"
+                if foreign
                 else name
             )
             await asyncio.sleep(CHECK_S)
@@ -143,14 +143,15 @@ def _service(
 
 
 async def _announce(zeroconf: AsyncZeroconf, service: AsyncServiceInfo) -> None:
-    """Announce a service without asking who else has its label: the announcement for other devices has done that."""
+    """Announce a service without probing its label: the announcement for other devices has already done that."""
     await zeroconf.async_register_service(service, cooperating_responders=True)
 
 
-def _strangers(zeroconf: AsyncZeroconf, server: str, site_addresses: set[str]) -> set[str]:
-    """Return the valid IPv4 addresses for a name that no device of this site has announced.
+def _foreign_addresses(zeroconf: AsyncZeroconf, server: str, site_addresses: set[str]) -> set[str]:
+    """Return the unexpired IPv4 addresses for a name that belong to foreign hosts.
 
-    A machine announces its own name for longer than TTL_S: 120 s (RFC 6762, 10).
+    A record is foreign if no device of this site has the address, or if its TTL exceeds TTL_S: a machine announces its
+    own host name for 120 s (RFC 6762, 10).
     """
     now_ms = current_time_millis()
     return {

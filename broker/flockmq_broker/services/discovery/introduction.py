@@ -1,12 +1,12 @@
-"""How a device introduces itself at its broker's address, and how others ask for that.
+"""Identifies the device behind an address, through an introduction that each device retains on its own broker.
 
 A seed is an address without a device name, but a link needs the name, which is part of the topics of all frames. So
-each device keeps `{"device", "site", "protocol"}` retained on DEVICE_TOPIC of its own broker, as readable as its
-status. A device that has only the address asks as an ordinary client without an id before it dials. The same request
-measures the round trip to a device without a link.
+each device keeps `{"device", "site", "protocol"}` retained on DEVICE_TOPIC of its own broker, readable by the same
+clients as its status. Before dialling, a device that has only the address reads this topic as an ordinary client
+without a client id. The same request measures the round trip to a device without a link.
 
-The program that listens there has ASK_TIMEOUT_S and ANSWER_BYTES_MAX to answer; `Unanswered` has the reason. If this
-device has an identity, it asks over TLS, and the certificate must be that of the device that answers.
+The listener must answer within ASK_TIMEOUT_S and ANSWER_BYTES_MAX; otherwise `IntroductionError` gives the reason. If
+this device has an identity, it connects over TLS, and the certificate must belong to the device that answers.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ __all__ = [
 DEVICE_TOPIC: Final = "local/flockmq/device"
 """Topic of a device's introduction, retained."""
 ASK_TIMEOUT_S: Final = 2.0
-"""From SYN to the answer, as for a link (flockmq_broker/server/links/dialler.py)."""
+"""Timeout from SYN to the answer, the same as for a link (flockmq_broker/server/links/dialler.py)."""
 ANSWER_BYTES_MAX: Final = 4096
 """CONNACK, SUBACK, PINGRESP and an introduction take less than 200 bytes."""
 KEEP_ALIVE_S: Final = 10
@@ -59,14 +59,14 @@ class Introduction(msgspec.Struct, frozen=True):
 
 
 class DeviceAnswer(NamedTuple):
-    """Which device answers at an address, and its round trip."""
+    """The device that answered at an address, and the round-trip time."""
 
     introduction: Introduction
     rtt_ms: float
 
 
 class Unanswered(Exception):
-    """No device answers at the address, or none that this one could link to; the text describes what is there."""
+    """No device that this device could link to answers at the address. The message describes what was found."""
 
 
 def introduction(device: str, site: str) -> dict[str, Any]:
@@ -78,18 +78,18 @@ async def identify_device(lookup: Lookup, site: str, trust: Trust | None = None)
     """Ask which device of this site listens at an address.
 
     Args:
-        lookup: The address. If the question is to be repeated, use the same one, since looking a name up may take
-            longer than ASK_TIMEOUT_S.
+        lookup: The address. Reuse the same object for retries, since name resolution may take longer than
+            ASK_TIMEOUT_S.
         site: This device's site.
         trust: Checks the certificate, over TLS; None: plain MQTT.
 
     Raises:
-        Unanswered: No device of this site and protocol answers.
+        IntroductionError: No device of this site and protocol answers.
     """
     answer = await identify_device_of_any_site(lookup, trust)
     if answer.introduction.site != site:
-        found = answer.introduction
-        raise Unanswered(f"{found.device} belongs to site {found.site}")
+        peer = answer.introduction
+        raise Unanswered(f"{peer.device} belongs to site {peer.site}")
     return answer
 
 
@@ -97,7 +97,7 @@ async def identify_device_of_any_site(lookup: Lookup, trust: Trust | None) -> De
     """Ask which device of any site listens at an address. See `identify_device`.
 
     Raises:
-        Unanswered: No device of this protocol, or of this fleet, answers.
+        IntroductionError: No device of this protocol, or of this fleet, answers.
     """
     try:
         async with asyncio.timeout(ASK_TIMEOUT_S):
@@ -110,9 +110,9 @@ async def identify_device_of_any_site(lookup: Lookup, trust: Trust | None) -> De
         raise Unanswered("no flockmq device answers") from None
     except (OSError, ValueError, OverflowError, RecursionError, MalformedPacket) as error:
         raise Unanswered(error_text(error, _HANGS_UP)) from None
-    found = answer.introduction
-    if found.protocol != PROTOCOL:
-        raise Unanswered(f"{found.device} uses protocol {found.protocol}, this device {PROTOCOL}")
+    peer = answer.introduction
+    if peer.protocol != PROTOCOL:
+        raise Unanswered(f"{peer.device} uses protocol {peer.protocol}, this device {PROTOCOL}")
     return answer
 
 

@@ -1,13 +1,14 @@
-"""Finds devices of the same site by mDNS, and announces this one.
+"""Finds devices of the same site by mDNS, and announces this device.
 
 Each device announces itself as a service of type SERVICE_TYPE, with its site, id, protocol and incarnation beside the
 address, and listens for other announcements. It uses only the interfaces that its broker listens on, and IPv4 only: a
 broker on loopback is announced on loopback. Other sites and this device itself are skipped, and malformed announcements
-are counted. The address book limits how many are kept. `client_names.py` tells MQTT clients, over the same sockets.
+are counted. The address book limits how many devices are kept. `client_names.py` announces the device to MQTT clients,
+over the same sockets.
 
 Without multicast (in many containers, behind some access points) nothing is announced or found; `problem` has the
-reason, and another attempt follows every AGAIN_S. Announcements are not authenticated: the listener checks who may use
-a name. Sources: RFC 6762 and 6763.
+reason, and another attempt follows every AGAIN_S. Announcements are not authenticated: the broker's listener checks who
+may use a name. Sources: RFC 6762 and 6763.
 """
 
 from __future__ import annotations
@@ -50,12 +51,13 @@ SERVICE_TYPE: Final = "_flockmq._tcp.local."
 AGAIN_S: Final = 10.0
 """Time between attempts to open the sockets, and between checks of this machine's addresses."""
 RESOLVE_MS: Final = 2_000
-"""How long to query the address of an announcement without one."""
+"""Timeout for resolving an announcement that has no address."""
 RESOLVING_MAX: Final = 16
-"""Address queries at once. Announcements beyond that wait for their next repetition. Complete ones, which all devices
-send, need no query."""
+"""Maximum concurrent address queries. Further announcements wait for their next repetition. Complete announcements,
+which all devices send, need no query."""
 INSTANCES_MAX: Final = 1_024
-"""Announcements whose end is reported. Others are removed when the device does not answer. About 200 bytes each."""
+"""Maximum announcements whose withdrawal is tracked, at about 200 bytes each. Further devices are removed only when
+they stop answering."""
 REPLACED_MS: Final = 1_000
 """How long zeroconf keeps an address that a newer announcement has replaced (RFC 6762, 10.2)."""
 LABEL_BYTES_MAX: Final = 63
@@ -63,7 +65,7 @@ LABEL_BYTES_MAX: Final = 63
 
 
 class OwnService(NamedTuple):
-    """What this device announces."""
+    """This device's mDNS announcement."""
 
     device: str
     site: str
@@ -80,7 +82,7 @@ class Mdns:
         service: What to announce.
         found: Called with each announcement of another device of the site.
         lost: Called with the id of a device that withdrew its announcement, or has not repeated it for over an hour.
-        clients: What to tell MQTT clients; None: nothing.
+        clients: The endpoints to announce to MQTT clients; None: announce nothing to them.
     """
 
     def __init__(
@@ -96,10 +98,10 @@ class Mdns:
         self._names: dict[str, str] = {}
         """By instance: the device of each announcement that was reported."""
         self._former: dict[str, str] = {}
-        """The same from before the sockets were opened anew, until each device has had time to repeat its own."""
+        """`_names` from before the sockets were reopened, kept until each device has had time to announce again."""
         self._resolving: dict[str, asyncio.Task[None]] = {}
         self._addresses: list[str] = []
-        self._heard: dict[str, list[str]] = {}
+        self._seen_addresses: dict[str, list[str]] = {}
         """By instance: all addresses of the last INSTANCES_MAX devices that were reported, even if they have left."""
         self.client_names = clients and ClientNames(service.device, clients, self._site_addresses)
         self.problem = ""
@@ -131,11 +133,11 @@ class Mdns:
             browser = AsyncServiceBrowser(
                 zeroconf.zeroconf, SERVICE_TYPE, handlers=[self._service_changed]
             )
-            telling = start_task(self._tell_clients(zeroconf, own), "names for clients")
+            announcing = start_task(self._announce_to_clients(zeroconf, own), "names for clients")
             try:
                 await self._wait_for_address_change()
             finally:
-                telling.cancel()
+                announcing.cancel()
                 await browser.async_cancel()
         finally:
             resolving = list(self._resolving.values())
@@ -144,16 +146,16 @@ class Mdns:
             await asyncio.gather(*resolving, return_exceptions=True)
             await _close(zeroconf)
 
-    async def _tell_clients(self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo) -> None:
+    async def _announce_to_clients(self, zeroconf: AsyncZeroconf, own: AsyncServiceInfo) -> None:
         if self.client_names is None:
             return
         plain: list[str] = []
-        with contextlib.suppress(OSError):  # it listens for IPv6 only
+        with contextlib.suppress(OSError):  # the plain listener may be IPv6 only
             plain = await own_addresses(self.client_names.clients.host)
         await self.client_names.run(zeroconf, own, [a for a in plain if a in self._addresses])
 
     def _site_addresses(self) -> set[str]:
-        return set(self._addresses).union(*self._heard.values())
+        return set(self._addresses).union(*self._seen_addresses.values())
 
     async def _wait_for_address_change(self) -> None:
         while True:
@@ -246,10 +248,10 @@ class Mdns:
             return
         if len(self._names) < INSTANCES_MAX:
             self._names[info.name] = found.name
-        self._heard.pop(info.name, None)
-        if len(self._heard) >= INSTANCES_MAX:
-            del self._heard[next(iter(self._heard))]
-        self._heard[info.name] = info.parsed_addresses(IPVersion.V4Only)
+        self._seen_addresses.pop(info.name, None)
+        if len(self._seen_addresses) >= INSTANCES_MAX:
+            del self._seen_addresses[next(iter(self._seen_addresses))]
+        self._seen_addresses[info.name] = info.parsed_addresses(IPVersion.V4Only)
         self._found(found)
 
     def _report(self, problem: str) -> None:
@@ -259,10 +261,10 @@ class Mdns:
 
 
 async def _close(zeroconf: AsyncZeroconf) -> None:
-    """Withdraw all announcements with one goodbye, and send nothing after it.
+    """Withdraw all announcements with a single goodbye, and send nothing after it.
 
-    zeroconf would say it three times. An announcement or a delayed answer can go out between them, and receivers drop
-    the later goodbyes as duplicates: for them the device would be back.
+    zeroconf would send the goodbye three times. An announcement or a delayed answer can go out between them, and
+    receivers drop the later goodbyes as duplicates, so the device would seem to be back.
     """
     goodbye = zeroconf.zeroconf.generate_unregister_all_services()
     if goodbye is not None:

@@ -1,12 +1,13 @@
-"""Finds devices, chooses which of them to dial, and lets the node dial them.
+"""Neighbour management: discovers devices, chooses which of them to dial, and has the node dial them.
 
-Connects three independent parts: the address book (`address_book.py`), filled from the configuration, seeds and mDNS;
-the topology (`links/topology.py`), which chooses names; and the node, which dials. Adds two facts for the topology: a
-device counts as away once it has been dialled in vain for AWAY_S, and as on the mesh if one of its messages was
-delivered within ON_MESH_S.
+This module connects three independent components: the address book (`address_book.py`), filled from the configuration,
+seeds and mDNS; the topology (`links/topology.py`), which chooses names; and the node, which dials. It gives the
+topology two further facts: a device is *away* once it was dialled without success for AWAY_S, and *on the mesh* if one
+of its messages was delivered within ON_MESH_S.
 
-A seed is asked for its name (`introduction.py`). In a `nearest` topology devices without a link are asked as well, one
-after another, since only links measure their round trip. Errors are shown in the report, and everything is tried again.
+Seeds are asked for their names (`introduction.py`). In a `nearest` topology, devices without a link are also asked, one
+after another, to measure their round trips; links measure their own. Errors are shown in the report, and everything is
+retried.
 """
 
 from __future__ import annotations
@@ -37,19 +38,19 @@ if TYPE_CHECKING:
 __all__ = ["Neighbourhood", "NeighbourhoodSettings"]
 
 CHOOSE_S: Final = 1.0
-"""How often the choice is made again when nothing happens: some limits below are in seconds."""
+"""Interval at which links are chosen again even without events, so that the timeouts below take effect."""
 CHOOSE_S_MIN: Final = 0.1
 """The shortest time between two choices."""
 AWAY_S: Final = 3.0
-"""After this long without an answer a device counts as away, and another one is dialled as well. Guess."""
+"""After this long without an answer a device counts as away, and another is dialled as well. An estimate."""
 OTHER_ADDRESS_S: Final = 60.0
-"""After this long without an answer a device is dialled at its next known address. Dialling then starts anew, and is as
-frequent as at first. Guess."""
+"""After this long without an answer a device is dialled at its next known address, with the back-off reset. The value
+is an estimate."""
 AWAY_FORGET_S: Final = 60.0
-"""After this long a device that is away and not dialled is tried again. Guess."""
+"""After this long, a device that is away and not being dialled is tried again. The value is an estimate."""
 ON_MESH_S: Final = 5.0
-"""A device on the mesh sends heartbeats, every three seconds at least, and its resources. If all of them are lost by
-chance, there is one link too many for a while."""
+"""How long a device counts as on the mesh after its last message. Devices send heartbeats at least every three seconds,
+and resource reports. If all of these are lost by chance, there is one link too many for a while."""
 SEED_AGAIN_S: Final = 2.0
 """Time between requests to a seed that does not answer, less up to a quarter at random."""
 SEED_CHECK_S: Final = 60.0
@@ -57,11 +58,11 @@ SEED_CHECK_S: Final = 60.0
 MEASURE_S: Final = 1.0
 """Pause when no device without a link needs measuring."""
 MEASURE_AGAIN_S: Final = 300.0
-"""How long a round trip is valid; measuring it costs a connection and about 1 KB."""
+"""How long a measured round trip is valid; measuring it costs a connection and about 1 KB."""
 
 
 class NeighbourhoodSettings(NamedTuple):
-    """The configuration."""
+    """The configuration of discovery and topology."""
 
     site: str
     kind: Kind
@@ -71,9 +72,10 @@ class NeighbourhoodSettings(NamedTuple):
     seeds: Sequence[tuple[str, int]] = ()
     mdns: bool = False
     clients_host: str = ""
-    """Address of the unencrypted listener, which mDNS announces to MQTT clients; empty: they are told nothing."""
+    """Address of the unencrypted listener, which mDNS announces to MQTT clients; empty: nothing is announced to them.
+    """
     mqtt_name: str | None = None
-    """See `ForClients.name`."""
+    """See `ClientEndpoints.name`."""
 
 
 class Neighbourhood:
@@ -105,14 +107,14 @@ class Neighbourhood:
         self._dialled: dict[str, Neighbour] = {}
         self._last_message_s: dict[str, float] = {}
         self._seeds: dict[tuple[str, int], str] = {}
-        """By seed: its device, or why it does not answer."""
+        """By seed: the name of its device, or why it does not answer."""
         self._mdns: Mdns | None = None
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         for neighbour in settings.configured:
             self._book.add(neighbour, AddressSource.CONFIGURED, time.monotonic())
 
-    # Life.
+    # Lifecycle.
 
     async def start(self) -> None:
         """Dial the configured neighbours, and start looking for others."""
@@ -174,8 +176,8 @@ class Neighbourhood:
         self._changed.set()
 
     def _on_messages(self, batch: list[Delivered]) -> None:
-        """Note when the last message of a device arrived; those that a neighbour repeats from its log do not count."""
-        first = batch[0]  # all of a batch have the same origin
+        """Record when a device's last message arrived. History that a neighbour replays from its log is ignored."""
+        first = batch[0]  # all messages of a batch have the same origin
         if not first.rebuild:
             self._last_message_s[first.origin] = time.monotonic()
 
@@ -187,11 +189,11 @@ class Neighbourhood:
         self._changed.set()
 
     def _add(self, neighbour: Neighbour, source: AddressSource) -> KnownDevice | None:
-        news = self._book.add(neighbour, source, time.monotonic())
-        if news is not None:
+        changed_entry = self._book.add(neighbour, source, time.monotonic())
+        if changed_entry is not None:
             self._changed.set()
         self._node.links.dial_now(neighbour.name)
-        return news
+        return changed_entry
 
     # Background tasks.
 
@@ -282,7 +284,7 @@ class Neighbourhood:
         self._mdns = Mdns(service, self._on_found, self._on_lost, clients)
         await self._mdns.run()
 
-    # The choice.
+    # Choosing links.
 
     def _choose(self) -> None:
         links = self._linked()

@@ -1,1 +1,1 @@
-"""Calls between devices: requests and answers, as JSON or binary."""
+"""Remote procedure calls between devices, with JSON or binary requests and answers."""

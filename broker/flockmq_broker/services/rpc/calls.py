@@ -1,16 +1,16 @@
-"""Calls to services of other devices, and services that other devices can call.
+"""Remote procedure calls: calls to services of other devices, and services that other devices can call.
 
 A call is one message on `call/{to}/{service}/{from}/{id}` with the request as JSON. The answer comes on
 `reply/{to}/{from}/{id}`, as `{"result": ...}` or `{"error": {"kind": "...", "text": "..."}}`, where kind is
 `no-service`, `busy` or `failed`. Any MQTT client can take part; see topics.md. A binary request has a binary answer;
-both may take several messages (`base/multipart.py`).
+both may span several messages (`base/multipart.py`).
 
 The mesh delivers unicast once, or reports at the deadline that it could not. A device that restarts before the deadline
-may serve the same call twice, so services that change something should allow for that. Calls and replies whose sender
-is not the device that their topic names are counted and ignored.
+may serve the same call twice, so services that change something should be idempotent. Calls and replies whose sender is
+not the device that their topic names are counted and ignored.
 
-Calls of binary services that may run twice take a shorter way to neighbours: straight over the link (`direct.py`). If
-the link breaks before the answer, the call is repeated through the mesh.
+Idempotent (`repeatable`) binary calls to a neighbour take a fast path, straight over the link (`direct.py`). If the
+link breaks before the answer, the call is repeated through the mesh.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class _Waiting(NamedTuple):
 
 
 class _LinkBroke(Exception):
-    """A direct call has no answer yet, and will get none."""
+    """The link broke while a direct call was waiting for its answer."""
 
 
 class _Service(NamedTuple):
@@ -111,20 +111,20 @@ class _Service(NamedTuple):
 
 
 _serials: Final = count(1)
-"""Of calls. All `Calls` of a node get its answers, and must know which ones are theirs."""
+"""Serial numbers of calls. They are global because every `Calls` of a node sees all answers and must find its own."""
 _own_sites: Final[WeakKeyDictionary[Node, str]] = WeakKeyDictionary()
 """The site of the first `Calls` of a node, which `flockmq.Node` and `Device` create."""
 _served: Final[WeakKeyDictionary[Node, set[tuple[str, str]]]] = WeakKeyDictionary()
-"""Site and name of the services of all `Calls` of a node. Only if none has a service, the caller is told so."""
+"""(site, name) of the services of all `Calls` of a node. A caller gets `no-service` only if none of them serves it."""
 
 
 def own_site(node: Node) -> str:
-    """Return the site of a node's calls, unless a program names another one."""
+    """Return the default site for a node's calls."""
     return _own_sites.get(node, "home")
 
 
 class Calls:
-    """The calls of one device, outgoing and incoming. A program may have its own beside those of its device.
+    """The outgoing and incoming calls of one device. A program may create its own instance beside the device's.
 
     Args:
         node: The device's node.
@@ -137,14 +137,14 @@ class Calls:
         self._waiting: dict[str, _Waiting] = {}
         self._services: dict[str, _Service] = {}
         self._running: defaultdict[str, set[asyncio.Task[None]]] = defaultdict(set)
-        """By service: the requests that it serves, and long answers on their way."""
+        """By service: the tasks of running handlers, and of long answers that are still being sent."""
         self._joiner = Joiner()
         self._dropping: asyncio.TimerHandle | None = None
-        """Drops incomplete bodies, while there are any."""
+        """The timer that drops expired bodies; set while any body is incomplete."""
         self.forged = 0
-        """Calls and replies whose topic does not name the device that sent them."""
+        """Number of calls and replies whose topic does not name the device that sent them."""
         self.malformed = 0
-        """Messages that are no valid part of a binary body."""
+        """Number of messages that were not a valid part of a binary body."""
         prefixes = (f"flock/v1/{site}/call/", f"flock/v1/{site}/reply/")
         node.subscribe(self._on_messages, prefixes=prefixes)
         node.watch_undelivered(self._on_undelivered)
@@ -233,7 +233,9 @@ class Calls:
         if not binary:
             _check_json(body)
         if self._node.has_stopped:
-            raise Unreachable(to, service, f"{self._node.device} was stopped, so it calls nobody")
+            raise Unreachable(
+                to, service, f"{self._node.device} was stopped, so it cannot make calls"
+            )
         if len(self._waiting) >= WAITING_MAX:
             raise Refused(f"{WAITING_MAX} calls are already waiting for answers")
         call, topic = self._new_call(to, service)
@@ -265,13 +267,13 @@ class Calls:
             raise CallTimeout(to, service, why) from None
         finally:
             self._waiting.pop(call, None)
-            answer.cancel()  # otherwise asyncio logs an error that it has got meanwhile
+            answer.cancel()  # otherwise asyncio logs an exception that was set but never retrieved
 
     def tell(self, to: str, service: str, payload: bytes, *, deadline_ms: int) -> None:
-        """Send bytes to a service that does not answer. They may get lost.
+        """Send a one-way message to a service that does not answer. Delivery is not guaranteed.
 
         Raises:
-            Refused: The mesh has no room.
+            Refused: The mesh is full.
         """
         call, topic = self._new_call(to, service)
         if not self._send_direct(to, service, call, payload):
@@ -296,7 +298,7 @@ class Calls:
             raise TypeError(
                 f"the handler of {service} is {handler!r:.80}; pass the function itself"
             )
-        if not is_id(service):  # no error, since earlier releases took it
+        if not is_id(service):  # only a warning, since earlier releases accepted such names
             text = f"nobody can call {service!r}; name a service with 1 to 32 of a-z, 0-9 and -"
             warnings.warn(text, RuntimeWarning, stacklevel=2)
         self._services[service] = _Service(handler, binary, answers)
@@ -328,8 +330,9 @@ class Calls:
                 continue
             body: bytes | None = message.payload
             binary = is_binary(message.payload)
-            if binary and "service" in names and not self._takes_bytes(names["service"]):
-                body = b"" if is_first(message.payload) else None  # it is refused, so keep nothing
+            if binary and "service" in names and not self._is_binary_service(names["service"]):
+                # The call will be refused, so buffer nothing and refuse only its first part.
+                body = b"" if is_first(message.payload) else None
             elif binary and ("service" in names or self._awaits(sender, call)):
                 body = self._join(sender, message.topic, message.payload)
             if body is None:
@@ -339,7 +342,7 @@ class Calls:
             elif self._awaits(sender, call):
                 self._on_reply(sender, call, body, binary=binary)
 
-    def _takes_bytes(self, service: str) -> bool:
+    def _is_binary_service(self, service: str) -> bool:
         served = self._services.get(service)
         return served is not None and served.binary
 
@@ -356,7 +359,7 @@ class Calls:
         return body
 
     def _drop_old_bodies(self) -> None:
-        """Drop bodies whose parts no longer come, again and again while there are incomplete ones."""
+        """Drop incomplete bodies that have timed out, and reschedule while any remain."""
         self._dropping = None
         if self._joiner.drop_old(time.monotonic()):
             loop = asyncio.get_running_loop()
@@ -512,7 +515,7 @@ class Calls:
         deadline_ms: int,
         answer: asyncio.Future[bytes] | None = None,
     ) -> None:
-        """Publish all parts of a body but the first, as the mesh has room, until the deadline or the answer."""
+        """Publish all parts of a body but the first, with back pressure, until the deadline or the answer."""
         try:
             async with asyncio.timeout(deadline_ms / 1000):
                 for part in parts[1:]:
@@ -524,7 +527,9 @@ class Calls:
                             await asyncio.sleep(ROOM_WAIT_S)
         except TimeoutError:
             logger.warning(
-                "%s: no room in time for a large message on %s", self._node.device, topic
+                "%s: a large message on %s timed out because the mesh was full",
+                self._node.device,
+                topic,
             )
 
 

@@ -1,7 +1,7 @@
-"""The messages of binary calls between neighbours, which go straight over their link; no I/O.
+"""Wire format of direct calls: binary calls between neighbours that go straight over their link.
 
-They take a fraction of the time that the mesh needs to store, acknowledge and deliver the same. A message is a msgpack
-array of the fields below.
+They take a fraction of the time that the mesh needs to store, acknowledge and deliver a message. A direct message is a
+msgpack array of the fields below. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class DirectMessage(msgspec.Struct, array_like=True, frozen=True):
     """The id that the caller gave the call."""
     body: bytes
     compressed: bool = False
-    """Whether the body is compressed, as those of bundles are."""
+    """Whether the body is compressed, in the same way as bundles."""
 
 
 _decoder = msgspec.msgpack.Decoder(DirectMessage)
@@ -45,7 +45,7 @@ def decode_message(data: bytes) -> DirectMessage:
     """Decode a message.
 
     Raises:
-        BodyInvalid: It is damaged, or a name in it fits no topic.
+        BodyInvalid: The message is corrupt, or its service name or call id is invalid.
     """
     try:
         message = _decoder.decode(data)

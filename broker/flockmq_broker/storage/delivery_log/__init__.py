@@ -1,1 +1,1 @@
-"""The delivery log: each message once, for all who read it later. docs/developers/delivery-log.md explains it."""
+"""The delivery log: stores each message once for all its later readers. See docs/developers/delivery-log.md."""

@@ -1,7 +1,7 @@
-"""The times of entries, which stay right when the wall clock is set.
+"""Timestamps of log entries, which stay correct when the wall clock is stepped.
 
-A Raspberry Pi boots with an old time, and learns the right one later. Entries are not written again then. Instead the
-log stores by how much the times of this run's entries are off, and corrects them when they are read.
+A Raspberry Pi boots with an old time, and learns the right time later. Entries are not rewritten then. Instead the log
+stores an offset for the entries written since the process started, and applies it when they are read.
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ from flockmq_broker.mesh.limits import CLOCK_STEP_MS
 __all__ = ["LogClock", "Shift"]
 
 Shift = tuple[int, int, int]
-"""The first position, the one after the last, and the milliseconds to add to the times of these entries."""
+"""A time correction: first position, end position (exclusive), and the milliseconds to add to these entries."""
 
 SHIFTS_MAX: Final = 64
-"""Corrections that are remembered, the newest: usually one for each boot. Guess."""
+"""Number of most recent corrections that are kept; there is usually one per boot. The value is an estimate."""
 DOUBT_MS: Final = 3_600_000
-"""How long nothing is dropped for its age after the clock was set, so that a wrong time can be put right. Guess."""
+"""After the clock jumps forward by more than this, nothing is dropped for its age for this long, so that a wrong time
+can be corrected. The value is an estimate."""
 _SINCE_BOOT: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
@@ -31,7 +32,7 @@ class LogClock:
     """The wall clock of one log.
 
     Args:
-        first: The position of the first entry of this run.
+        first: The position of the first entry that this process writes.
         shifts: The stored corrections.
     """
 
@@ -42,16 +43,16 @@ class LogClock:
         self._doubted_until_ms = 0
 
     def now_ms(self) -> int:
-        """Return the wall time. It does not jump before `follow`."""
+        """Return the wall time. A step of the system clock takes effect only when `follow` is called."""
         return _running_ms() + self._offset_ms
 
     @property
     def is_doubted(self) -> bool:
-        """Whether the wall clock was set lately."""
+        """Whether the wall clock has recently jumped far forward, and so may be wrong."""
         return _running_ms() < self._doubted_until_ms
 
     def follow(self, end: int) -> int:
-        """Follow the wall clock, and correct this run's entries before `end`. Returns by how many ms it was set."""
+        """Apply any step of the system clock, also to this process's entries before `end`. Return the step in ms."""
         step_ms = time.time_ns() // 1_000_000 - self.now_ms()
         if abs(step_ms) <= CLOCK_STEP_MS:
             return 0
@@ -63,5 +64,5 @@ class LogClock:
         return step_ms
 
     def corrected(self, position: int, at_ms: int) -> int:
-        """Return when an entry was logged, from the time that it has."""
+        """Return the corrected time of an entry, given its position and its stored time."""
         return at_ms + sum(by_ms for first, end, by_ms in self.shifts if first <= position < end)

@@ -1,12 +1,12 @@
-"""Notes in each entry whether this device may have missed messages before it; no I/O.
+"""Labels each log entry with its run, which shows whether this device may have missed messages before it.
 
-A *run* is a part of one stream of the mesh, within one incarnation, of which this device has missed nothing. It has the
-number of its first bundle. So a gateway that has sent two messages of a run has sent all between them, and can say so
-in few bytes (`outbound/progress.py`).
+A *run* is a gap-free part of one mesh stream, within one incarnation. It is identified by the number of its first
+bundle. A gateway that has sent two messages of a run has thus sent all between them, and can report that in a few bytes
+(`outbound/progress.py`).
 
-A kept stream has a hole where the mesh reports a gap, and a fresh one wherever a bundle does not follow the one before
-it. A start begins new runs, since the filters may have changed. Messages that expire or are superseded in a kept stream
-are no hole: nobody is owed them.
+A run of a reliable stream ends where the mesh reports a gap, and a run of a best-effort stream wherever a bundle's
+number is not consecutive. A restart begins new runs, since the filters may have changed. Messages that expire or are
+superseded in a reliable stream do not end a run, since nobody needs them. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ if TYPE_CHECKING:
 __all__ = ["ALONE", "Runs"]
 
 ALONE: Final = 0
-"""The run of a message that says nothing about others."""
+"""The run of a message that implies nothing about other messages."""
 
 
 class Runs:
-    """The runs of all streams at one device.
+    """Tracks the current run of each stream at one device.
 
     Args:
         device: This device's id.
-        incarnation: Returns its incarnation.
+        incarnation: Returns this device's incarnation.
     """
 
     def __init__(self, device: str, incarnation: Callable[[], int]) -> None:
         self._device = device
         self._incarnation = incarnation
         self._runs: dict[Stream, tuple[int, int, int]] = {}
-        """Incarnation, first and last bundle. The mesh limits its streams."""
+        """By stream: incarnation, first bundle and last bundle. Bounded by the mesh's limit on streams."""
         self._own_run = 1
-        """Of its own messages, of which it misses only large ones that it cannot join."""
+        """The run of this device's own messages. It ends only if a large own message cannot be reassembled."""
         self._arrived = 0, ALONE
         """Incarnation and run of the messages that are being routed."""
 
@@ -67,7 +67,7 @@ class Runs:
         for entry in entries:
             entry.incarnation, entry.run = own if entry.origin == self._device else self._arrived
             if entry.retained and wall_ms_of(entry.clock) > entry.at_ms + CLOCK_BACK_MS:
-                # It exceeds a value from the future, so later messages have lower clocks.
+                # Its clock was raised above a value from the future, so later messages have lower clocks.
                 entry.run = ALONE
 
     def _run_of(self, header: Header, delivered: int) -> int:

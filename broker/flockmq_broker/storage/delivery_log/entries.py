@@ -1,6 +1,7 @@
-"""All entries of the delivery log: the older ones in segments, and the newest in memory, until a checkpoint.
+"""Access to all entries of the delivery log: older entries in segments, and those since the last checkpoint in memory.
 
-Assumes: one event loop. On failure: while nothing can be stored, entries are kept up to a limit, and then refused.
+All calls must come from one event loop. While nothing can be stored, entries are buffered up to a limit, and then
+refused.
 """
 
 from __future__ import annotations
@@ -34,13 +35,15 @@ __all__ = ["Entries"]
 logger = get_logger(__name__)
 
 RETRY_S: Final = 1.0
-"""Between attempts to read, for as long as somebody waits. Guess."""
+"""Time between attempts to read from disk, for as long as a reader waits. The value is an estimate."""
 MEMORY_BYTES_MAX: Final = 80 * 1024 * 1024
-"""Entries that no segment has yet: more than the journals hold, so an entry that could be stored is never refused."""
+"""Limit on entries that are not in a segment yet. It exceeds the journals' limit, so an entry that could be stored is
+never refused."""
 UNSTORED_BYTES_MAX: Final = 8 * 1024 * 1024
-"""Entries that no journal has taken: 50,000 small ones. Each attempt to store them takes up to 10 ms (guess)."""
+"""Limit on entries that are not in a journal yet: 50,000 small ones. Each attempt to store them takes up to 10 ms
+(estimated)."""
 BATCHES_AT_ONCE: Final = 500
-"""Batches in memory that are read before others may run, and at most BLOCK_BYTES of them: half a millisecond."""
+"""Batches in memory that are decoded before yielding to the event loop, up to BLOCK_BYTES: half a millisecond."""
 
 
 class _Batch(msgspec.Struct, gc=False):
@@ -52,12 +55,12 @@ _END: Final = attrgetter("end")
 
 
 class Entries:
-    """Adds and reads entries.
+    """Appends and reads entries.
 
     Args:
-        segments: Those on disk.
-        batches: Those behind them.
-        clock: Their times. Its first position is that of the next entry.
+        segments: The entries on disk.
+        batches: Encoded entries that follow the segments.
+        clock: Supplies the entries' times. Its `first` is the position of the next entry.
     """
 
     def __init__(self, segments: Segments, batches: list[bytes], clock: LogClock) -> None:
@@ -66,7 +69,7 @@ class Entries:
         self.end = clock.first
         """The position of the next entry."""
         self.is_changed = False
-        """Whether `take` has something."""
+        """Whether `take` has changes to return."""
         self._changes = LogChanges()
         self._new: list[Entry] = []
         self._new_bytes = 0
@@ -74,7 +77,7 @@ class Entries:
         self._memory_bytes = sum(map(len, batches))
         self._changed_bytes = self._taken_bytes = self._unstored_bytes = 0
         self._reading = asyncio.Lock()
-        """Readers take turns at the disk, or they would take all threads, and syncs would wait."""
+        """Serialises disk reads. Otherwise readers could occupy all threads, and syncs would wait."""
 
     @property
     def has_room(self) -> bool:
@@ -82,7 +85,7 @@ class Entries:
         return self._memory_bytes < MEMORY_BYTES_MAX and self._unstored_bytes < UNSTORED_BYTES_MAX
 
     def add(self, new: list[Entry], slots: int, size_bytes: int) -> None:
-        """Add entries that are for the slots whose bits are set, and fill in these and their positions."""
+        """Append entries for the readers in the bit mask `slots`, filling in their slots and positions."""
         encoded_slots = slots.to_bytes((slots.bit_length() + 7) >> 3, "little")
         position = self.end
         for entry in new:
@@ -96,16 +99,16 @@ class Entries:
             self._encode_new()
 
     def set_value(self, name: str, value: bytes | None) -> None:
-        """Store a value with the entries; None deletes it."""
+        """Store a metadata value together with the entries; None deletes it."""
         self._changes.values[name] = value
         self.is_changed = True
 
     def on_passed(self, slot: int, position: int) -> None:
-        """Note that the reader of a slot needs no entry before a position, once this turn is stored."""
+        """Record that a slot's reader needs no entry before `position`, once this turn is stored."""
         self._changes.passed[slot] = position
 
     def take(self) -> LogChanges:
-        """Return what has to be stored."""
+        """Return and reset the changes that have to be stored."""
         self._encode_new()
         self.release(self.segments.end)
         taken, self._changes, self.is_changed = self._changes, LogChanges(), False
@@ -113,7 +116,7 @@ class Entries:
         return taken
 
     def put_back(self, changes: LogChanges) -> None:
-        """Take back what was taken last, since it could not be stored."""
+        """Restore the result of the last `take`, because it could not be stored."""
         changes.merge(self._changes)
         self._changes, self.is_changed = changes, True
         self._unstored_bytes = self._changed_bytes = self._changed_bytes + self._taken_bytes
@@ -127,16 +130,16 @@ class Entries:
             del batches[:count]
 
     async def read(self, query: Query) -> Read:
-        """Return the next entries that a query asks for; none only at the end of the log."""
+        """Return the next entries that match a query. The result is empty only at the end of the log."""
         while True:
             if query.position < self.segments.end:
-                found = await self._read_disk(query)
+                result = await self._read_disk(query)
             else:
-                found = self._read_memory(query)
-            if found.entries or found.position >= self.end:
-                self._bring_up_to_date(found.entries)
-                return found
-            query = query._replace(position=found.position)
+                result = self._read_memory(query)
+            if result.entries or result.position >= self.end:
+                self._bring_up_to_date(result.entries)
+                return result
+            query = query._replace(position=result.position)
             await asyncio.sleep(0)
 
     async def _read_disk(self, query: Query) -> Read:
@@ -145,7 +148,7 @@ class Entries:
             while True:
                 try:
                     return await asyncio.to_thread(self.segments.read, query)
-                except (OSError, RuntimeError) as error:  # no descriptor or no thread is left
+                except (OSError, RuntimeError) as error:  # out of descriptors or threads
                     if not is_reported:
                         logger.warning("the delivery log cannot be read now: %s", error)
                     is_reported = True
@@ -154,14 +157,14 @@ class Entries:
     def _read_memory(self, query: Query) -> Read:
         self._encode_new()
         start = bisect_right(self._batches, query.position, key=_END)
-        some: list[bytes] = []
+        encoded_batches: list[bytes] = []
         end, size_bytes = self.end, 0
         for batch in self._batches[start : start + BATCHES_AT_ONCE]:
-            some.append(batch.encoded)
+            encoded_batches.append(batch.encoded)
             end, size_bytes = batch.end, size_bytes + len(batch.encoded)
             if size_bytes >= BLOCK_BYTES:
                 break
-        return pick(map(decode_entries, some), query, end)
+        return pick(map(decode_entries, encoded_batches), query, end)
 
     def _bring_up_to_date(self, entries: list[Entry]) -> None:
         """Correct the times of entries, and subtract from their expiry how long they have waited."""

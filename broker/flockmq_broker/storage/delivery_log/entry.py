@@ -1,7 +1,7 @@
-"""One message in the delivery log, and how entries are chosen for a reader.
+"""The entry type of the delivery log, and the selection of entries for a reader.
 
-Each reader has a slot, a small number. An entry has one bit for each slot that it is for. So who gets a message is
-decided when it is routed, as for a queue, and not by the filters that a reader has later.
+Each reader has a slot, a small number. An entry has a bit mask of the slots that it is for. So the recipients of a
+message are fixed when it is routed, as with a queue, and do not depend on the filters that a reader has later.
 """
 
 from __future__ import annotations
@@ -27,41 +27,41 @@ __all__ = [
 ]
 
 OVERHEAD_BYTES: Final = 48
-"""What an encoded entry has besides topic, payload and properties, with the name of a usual device."""
+"""The size of an encoded entry without topic, payload and properties, for a device name of typical length."""
 
 
 class Entry(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """A message as it was routed. The fields are stored in this order; new ones go to the end, with defaults."""
 
     position: int
-    """Grows with each entry, and means something on this device only."""
+    """The entry's sequence number, which is meaningful on this device only."""
     at_ms: int
     """Wall time at which it was logged."""
     slots: bytes
-    """Whom it is for: bit 0 of the first byte is slot 0."""
+    """The bit mask of its readers: bit 0 of the first byte is slot 0."""
     topic: str
     payload: bytes
     qos: int
     origin: str
     clock: int
-    """The hybrid clock of its origin, which says when it was made."""
+    """The hybrid clock at which the origin published the message."""
     retained: bool = False
     via: int = 0
-    """The mark of the bridge that it came in through; 0 if none."""
+    """The mark of the bridge through which the message entered the mesh; 0 if none."""
     properties: bytes = b""
-    """Those of MQTT 5, encoded. When it is read, the time that it has waited is subtracted from its expiry."""
+    """The encoded MQTT 5 properties. When the entry is read, its waiting time is subtracted from the expiry."""
     has_expired: bool = False
-    """Set when it is read."""
+    """Set when the entry is read."""
     incarnation: int = 0
-    """Of its origin. Only on gateways, and for kept readings at their source."""
+    """The origin's incarnation. Set only on gateways, and for reliable readings at their source."""
     run: int = 0
     """On gateways: see `continuity.py`."""
     bundle: int = 0
-    """For kept readings at their source: the number of their bundle."""
+    """For reliable readings at their source: the sequence number of their bundle."""
 
     @property
     def size_bytes(self) -> int:
-        """About its length before compression."""
+        """The approximate encoded size before compression."""
         return len(self.topic) + len(self.payload) + len(self.properties) + OVERHEAD_BYTES
 
 
@@ -70,12 +70,12 @@ decode_entries: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
 def end_of(batch: bytes) -> int:
-    """Return the position after the last of some encoded entries."""
+    """Return the position after the last entry of an encoded batch."""
     return decode_entries(batch)[-1].position + 1
 
 
 def size_of(entries: Sequence[Entry]) -> int:
-    """Return the sum of their `size_bytes`, in half the time."""
+    """Return the sum of the entries' `size_bytes`, twice as fast as summing the property."""
     lengths = [len(each.topic) + len(each.payload) + len(each.properties) for each in entries]
     return sum(lengths) + OVERHEAD_BYTES * len(entries)
 
@@ -90,7 +90,7 @@ def slots_of(slots: bytes) -> Iterator[int]:
 
 
 class Query(NamedTuple):
-    """What a reader wants next. It gets one entry of any size at least."""
+    """A reader's request for its next entries. At least one entry is returned, whatever its size."""
 
     slot: int
     position: int
@@ -100,31 +100,31 @@ class Query(NamedTuple):
     """Returns whether a topic is wanted; None: all are."""
 
     def has_slot(self, slots: bytes) -> bool:
-        """Return whether its slot is among those of an entry."""
+        """Return whether the query's slot is set in an entry's bit mask."""
         return int.from_bytes(slots, "little") >> self.slot & 1 == 1
 
 
 class Read(NamedTuple):
-    """Entries in order, and the position at which the next read goes on."""
+    """Entries in order, and the position at which the next read continues."""
 
     entries: list[Entry]
     position: int
 
 
 def pick(blocks: Iterable[list[Entry]], query: Query, end: int) -> Read:
-    """Return what a query asks for of these blocks, which have all entries from its position to `end`."""
-    found: list[Entry] = []
+    """Select the entries that match a query. The blocks must hold all entries from its position up to `end`."""
+    selected: list[Entry] = []
     size_bytes, matches = 0, query.matches
     for block in blocks:
-        some = block
+        on_topic = block
         if matches is not None:
             topics = set(filter(matches, {entry.topic for entry in block}))
-            some = [entry for entry in block if entry.topic in topics] if topics else []
-        slots = set(filter(query.has_slot, {entry.slots for entry in some}))
-        for entry in [each for each in some if each.slots in slots]:
+            on_topic = [entry for entry in block if entry.topic in topics] if topics else []
+        slots = set(filter(query.has_slot, {entry.slots for entry in on_topic}))
+        for entry in [each for each in on_topic if each.slots in slots]:
             if entry.position >= query.position:
-                found.append(entry)
+                selected.append(entry)
                 size_bytes += entry.size_bytes
-                if len(found) >= query.messages_max or size_bytes >= query.bytes_max:
-                    return Read(found, entry.position + 1)
-    return Read(found, end)
+                if len(selected) >= query.messages_max or size_bytes >= query.bytes_max:
+                    return Read(selected, entry.position + 1)
+    return Read(selected, end)

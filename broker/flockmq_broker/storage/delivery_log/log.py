@@ -1,7 +1,7 @@
-"""The delivery log of one device: its readers, new entries, and what was lost to whom.
+"""The delivery log of one device: manages its readers, appends entries, and records which reader lost what.
 
-Assumes: one event loop. `take` is called at the end of each turn, and what it returns is stored together with the
-sessions. `retention.py` frees room. On failure: no method raises. What cannot be kept is named as a loss.
+All calls must come from one event loop. `take` is called at the end of each turn, and its result is stored together
+with the sessions. `retention.py` reclaims space. No method raises: messages that cannot be kept are recorded as losses.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ __all__ = ["DeliveryLog"]
 logger = get_logger(__name__)
 
 LOSSES_MAX: Final = 20
-"""Losses that are remembered, the latest; those of expired sessions go first. More do not fit on a screen."""
+"""Number of recent losses that are remembered; more do not fit on a screen. Expired sessions are evicted first."""
 LOSS_JOINED_MS: Final = 86_400_000
-"""Losses of one reader for one cause count as one until a day has passed without any."""
+"""Losses of one reader with one cause are merged until a day has passed without any."""
 LOSSES_LOGGED_MS: Final = 60_000
-"""In this time, only LOSSES_MAX of them are written to the device's log."""
+"""At most LOSSES_MAX loss warnings are logged within this time."""
 SLOTS_MAX: Final = 1 << 16
-"""More than there can be sessions. A stored slot above it is damaged."""
+"""More slots than there can be sessions. A higher stored slot indicates corruption."""
 _END: Final = "end"
 _SHIFTS: Final = "shifts"
 _LOSSES: Final = "losses"
@@ -56,7 +56,7 @@ _encode: Final = msgspec.msgpack.encode
 
 
 class DeliveryLog:
-    """The log. Without `stored` it has only memory."""
+    """The delivery log. Without `stored`, it is held in memory only."""
 
     def __init__(self, stored: StoredLog | None = None) -> None:
         segments, values, batches = stored or StoredLog(Segments(Path()), {}, [])
@@ -70,12 +70,12 @@ class DeliveryLog:
         clock = LogClock(end, _decode(values, _SHIFTS, list[Shift]) or [])
         self.entries = Entries(segments, batches, clock)
         self.bytes_max = segments.bytes_max
-        """How large it may be on its disk."""
+        """The current size limit on disk."""
         self.pace = Pace(lambda: self.bytes_max)
         self.device = ""
-        """Whose publishers that slows."""
+        """This device's id. Only messages with this origin are throttled."""
         self.losses: list[Loss] = _decode(values, _LOSSES, list[Loss]) or []
-        """The latest last."""
+        """The recent losses, the newest last."""
         self.on_lost: Callable[[Kind, str, int], None] = lambda *_: None
         """Called with kind and name of a reader, and how many messages it has lost."""
         self.readers = {
@@ -85,17 +85,17 @@ class DeliveryLog:
         for (kind, name), reader in self.readers.items():
             reader.notes = values.get(f"{NOTES}{kind} {name}", b"")
         self.runs: Runs | None = None
-        """Set on gateways."""
+        """Tracks gap-free runs of messages. Set only on devices with a bridge."""
         self.group: list[Entry] = []
-        """What `append` has got and not logged yet."""
+        """Entries that `append` has buffered and not logged yet."""
         self._readers: list[Reader] = []
-        """Whom that is for."""
+        """The readers that the entries in `group` are for."""
         self._group_bytes = self._group_bytes_max = 0
         self._has_lost = False
         self._count_waiting(batches)
 
     def open(self, kind: Kind, name: str, keep_s: float = 0.0, *, stored: bool = True) -> Reader:
-        """Return a reader. A new one begins at the end of the log."""
+        """Return the reader with this kind and name. A new reader begins at the end of the log."""
         reader = self.readers.get((kind, name))
         if reader is None:
             used = {each.slot for each in self.readers.values()}
@@ -106,9 +106,9 @@ class DeliveryLog:
         return reader
 
     def close(self, reader: Reader) -> None:
-        """Remove a reader, with all that waits for it."""
+        """Remove a reader, and discard its pending messages."""
         del self.readers[reader.kind, reader.name]
-        if reader.is_stored:  # so that positions go on, even if no file is left
+        if reader.is_stored:  # so that positions continue even if no segment is left
             self.entries.set_value(_END, _encode(self.entries.end))
         reader.forget()
         self.pace.forget(reader)
@@ -116,16 +116,16 @@ class DeliveryLog:
             self.entries.release(self.entries.end)
 
     def rename(self, reader: Reader, kind: Kind, name: str) -> None:
-        """Give a reader, with all that waits for it, a name that is free. It is stored from now on."""
+        """Give a reader an unused name, keeping its pending messages. The reader is persistent from now on."""
         del self.readers[reader.kind, reader.name]
         self.readers[kind, name] = reader
         reader.rename(kind, name)
 
     def append(self, readers: list[Reader], entry: Entry) -> None:
-        """Log a message for these readers. Its position, time and slots are filled in.
+        """Log a message for these readers, filling in its position, time and slots.
 
-        If each has `takes_groups`, that happens together with the next ones for the same readers, which costs less: at
-        the latest before the next event of the mesh, or at the end of the turn.
+        If all readers have `takes_groups`, the entry is batched with following entries for the same readers, which is
+        cheaper. The batch is logged at the latest before the next mesh event, or at the end of the turn.
         """
         if readers != self._readers:
             self.log_group()
@@ -138,13 +138,13 @@ class DeliveryLog:
             self.log_group()
 
     def on_event(self, event: Event) -> None:
-        """Note an event of the mesh on a gateway, before its messages are routed."""
+        """Handle a mesh event on a device with a bridge, before its messages are routed."""
         self.log_group()
         if self.runs is not None:
             self.runs.on_event(event)
 
     def log_group(self) -> None:
-        """Log the messages that `append` has held back."""
+        """Log the entries that `append` has buffered."""
         group, readers, entries = self.group, self._readers, self.entries
         if not group:
             return
@@ -173,15 +173,15 @@ class DeliveryLog:
     def lose(
         self, kind: Kind, name: str, messages: int, times_ms: tuple[int, int], cause: Cause
     ) -> None:
-        """Note that a reader has lost messages from one time to another."""
+        """Record that a reader has lost messages. `times_ms` has the times of the first and the last of them."""
         self.on_lost(kind, name, messages)
         if (reader := self.readers.get((kind, name))) is not None:
             reader.lost += messages
         (from_ms, to_ms), now_ms = times_ms, self.entries.clock.now_ms()
-        for place, earlier in enumerate(self.losses):
+        for index, earlier in enumerate(self.losses):
             is_same = (earlier.kind, earlier.name, earlier.cause) == (kind, name, cause)
             if is_same and now_ms - earlier.at_ms < LOSS_JOINED_MS:
-                del self.losses[place]
+                del self.losses[index]
                 messages, from_ms = messages + earlier.messages, earlier.from_ms
                 break
         else:
@@ -194,12 +194,12 @@ class DeliveryLog:
         self._has_lost = self.entries.is_changed = True
 
     def _may_warn(self, now_ms: int) -> bool:
-        """Return whether there were few losses lately, apart from sessions that have expired."""
+        """Return whether the rate limit allows another loss warning. Expired sessions do not count."""
         losses = [each for each in self.losses if each.cause != Cause.EXPIRED]
         return len(losses) < LOSSES_MAX or now_ms - losses[0].at_ms > LOSSES_LOGGED_MS
 
     def follow_clock(self) -> None:
-        """Correct the times of this run if the wall clock was set."""
+        """Correct the times of this process's entries if the wall clock was stepped."""
         entries, clock = self.entries, self.entries.clock
         if step_ms := clock.follow(entries.end):
             for reader in self.readers.values():
@@ -211,13 +211,13 @@ class DeliveryLog:
                 entries.set_value(_END, _encode(entries.end))
 
     def store_counts(self) -> None:
-        """Store how many entries wait for each reader, so that the next start notices if some are missing."""
+        """Store each reader's number of pending entries, so that the next start notices if some are missing."""
         for reader in self.readers.values():
             if reader.waiting != reader.stored_waiting:
                 reader.store()
 
     def take(self) -> LogChanges:
-        """Return what has to be stored with this turn, if `entries.is_changed`."""
+        """Return the changes to store with this turn. Call it if `entries.is_changed`."""
         self.log_group()
         if self._has_lost:
             self._has_lost = False
@@ -225,7 +225,7 @@ class DeliveryLog:
         return self.entries.take()
 
     def _count_waiting(self, batches: list[bytes]) -> None:
-        """Count what waits for each reader. Only segments in which one of them stands are read."""
+        """Count each reader's pending entries. Only segments that contain a reader's position are decoded."""
         by_slot = {reader.slot: reader for reader in self.readers.values()}
         segments = self.entries.segments
         for segment in segments.all if by_slot else ():
@@ -262,14 +262,14 @@ def _count(entries: Iterable[Entry], by_slot: dict[int, Reader]) -> None:
 
 
 def _stored_readers(values: dict[str, bytes]) -> dict[tuple[Kind, str], StoredReader]:
-    found: dict[tuple[Kind, str], StoredReader] = {}
+    states: dict[tuple[Kind, str], StoredReader] = {}
     for key in values:
         kind, _, name = key.removeprefix(READER).partition(" ")
         if key.startswith(READER) and kind in tuple(Kind):
             state = _decode(values, key, StoredReader)
             if state is not None and 0 <= state.slot < SLOTS_MAX:
-                found[Kind(kind), name] = state
-    return found
+                states[Kind(kind), name] = state
+    return states
 
 
 def _decode(values: dict[str, bytes], name: str, kind: object) -> Any:

@@ -1,4 +1,4 @@
-"""Who waits for messages and who has lost some, as `flockmq status` and the page show it."""
+"""Statistics of the delivery log: backlogs and losses by reader, for `flockmq status` and the web page."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ __all__ = ["Cause", "Kind", "LogStatistics", "Loss", "Movable", "Waiting"]
 
 
 class Kind(StrEnum):
-    """What a reader is. The values are stored."""
+    """The kind of a log reader. The values are stored."""
 
     CLIENT = "client"
     BRIDGE = "bridge"
     COPY = "copy"
-    """Of a neighbour's session."""
+    """The replica of a neighbour's session."""
     ARRIVING = "arriving"
-    """A session, or its copy, that is being fetched."""
+    """A session, or its replica, that is migrating to this device."""
     PAST = "past"
-    """What `[store] keep` keeps for those who subscribe late; with a name, what sensors keep for gateways."""
+    """History that `[store] keep` holds for late subscribers; with a name, readings that sensors keep for gateways."""
 
 
 class Cause(StrEnum):
@@ -44,14 +44,14 @@ class Cause(StrEnum):
 
 
 class Waiting(msgspec.Struct, frozen=True):
-    """The messages that wait for one reader."""
+    """The backlog of one reader."""
 
     kind: str
     name: str
     messages: int
     size_bytes: int
     since_ms: int
-    """Wall time since which the oldest one waits; 0: since before the device started."""
+    """Wall time since which the oldest message has waited; 0: since before the device started."""
 
 
 class Loss(msgspec.Struct, frozen=True):
@@ -60,25 +60,25 @@ class Loss(msgspec.Struct, frozen=True):
     kind: str
     name: str
     messages: int
-    """0: nobody knows how many."""
+    """The number of lost messages; 0 if it is unknown."""
     from_ms: int
-    """Wall time from which they are; 0: from before the device started."""
+    """Wall time of the oldest lost message; 0: from before the device started."""
     to_ms: int
     cause: str
     at_ms: int
-    """When the last of them was lost."""
+    """When the most recent of these losses happened."""
 
 
 class Movable(msgspec.Struct, frozen=True):
-    """The sessions that can move to other devices."""
+    """Statistics of the sessions that can migrate to other devices."""
 
     sessions: int = 0
     copied: int = 0
-    """Those of them that have a copy, and so outlast this device."""
+    """How many of these sessions have a replica, and so survive the loss of this device."""
     keeper: str = ""
-    """The neighbour with these copies."""
+    """The replica holder: the neighbour that has these replicas."""
     copies: int = 0
-    """What this device keeps for neighbours."""
+    """Number of replicas that this device holds for neighbours."""
 
 
 class LogStatistics(msgspec.Struct, frozen=True):
@@ -87,7 +87,7 @@ class LogStatistics(msgspec.Struct, frozen=True):
     size_bytes: int = 0
     bytes_max: int = 0
     waiting: tuple[Waiting, ...] = ()
-    """Those with the most messages first."""
+    """The readers' backlogs, the largest first."""
     lost: tuple[Loss, ...] = ()
-    """The latest first."""
+    """The recent losses, the newest first."""
     movable: Movable = Movable()

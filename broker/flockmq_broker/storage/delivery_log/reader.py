@@ -1,8 +1,9 @@
-"""One reader of the delivery log: its position, and what waits for it.
+"""One reader of the delivery log: its position and its backlog.
 
-Decides: what is lost. A reader knows how many entries wait. If it finds fewer, the others were damaged.
+A reader knows how many entries are pending. If it finds fewer, the rest are recorded as lost to corruption.
 
-Assumes: one event loop. Its position may be moved on while it is read, when the log is full. No method raises.
+All calls must come from one event loop. When the log is full, the position may be advanced during a read. No method
+raises.
 """
 
 from __future__ import annotations
@@ -29,20 +30,20 @@ logger = get_logger(__name__)
 T = TypeVar("T")
 
 READER: Final = "reader "
-"""The names of stored readers begin with this, followed by their kind and name."""
+"""Prefix of the metadata keys of stored readers, which continue with the reader's kind and name."""
 NOTES: Final = "notes "
-"""The same for what their owners store with them."""
+"""Prefix of the metadata keys of notes: data that a reader's owner stores with the reader."""
 MESSAGES_AT_ONCE: Final = 1000
 BYTES_AT_ONCE: Final = 1024 * 1024
 
 
 class StoredReader(msgspec.Struct, array_like=True):
-    """A reader as it is stored."""
+    """The stored form of a reader."""
 
     slot: int
     position: int
     waiting: int = 0
-    """So many entries waited at least. The others are counted at a start."""
+    """A lower bound on the pending entries. The exact number is counted at start."""
     since_ms: int = 0
     keep_s: float = 0.0
 
@@ -51,11 +52,11 @@ class Reader:
     """Reads the entries of one slot.
 
     Args:
-        kind: What it is.
-        name: Its name among those of its kind.
-        stored: Its state.
+        kind: The kind of reader.
+        name: The reader's name, unique within its kind.
+        stored: The reader's initial state.
         entries: The log's entries.
-        lose: Called with its kind and name, a number of lost messages, from when to when they are, and the cause.
+        lose: Records a loss. Called with kind, name, number of messages, their first and last time, and the cause.
     """
 
     def __init__(
@@ -69,34 +70,34 @@ class Reader:
         self.kind, self.name = kind, name
         self.slot = stored.slot
         self.position = stored.position
-        """All entries before it are done."""
+        """All entries before this position are done."""
         self.waiting = self.waiting_bytes = 0
         self.since_ms = stored.since_ms
-        """When the oldest waiting entry was logged, or the one before it."""
+        """When the oldest pending entry, or its predecessor, was logged."""
         self.keep_s = stored.keep_s
-        """How long entries wait for it; 0: as long as there is room."""
+        """How long entries are kept for this reader; 0: as long as there is space."""
         self.is_stored = True
-        """Whether it survives a restart."""
+        """Whether the reader survives a restart."""
         self.is_used = False
-        """Whether somebody has asked for it since the start."""
+        """Whether the reader was opened since the start."""
         self.stored_waiting = stored.waiting
         self.lost = 0
-        """Messages that it has lost since the start."""
+        """Number of messages lost since the start."""
         self.wants: Callable[[str, int, int], bool] = lambda *_: True
-        """Returns whether to log a message that matches its filters, by topic, QoS and the mark of a bridge."""
+        """Decides whether to log a message that matches the reader's filters, given topic, QoS and bridge mark."""
         self.takes_groups = False
-        """Whether it may learn of a new entry later in its turn; see `DeliveryLog.append`."""
+        """Whether new entries may be batched until later in the turn; see `DeliveryLog.append`."""
         self.takes_logged: Callable[[list[Entry]], bool] = lambda _: False
-        """Is offered new entries, and returns whether it needs no `read` for them. `wait` goes on then. It may
-        `advance`; `end` is still before them."""
+        """Is offered new entries, and returns True if it consumed them directly, so that `wait` is not woken. It may
+        call `advance`; `end` does not include the new entries yet."""
         self.takes_unlogged: Callable[[Entry], bool] = lambda _: False
-        """Is offered a message that cannot be logged, and returns whether it keeps that itself."""
+        """Is offered a message that cannot be logged, and returns True if it buffers the message itself."""
         self.notes = b""
-        """What its owner has stored with it, encoded."""
+        """The encoded data that the owner has stored with this reader."""
         self._entries = entries
         self._lose = lose
         self.end = entries.end
-        """The position after its last entry, or a later one."""
+        """A position after the reader's last entry."""
         self._logged: asyncio.Event | None = None
 
     async def read(
@@ -106,39 +107,39 @@ class Reader:
         bytes_max: int = BYTES_AT_ONCE,
         matches: Callable[[str], object] | None = None,
     ) -> Read:
-        """Return its next entries from a position on, if their topics match; none only at the end of the log."""
+        """Return the next entries from a position on whose topics match. Empty only at the end of the log."""
         position = max(position, self.position)
         is_oldest = position == self.position and matches is None
-        found = await self._entries.read(
+        result = await self._entries.read(
             Query(self.slot, position, messages_max, bytes_max, matches)
         )
         if is_oldest and position == self.position:
-            if found.entries:
-                self.since_ms = found.entries[0].at_ms
+            if result.entries:
+                self.since_ms = result.entries[0].at_ms
             elif self.waiting:
-                self.lose_rest(found.position)
-        return found
+                self.lose_rest(result.position)
+        return result
 
     def lose_rest(self, position: int) -> None:
-        """Note that the entries that still wait were not found, although all were read up to a position."""
+        """Record all pending entries as lost, because reading up to `position` did not find them."""
         times = self.since_ms, self._entries.clock.now_ms()
         self._lose(self.kind, self.name, self.waiting, times, Cause.DAMAGED)
         self._move(position, self.waiting, self.waiting_bytes, 0)
 
     async def wait(self, position: int) -> None:
-        """Return when there may be an entry at or after a position, or at `wake`."""
+        """Return when there may be an entry at or after a position, or when `wake` is called."""
         if self.end <= position:
             self._logged = self._logged or asyncio.Event()
             await self._logged.wait()
 
     def wake(self) -> None:
-        """End `wait`."""
+        """Make `wait` return."""
         if self._logged is not None:
             self._logged.set()
             self._logged = None
 
     def read_notes(self, kind: type[T]) -> T | None:
-        """Return what its owner has stored with it; None if there is nothing, or it is damaged."""
+        """Return the value that the owner stored with this reader; None if there is none, or it is corrupt."""
         try:
             return msgspec.msgpack.decode(self.notes, type=kind) if self.notes else None
         except ValueError:
@@ -146,14 +147,14 @@ class Reader:
             return None
 
     def store_notes(self, notes: object) -> None:
-        """Store a value for its owner with this turn; an empty one takes no room."""
+        """Store a value for the reader's owner in this turn's commit. An empty value takes no space."""
         encoded = msgspec.msgpack.encode(notes) if notes else b""
         if encoded != self.notes:
             self.notes = encoded
             self._entries.set_value(f"{NOTES}{self.kind} {self.name}", encoded or None)
 
     def advance(self, entries: Sequence[Entry]) -> int:
-        """Note that these entries, its oldest, are done. Returns how many of them still waited."""
+        """Mark the reader's oldest entries as done, and return how many of them were still pending."""
         done = entries
         if done and done[0].position < self.position:
             done = [entry for entry in entries if entry.position >= self.position]
@@ -162,7 +163,7 @@ class Reader:
         return len(done)
 
     async def skip_to(self, position: int, cause: Cause | None = None) -> None:
-        """Note that all entries before a position are done, or lost for a cause."""
+        """Skip all entries before a position. With a `cause`, record them as lost."""
         position, slot = min(position, self._entries.end), self.slot
         while self.position < position:
             from_ms = self.since_ms
@@ -184,33 +185,33 @@ class Reader:
                 at_ms = self._entries.clock.corrected(contents.end - 1, contents.last_ms)
                 self._move(contents.end, count, sum(size for _, size in amounts), at_ms)
             else:
-                found = await self.read(self.position)
-                skipped = [entry for entry in found.entries if entry.position < position]
+                result = await self.read(self.position)
+                skipped = [entry for entry in result.entries if entry.position < position]
                 from_ms, count = self.since_ms, self.advance(skipped)
-                if len(skipped) < len(found.entries) or not skipped:
+                if len(skipped) < len(result.entries) or not skipped:
                     self._move(max(position, self.position), 0, 0, self.since_ms)
             if count and cause is not None:
                 self._lose(self.kind, self.name, count, (from_ms, self.since_ms), cause)
             await asyncio.sleep(0)
 
     async def position_at(self, wall_ms: int) -> int:
-        """Return the position of its first entry that was logged at or after a time; the end if there is none."""
+        """Return the position of the first entry logged at or after a time; the end if there is none."""
         position, clock = self.position, self._entries.clock
         for segment in self._entries.segments.all:
             if clock.corrected(segment.contents.end - 1, segment.contents.last_ms) >= wall_ms:
                 break
             position = segment.contents.end
         while True:
-            found = await self.read(position)
-            later = (entry.position for entry in found.entries if entry.at_ms >= wall_ms)
+            result = await self.read(position)
+            later = (entry.position for entry in result.entries if entry.at_ms >= wall_ms)
             if (first := next(later, None)) is not None:
                 return first
-            if not found.entries:
-                return found.position
-            position = found.position
+            if not result.entries:
+                return result.position
+            position = result.position
             await asyncio.sleep(0)
 
-    # For the log.
+    # Called by the log.
 
     def on_logged(self, entries: list[Entry], size_bytes: int) -> None:
         """Count new entries."""
@@ -223,7 +224,7 @@ class Reader:
         self.end = entries[-1].position + 1
 
     def store(self) -> None:
-        """Store its state with this turn."""
+        """Store the reader's state in this turn's commit."""
         if self.is_stored:
             self.stored_waiting = self.waiting
             keep_s = self.keep_s or 0  # one byte instead of nine
@@ -231,14 +232,14 @@ class Reader:
             self._entries.set_value(self._key, msgspec.msgpack.encode(state))
 
     def rename(self, kind: Kind, name: str) -> None:
-        """Store it under another name."""
+        """Store the reader under another name."""
         if self.is_stored:
             self._entries.set_value(self._key, None)
         self.kind, self.name, self.is_stored = kind, name, True
         self.store()
 
     def forget(self) -> None:
-        """Delete its stored state; nothing waits for it any more."""
+        """Delete the reader's stored state, and discard its backlog."""
         if self.is_stored:
             self._entries.set_value(self._key, None)
             self.store_notes(None)

@@ -1,4 +1,4 @@
-"""The call by which a gateway asks a device for its kept readings (`services/kept_readings.py`). Bodies are MessagePack."""
+"""The MessagePack bodies of the call by which a gateway fetches missed readings (`services/kept_readings.py`)."""
 
 from typing import Final
 
@@ -12,25 +12,25 @@ __all__ = ["LANE", "SERVICE", "Found", "Wanted"]
 
 SERVICE: Final = "kept-readings"
 LANE: Final = lane_of(Priority.TELEMETRY, kept=True)
-"""The lane of kept readings."""
+"""The lane of reliable readings."""
 
 
 class Wanted(msgspec.Struct, array_like=True):
-    """A request for the readings in some bundles."""
+    """A request for the readings in a range of bundles."""
 
     after: Position
     upto: Position
     position: int = 0
-    """From the answer before it; 0 at first."""
+    """The `position` of the previous response; 0 in the first request."""
 
 
 class Found(msgspec.Struct, array_like=True):
-    """The answer."""
+    """One page of the requested readings."""
 
     entries: list[Entry]
     position: int
-    """Where the next request goes on; 0 if these are the last."""
+    """Where the next request continues; 0 if this is the last page."""
     oldest: Position | None
     """The bundle of the oldest reading that the device still has."""
     now_ms: int
-    """The time on the clock of the entries."""
+    """The current time on the clock that the entries' `at_ms` refers to."""

@@ -1,11 +1,12 @@
-"""Frees room in the delivery log: what everybody has read, what is too old, and what a full log cannot keep.
+"""Retention and compaction of the delivery log: drops what was read, what is too old, and what does not fit.
 
-Decides: who loses messages when the log is full. The reader with the most waiting bytes loses its oldest, until an
-eighth of the log is free. So a session for `#` that never returns takes nothing from one that needs little: their
-common segments are rewritten with the entries that are still needed.
+When the log is full, the reader with the largest backlog loses its oldest messages, until an eighth of the log is free.
+So a session for `#` that never returns does not harm a reader that needs little: their shared segments are rewritten
+with only the entries that are still needed.
 
-A file is changed only after the positions that allow it are synced, or a power cut could put a reader back before
-entries that are gone. On failure: a full disk stores no positions, but files that nobody needs are still deleted.
+A file is changed only after the reader positions that allow the change are synced. Otherwise a power cut could move a
+reader back before entries that are gone. On a full disk no positions can be stored, but files that no reader needs are
+still deleted.
 """
 
 from __future__ import annotations
@@ -31,26 +32,26 @@ __all__ = ["Upkeep"]
 
 logger = get_logger(__name__)
 
-LOOK_S: Final = 5.0
-"""Between two looks. A flood of messages may take the log over its limit for so long."""
-COUNT_LOOKS: Final = 12
-"""Looks after which the readers' counts are stored: about once for each checkpoint."""
+CHECK_S: Final = 5.0
+"""Interval between checks. A flood of messages may exceed the log's limit for this long."""
+CHECKS_PER_COUNT: Final = 12
+"""The readers' counts are stored after this many checks: about once per checkpoint."""
 FREE_BYTES_MIN: Final = 128 * 1000 * 1000
-"""What the log leaves free on its disk: twice what the journals can take."""
+"""Space that the log leaves free on its disk: twice the maximum size of the journals."""
 SMALL_BYTES: Final = 16 * 1000 * 1000
-"""What it may take of any disk."""
+"""Space that the log may always use, however full the disk is."""
 FULL_PART: Final = 7 / 8
-"""What a full log keeps of its limit. With more, segments would be rewritten for little gain."""
+"""The fraction of its limit that a full log is reduced to. With more, segments would be rewritten for little gain."""
 AGE_SLACK: Final = 1 / 16
-"""Entries stay longer than they must by this part of their time, so that many are dropped at once."""
+"""Entries may exceed their retention time by this fraction, so that many are dropped at once."""
 
 
-class _Use(NamedTuple):
-    """How much of a segment is needed."""
+class _SegmentUsage(NamedTuple):
+    """How much of a segment is still needed."""
 
     segment: Segment
     slots: int
-    """As bits: the readers that have not passed it."""
+    """The bit mask of the readers that have not passed the segment."""
     needed_bytes: float
 
 
@@ -71,18 +72,18 @@ class Upkeep:
         self._save = save
         self._flush = flush
         self._held_bytes = 0
-        """The size of the log when its disk was found nearly full; 0: it is not."""
+        """The size of the log when its disk became nearly full; 0 while the disk has space."""
 
     async def keep(self) -> None:
-        """Look regularly, until cancelled."""
+        """Enforce the limits periodically, until cancelled."""
         while True:
-            for _ in range(COUNT_LOOKS):
-                await asyncio.sleep(LOOK_S)
+            for _ in range(CHECKS_PER_COUNT):
+                await asyncio.sleep(CHECK_S)
                 await self.look()
             self._log.store_counts()
 
     async def look(self) -> None:
-        """Drop what is too old or too much, and free the room that nobody needs."""
+        """Drop entries that are too old or exceed the size limit, and reclaim unused space."""
         log = self._log
         log.follow_clock()
         log.entries.release(self._segments.end)
@@ -92,7 +93,7 @@ class Upkeep:
             is_full = self._segments.size_bytes > log.bytes_max
             if is_full:
                 await self._drop_from_largest()
-            await self._free_room(rewrites=is_full)
+            await self._reclaim_space(rewrites=is_full)
         if log.entries.is_changed:
             self._flush()
 
@@ -108,7 +109,7 @@ class Upkeep:
                 log.close(reader)
 
     def _find_bytes_max(self) -> int:
-        """Return the limit. If others fill the disk, the log stops growing, but does not shrink for them."""
+        """Return the current size limit. If other files fill the disk, the log stops growing but does not shrink."""
         size_bytes, configured = self._segments.size_bytes, self._segments.bytes_max
         try:
             disk = os.statvfs(self._segments.folder)
@@ -126,7 +127,7 @@ class Upkeep:
             end = next(end for end in ends if end > largest.position)
             await largest.skip_to(end, Cause.LOG_FULL)
 
-    def _uses(self) -> list[_Use]:
+    def _uses(self) -> list[_SegmentUsage]:
         readers = sorted(self._log.readers.values(), key=lambda each: -each.position)
         uses, slots = [], 0
         for segment in self._segments.all:
@@ -136,11 +137,13 @@ class Upkeep:
             for bits, (_, size_bytes) in segment.contents.amounts.items():
                 all_bytes += size_bytes
                 needed_bytes += size_bytes if int.from_bytes(bits, "little") & slots else 0
-            uses.append(_Use(segment, slots, segment.size_bytes * needed_bytes / all_bytes))
+            uses.append(
+                _SegmentUsage(segment, slots, segment.size_bytes * needed_bytes / all_bytes)
+            )
         return uses
 
-    async def _free_room(self, *, rewrites: bool) -> None:
-        """Delete the segments that nobody needs. If `rewrites`, also reduce those with most to gain."""
+    async def _reclaim_space(self, *, rewrites: bool) -> None:
+        """Delete the segments that no reader needs. If `rewrites`, also compact those with the most to gain."""
         uses = self._uses()
         chosen = [use for use in uses if not use.needed_bytes]
         over_bytes = sum(use.segment.size_bytes for use in uses if use.needed_bytes)
@@ -154,10 +157,10 @@ class Upkeep:
             return
         with contextlib.suppress(StoreFailed):
             await self._save()
-        # Deleting comes first, since it needs no room. The others go in order, so that small rests are merged.
+        # Delete first, since that needs no space. Then compact in order, so that small remainders are merged.
         chosen.sort(key=lambda use: (use.needed_bytes > 0, use.segment.contents.first))
         try:
             for use in chosen:
                 await in_thread(partial(self._segments.reduce, use.segment, use.slots))
-        except (OSError, StoreFailed) as error:  # the store reports a disk that fails
-            logger.debug("no room can be freed in the delivery log: %s", error)
+        except (OSError, StoreFailed) as error:  # the store reports disk failures itself
+            logger.debug("no space can be freed in the delivery log: %s", error)

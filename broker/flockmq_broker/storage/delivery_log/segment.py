@@ -1,14 +1,14 @@
-"""The format of one file of the delivery log.
+"""The file format of one segment of the delivery log.
 
-A segment is a row of frames: 4 bytes mark, u32 length, u32 CRC-32 of the content, content. Big-endian. The mark says
-what the content is, and in which version:
+A segment is a sequence of frames: 4 bytes mark, u32 length, u32 CRC-32 of the content, content. Big-endian. The mark
+gives the type and version of the content:
 
-- `fqB1`, a block: u32 length before compression, then an LZ4 block of three encoded arrays: the slots of all
-  entries, their topics, and the entries (`entry.py`). The first two save decoding entries that a reader does not want.
-- `fqI1`, the index: a MessagePack array (`Index`), then u32 length of the whole frame. It is the last frame of a
-  complete segment, and saves reading the blocks at a start. Without it they are read.
+- `fqB1`, a block: u32 length before compression, then an LZ4 block of three encoded arrays: the slots of all entries,
+  their topics, and the entries (`entry.py`). The first two avoid decoding entries that a reader does not want.
+- `fqI1`, the index: a MessagePack array (`SegmentIndex`), then u32 length of the whole frame. It is the last frame of a
+  complete segment, and avoids scanning the blocks at start.
 
-Frames with other marks are skipped. On failure: a damaged block is skipped, too, and the next one is found by its mark.
+Frames with other marks are skipped. So is a corrupt block; the next block is found by its mark.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ __all__ = ["Index", "encode_block", "encode_index", "in_blocks", "read_block", "
 BLOCK: Final = b"fqB1"
 INDEX: Final = b"fqI1"
 BLOCK_BYTES: Final = 64 * 1024
-"""Entries that are compressed together: as far as LZ4 looks back."""
+"""Size of the entries that are compressed together: the length of LZ4's window."""
 _FRAME: Final = struct.Struct(">4sII")
 _LENGTH: Final = struct.Struct(">I")
 _encode: Final = msgspec.msgpack.encode
@@ -44,7 +44,7 @@ _decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
 
 
 class Index(msgspec.Struct, array_like=True):
-    """What a segment has."""
+    """The index of a segment: its blocks, and the totals for each set of readers."""
 
     first: int = 0
     """The position of its first entry."""
@@ -55,7 +55,7 @@ class Index(msgspec.Struct, array_like=True):
     offsets: list[int] = []
     """For each block, where its frame begins."""
     amounts: dict[bytes, tuple[int, int]] = {}
-    """By `Entry.slots`: how many entries there are, and their bytes before compression."""
+    """By `LogEntry.slots`: how many entries there are, and their bytes before compression."""
 
     @property
     def end(self) -> int:
@@ -63,7 +63,7 @@ class Index(msgspec.Struct, array_like=True):
         return self.ends[-1]
 
     def add(self, block: list[Entry], offset: int) -> None:
-        """Note a block."""
+        """Add a block that begins at `offset`."""
         self.first, self.last_ms = self.first or block[0].position, block[-1].at_ms
         self.ends.append(block[-1].position + 1)
         self.offsets.append(offset)
@@ -73,7 +73,7 @@ class Index(msgspec.Struct, array_like=True):
             amounts[entry.slots] = messages + 1, size_bytes + entry.size_bytes
 
     def copy(self) -> Index:
-        """Return an index to which blocks can be added while this one is read."""
+        """Return a copy, to which blocks can be added while other threads read the original."""
         return Index(self.first, self.last_ms, self.ends[:], self.offsets[:], dict(self.amounts))
 
 
@@ -107,9 +107,9 @@ def encode_index(index: Index) -> bytes:
 def read_block(
     file: BinaryIO, offset: int, size_bytes: int, query: Query | None = None
 ) -> list[Entry] | None:
-    """Return the block at an offset of a file of this size; None if it is damaged, or cannot be read.
+    """Return the entries of the block at an offset; None if it is corrupt or unreadable.
 
-    Entries that a query does not want may be left out.
+    `size_bytes` is the size of the file. Entries that do not match `query` may be left out.
     """
     try:
         content = _content(file, BLOCK, offset, size_bytes)
@@ -117,12 +117,12 @@ def read_block(
             return None
         (length,) = _LENGTH.unpack_from(content)
         plain = lz4.block.decompress(content[_LENGTH.size :], uncompressed_size=length)
-        return _wanted(plain, query)
+        return _decode_matching(plain, query)
     except (OSError, ValueError, IndexError, OverflowError, struct.error, lz4.block.LZ4BlockError):
         return None
 
 
-def _wanted(plain: bytes, query: Query | None) -> list[Entry]:
+def _decode_matching(plain: bytes, query: Query | None) -> list[Entry]:
     slots, topics, entries = _decode_parts(plain)
     if query is None:
         return decode_entries(entries)
@@ -138,7 +138,7 @@ def _wanted(plain: bytes, query: Query | None) -> list[Entry]:
 
 
 def read_index(file: BinaryIO, size_bytes: int) -> Index | None:
-    """Return the index of a complete segment; None if there is no sound one."""
+    """Return the index of a complete segment; None if it is missing or corrupt."""
     try:
         file.seek(size_bytes - _LENGTH.size)
         (length,) = _LENGTH.unpack(file.read(_LENGTH.size))
@@ -151,14 +151,14 @@ def read_index(file: BinaryIO, size_bytes: int) -> Index | None:
 
 
 def scan(file: BinaryIO, before: int | None) -> tuple[Index, int]:
-    """Read the blocks of a segment that has no index. Returns that, and where the last sound block ends.
+    """Rebuild the index of a segment from its blocks. Return it, and the offset where the last valid block ends.
 
     Args:
         file: The segment.
-        before: Blocks that begin at or after this position do not count; None: all do.
+        before: Blocks that begin at or after this log position are ignored; None: none are.
 
     Raises:
-        OSError: It cannot be read.
+        OSError: The file cannot be read.
     """
     file.seek(0)
     data, index, end = file.read(), Index(), 0
@@ -180,8 +180,8 @@ def _frame(mark: bytes, content: bytes) -> bytes:
 
 def _content(file: BinaryIO, mark: bytes, offset: int, size_bytes: int) -> bytes | None:
     file.seek(offset)
-    found, length, checksum = _FRAME.unpack(file.read(_FRAME.size))
-    if found != mark or offset + _FRAME.size + length > size_bytes:
+    actual_mark, length, checksum = _FRAME.unpack(file.read(_FRAME.size))
+    if actual_mark != mark or offset + _FRAME.size + length > size_bytes:
         return None
     content = file.read(length)
     return content if crc32(content) == checksum else None

@@ -1,12 +1,11 @@
-"""The files of the delivery log in a state folder: `mesh.log.POSITION`.
+"""The segment files of the delivery log in a state folder: `mesh.log.POSITION`.
 
-Checkpoints append what their journal has, and delete the journal only when that is synced. So whatever a power cut has
-torn is still in a journal, and is written again at the next start. Entries that their readers have passed in the same
-journal are left out. A file is rewritten under another name, and renamed.
+A checkpoint appends its journal's entries, and deletes the journal only once they are synced. So whatever a power cut
+has torn is still in a journal, and is written again at the next start. Entries that their readers have passed within
+the same journal are left out. A segment is compacted by writing a new file and renaming it.
 
-Assumes: the methods that block are called in threads. On failure: writing raises OSError and changes nothing that was
-there. Reading logs what is damaged or missing, and skips it. It raises OSError for what may pass, such as too many open
-files.
+Blocking methods must be called in threads. A failed write raises OSError and leaves existing data unchanged. Reading
+logs and skips corrupt or missing data, but raises OSError for transient faults, such as too many open files.
 """
 
 from __future__ import annotations
@@ -53,26 +52,27 @@ logger = get_logger(__name__)
 PREFIX: Final = "mesh.log."
 _NEW: Final = "mesh.log-new"
 LOG_BYTES_MAX: Final = 1000 * 1000 * 1000
-"""The default for all segments together: 20 million readings, 30 a second for a week. A small SD card has 16 GB."""
+"""Default size of all segments together: 20 million readings, or 30 a second for a week. A small SD card has 16 GB."""
 SEGMENT_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Room is freed segment by segment. An SD card writes one in half a second, while a checkpoint may have to wait."""
+"""Space is reclaimed a segment at a time. An SD card writes a segment in half a second, which may delay a checkpoint.
+"""
 SEGMENTS_MIN: Final = 16
 """Into how many segments a small log is divided."""
 SYNC_BYTES: Final = 256 * 1024
-"""Written between two syncs. With more, ext4 may delay the syncs of the journal, and so acknowledgements."""
+"""Bytes written between two syncs. With more, ext4 may delay the journal's syncs, and thus acknowledgements."""
 
-_GONE: Final = frozenset((errno.ENOENT, errno.EIO, errno.EISDIR))
+_PERMANENT_ERRORS: Final = frozenset((errno.ENOENT, errno.EIO, errno.EISDIR))
 _sync: Final = getattr(os, "fdatasync", os.fsync)
 
 
 class Segment(NamedTuple):
-    """One file."""
+    """One segment file."""
 
     path: Path
     contents: Index
     size_bytes: int
     is_complete: bool
-    """Whether it ends with its index, so that nothing is appended."""
+    """Whether the file ends with its index, so that nothing more is appended."""
 
 
 class Segments:
@@ -80,14 +80,14 @@ class Segments:
 
     Args:
         folder: The state folder.
-        bytes_max: How large they may be together.
+        bytes_max: The maximum size of all segments together.
     """
 
     def __init__(self, folder: Path, bytes_max: int = LOG_BYTES_MAX) -> None:
         self.folder = folder
         self.bytes_max = bytes_max
         self.all: list[Segment] = []
-        """In order. It is replaced and never changed, so any thread may read it."""
+        """The segments in order. The list is replaced, never changed in place, so any thread may read it."""
         self.end = 0
         """The position after the last entry that was written, or left out."""
         self._segment_bytes = min(SEGMENT_BYTES_MAX, bytes_max // SEGMENTS_MIN)
@@ -103,44 +103,44 @@ class Segments:
         return sum(segment.size_bytes for segment in self.all)
 
     def load(self, unfinished: list[bytes]) -> None:
-        """Find the segments. `unfinished` are the batches in the journals, which may have been written in part."""
+        """Find the segments on disk. `unfinished` has the journals' batches, which may have been written in part."""
         before = decode_entries(unfinished[0])[0].position if unfinished else None
-        found: list[Segment] = []
+        loaded: list[Segment] = []
         for path in sorted(self.folder.glob(f"{PREFIX}{'[0-9]' * 16}")):
             try:
                 segment = _load(path, before)
             except OSError as error:
-                self._report_gone(path, error)
+                self._report_unreadable(path, error)
                 continue
             if segment.contents.ends and (
-                not found or segment.contents.first >= found[-1].contents.end
+                not loaded or segment.contents.first >= loaded[-1].contents.end
             ):
-                found.append(segment)
-            else:  # nothing of it is sound, or it was merged with the one before it
+                loaded.append(segment)
+            else:  # the file has no valid block, or was merged into its predecessor
                 with contextlib.suppress(OSError):
                     path.unlink()
         with contextlib.suppress(OSError):
             (self.folder / _NEW).unlink()
-        self.all = found
-        self.end = found[-1].contents.end if found else 0
+        self.all = loaded
+        self.end = loaded[-1].contents.end if loaded else 0
 
     def restore(self, batches: list[bytes]) -> None:
-        """Find the segments, and append the batches of the last process's journals.
+        """Find the segments, and append the batches of the previous process's journals.
 
         Raises:
-            OSError: Some are not written.
+            OSError: Some entries were not written.
         """
         with self._writing:
             self.load(batches)
         self.append(batches, {})
 
     def close(self) -> None:
-        """Change no file any more, since the folder is about to be unlocked. Waits for a change that has begun."""
+        """Stop changing files, since the folder is about to be unlocked. Waits for a change in progress."""
         with self._writing:
             self._is_closed = True
 
     def as_batches(self) -> list[bytes]:
-        """Return all entries, for a device whose disk does not take them."""
+        """Return all entries as encoded batches, to be held in memory while the disk is unwritable."""
         entries = chain.from_iterable(map(self.entries_of, self.all))
         return list(map(encode_entries, in_blocks(entries)))
 
@@ -168,7 +168,7 @@ class Segments:
         try:
             return segment.path.open("rb")
         except OSError as error:
-            self._report_gone(segment.path, error)
+            self._report_unreadable(segment.path, error)
             return None
 
     def _blocks(
@@ -186,8 +186,8 @@ class Segments:
                 else:
                     yield block
 
-    def _report_gone(self, path: Path, error: OSError) -> None:
-        if error.errno not in _GONE:
+    def _report_unreadable(self, path: Path, error: OSError) -> None:
+        if error.errno not in _PERMANENT_ERRORS:
             raise error
         self._report(path, f"cannot be read: {error.strerror}")
 
@@ -199,14 +199,14 @@ class Segments:
     # Writing.
 
     def append(self, batches: list[bytes], passed: Mapping[int, int]) -> None:
-        """Write the entries of these batches that are not written yet, so that they survive a power cut. Blocks.
+        """Durably write the entries of these batches that are not written yet. Blocks.
 
         Args:
             batches: Encoded arrays of entries.
             passed: By slot: a position before which its reader needs nothing, even after a power cut.
 
         Raises:
-            OSError: Some are not written.
+            OSError: Some entries were not written.
         """
         with self._writing:
             blocks = in_blocks(_needed(self.end, batches, passed))
@@ -237,34 +237,34 @@ class Segments:
         return self.folder / f"{PREFIX}{entry.position:016}"
 
     def reduce(self, segment: Segment, slots: int) -> None:
-        """Keep only the entries of a segment that are for one of these slots, given as bits. Blocks.
+        """Compact a segment, keeping only the entries for the readers in the bit mask `slots`. Blocks.
 
-        Does nothing if the segment has changed since.
+        Does nothing if the segment has been replaced meanwhile.
 
         Raises:
-            OSError: It stays as it is.
+            OSError: The segment is unchanged.
         """
         with self._writing:
-            place = next((at for at, each in enumerate(self.all) if each is segment), None)
-            if place is None or self._is_closed:
+            index = next((at for at, each in enumerate(self.all) if each is segment), None)
+            if index is None or self._is_closed:
                 return
-            start, rest = place, []
+            start, rest = index, []
             if any(int.from_bytes(each, "little") & slots for each in segment.contents.amounts):
                 entries: Iterable[Entry] = (
                     entry
                     for entry in self.entries_of(segment)
                     if int.from_bytes(entry.slots, "little") & slots
                 )
-                # What is left of many segments for a rare topic shares a file.
-                if place and self.all[place - 1].size_bytes < self._segment_bytes // 8:
+                # Merge with a small predecessor, so that the remains of many segments share one file.
+                if index and self.all[index - 1].size_bytes < self._segment_bytes // 8:
                     start -= 1
                     entries = chain(self.entries_of(self.all[start]), entries)
                 rest = self._rewrite(self.all[start].path, entries)
-            replaced = self.all[start : place + 1]
+            replaced = self.all[start : index + 1]
             with self._renaming:
                 if rest:
                     (self.folder / _NEW).replace(replaced.pop(0).path)
-                self.all = [*self.all[:start], *rest, *self.all[place + 1 :]]
+                self.all = [*self.all[:start], *rest, *self.all[index + 1 :]]
             if rest:
                 sync_directory(self.folder)
             for each in replaced:
@@ -272,7 +272,7 @@ class Segments:
                 each.path.unlink(missing_ok=True)
 
     def _rewrite(self, path: Path, entries: Iterable[Entry]) -> list[Segment]:
-        """Write the segment that is to replace the one at a path; none if no entry could be read."""
+        """Write the replacement for the segment at `path`. Return an empty list if no entry could be read."""
         contents = Index()
         try:
             with _for_writing(self.folder / _NEW, 0) as file:
@@ -285,9 +285,9 @@ class Segments:
 
 
 def _needed(position: int, batches: list[bytes], passed: Mapping[int, int]) -> Iterator[Entry]:
-    """Yield the entries from a position on that a reader has not passed.
+    """Yield the entries from a position on that some reader has not passed.
 
-    Each comes once, although journals have some batches twice after a failed sync.
+    Each entry is yielded once, although journals contain some batches twice after a failed sync.
     """
 
     @cache
@@ -310,7 +310,7 @@ def _load(path: Path, before: int | None) -> Segment:
 
 
 def _has_size(segment: Segment) -> bool:
-    """Return whether a file is still there, and has all that was written."""
+    """Return whether a segment's file still exists and is not truncated."""
     try:
         return segment.path.stat().st_size >= segment.size_bytes
     except FileNotFoundError:
@@ -319,7 +319,7 @@ def _has_size(segment: Segment) -> bool:
 
 @contextlib.contextmanager
 def _for_writing(path: Path, size_bytes: int) -> Iterator[BinaryIO]:
-    """Open a file that only this user may read, and cut off what a failed write has left behind its end."""
+    """Open a file that only this user may read, and truncate it to drop the remains of a failed write."""
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb") as file:
         file.truncate(size_bytes)
         file.seek(size_bytes)
@@ -329,7 +329,7 @@ def _for_writing(path: Path, size_bytes: int) -> Iterator[BinaryIO]:
 def _write(
     file: BinaryIO, blocks: Iterator[list[Entry]], contents: Index, bytes_max: int | None
 ) -> int:
-    """Write and sync blocks until the file has `bytes_max`, and add them to its index. Returns its size."""
+    """Write and sync blocks until the file has `bytes_max`, and add them to its index. Return the file's size."""
     size_bytes = synced_bytes = file.tell()
     for block in blocks:
         contents.add(block, size_bytes)

@@ -1,6 +1,7 @@
-"""What the delivery log and the store give each other.
+"""The data types that the delivery log and the store exchange.
 
-Besides entries, the log stores a few named values, such as the positions of its readers. The store does not read them.
+Besides entries, the log stores a few named metadata values, such as the positions of its readers. They are opaque to
+the store.
 """
 
 from __future__ import annotations
@@ -19,16 +20,16 @@ __all__ = ["LogChanges", "StoredLog"]
 
 
 class LogChanges(msgspec.Struct, array_like=True):
-    """What has changed in the log."""
+    """Changes of the log that have to be stored."""
 
     batches: list[bytes] = []
-    """New entries in order: MessagePack arrays of them."""
+    """New entries in order, as MessagePack arrays."""
     values: dict[str, bytes | None] = {}
-    """By name; None deletes a value."""
+    """Metadata values by name; None deletes a value."""
     passed: dict[int, int] = {}
-    """By slot: the position that its reader has moved to. Only in memory, for the next checkpoint."""
+    """By slot: the position that its reader has advanced to. Only in memory, for the next checkpoint."""
     slots: int = 0
-    """A bit for each slot that any of the new entries is for. Only in memory, too."""
+    """The union of the new entries' slot masks. Also only in memory."""
 
     def merge(self, newer: LogChanges) -> None:
         """Add later changes."""
@@ -38,7 +39,7 @@ class LogChanges(msgspec.Struct, array_like=True):
         self.slots |= newer.slots
 
     def unpassed_batches(self) -> list[bytes]:
-        """Return the batches from the first one that a reader may need; at least the last one."""
+        """Return the batches from the first that a reader may still need; at least the last batch."""
         slots = (slot for slot in range(self.slots.bit_length()) if self.slots >> slot & 1)
         slowest = min((self.passed.get(slot, 0) for slot in slots), default=0)
         last = len(self.batches) - 1
@@ -46,9 +47,9 @@ class LogChanges(msgspec.Struct, array_like=True):
 
 
 class StoredLog(NamedTuple):
-    """The log at a start."""
+    """The state of the log as loaded at start."""
 
     segments: Segments
     values: dict[str, bytes]
     batches: list[bytes]
-    """Entries behind the segments, if the disk did not take them."""
+    """Entries that follow the segments and are only in memory, because the disk is unwritable."""

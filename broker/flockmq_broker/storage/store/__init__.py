@@ -1,1 +1,1 @@
-"""Stores what survives a restart, in journals and an SQLite database."""
+"""Persistent storage of a device's state, in write-ahead journals and an SQLite database."""

@@ -1,11 +1,11 @@
-"""Syncs a store while the event loop goes on: by the kernel, or else in a thread.
+"""Asynchronous fsync for the store: through Linux AIO where possible, otherwise in a thread.
 
-The kernel syncs without a thread of this process: io_submit(2). A thread waits for Python's lock before and after each
-sync, and so does the event loop. That delayed each message by 0.05 ms, and cost a fifteenth of its processor time, the
-kernel's included (measured at 200 a second).
+With io_submit(2) the kernel syncs without a thread of this process. A thread has to acquire the GIL before and after
+each sync, and makes the event loop wait for it too. That delayed each message by 0.05 ms, and cost a fifteenth of its
+CPU time, including the kernel's (measured at 200 messages a second).
 
-The thread is needed where the kernel does not offer this (some sandboxes, 32-bit processes and rare processors), and
-after a failed sync, when only a checkpoint helps.
+The thread is needed where AIO is unavailable (some sandboxes, 32-bit processes and rare CPU architectures), and after a
+failed sync, when only a checkpoint helps.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ FILES_MAX: Final = 2
 """How many files are synced at once."""
 
 
-class _Calls(NamedTuple):
-    """The numbers of the system calls, for which C libraries have no functions."""
+class _SyscallNumbers(NamedTuple):
+    """The numbers of the AIO system calls, for which C libraries have no wrappers."""
 
     setup: int
     destroy: int
@@ -43,42 +43,45 @@ class _Calls(NamedTuple):
     results: int
 
 
-_CALLS: Final = {"x86_64": _Calls(206, 207, 209, 208), "aarch64": _Calls(0, 1, 2, 4)}
-"""By processor, for 64-bit processes."""
+_SYSCALLS: Final = {
+    "x86_64": _SyscallNumbers(206, 207, 209, 208),
+    "aarch64": _SyscallNumbers(0, 1, 2, 4),
+}
+"""By CPU architecture, for 64-bit processes."""
 _REQUEST: Final = struct.Struct("=QIIHhIQQqQII")
 """`struct iocb` of linux/aio_abi.h."""
 _RESULT: Final = struct.Struct("=QQqq")
-"""`struct io_event`: the third field is 0, or an error below it."""
+"""`struct io_event`. The third field is 0, or a negated error number."""
 _FDSYNC: Final = 3
 _NOTIFY: Final = 1
-"""Flag of a request whose end is reported to an eventfd."""
+"""The flag that makes the kernel signal a request's completion on an eventfd."""
 
 
 class KernelSync:
-    """Syncs up to FILES_MAX files at a time.
+    """Syncs up to FILES_MAX files at a time through Linux AIO.
 
     Args:
-        on_end: Called in the event loop when all are synced, with the error of one that is not.
+        on_end: Called in the event loop when all syncs have ended, with an error if any has failed.
 
     Raises:
-        OSError: The kernel does not offer this.
+        OSError: The kernel does not offer AIO.
     """
 
     def __init__(self, on_end: Callable[[OSError | None], None]) -> None:
-        calls = _CALLS.get(os.uname().machine)
+        calls = _SYSCALLS.get(os.uname().machine)
         if calls is None or sys.maxsize < 1 << 32:
-            raise OSError("unknown numbers of system calls")
+            raise OSError("the AIO system call numbers are unknown for this platform")
         self._on_end = on_end
         self._files: list[int] = []
-        """Those of the last requests."""
+        """The descriptors for which the request buffer is currently filled in."""
         self._left = 0
-        """Files whose sync has not ended."""
+        """Number of files whose sync has not ended."""
         self._failure = 0
-        """The error number of one that has failed."""
+        """The error number of a failed sync; 0 if none has failed."""
         self._requests = ctypes.create_string_buffer(FILES_MAX * _REQUEST.size)
         self._results = ctypes.create_string_buffer(FILES_MAX * _RESULT.size)
-        places = (ctypes.addressof(self._requests) + _REQUEST.size * n for n in range(FILES_MAX))
-        self._places = (ctypes.c_void_p * FILES_MAX)(*places)
+        addresses = (ctypes.addressof(self._requests) + _REQUEST.size * n for n in range(FILES_MAX))
+        self._request_pointers = (ctypes.c_void_p * FILES_MAX)(*addresses)
         queue = ctypes.c_ulong(0)
         _checked(libc().syscall(calls.setup, FILES_MAX, ctypes.byref(queue)))
         self._submit, self._take_results, self._destroy = (
@@ -89,10 +92,10 @@ class KernelSync:
         asyncio.get_running_loop().add_reader(self._event, self._on_event)
 
     def start(self, files: list[int]) -> None:
-        """Sync these files. They may be closed meanwhile. The sync before must have ended.
+        """Start syncing these descriptors, which may be closed meanwhile. The previous sync must have ended.
 
         Raises:
-            OSError: The kernel refuses the request, and would refuse others.
+            OSError: The kernel refuses the request, and would refuse later requests too.
         """
         if files != self._files:
             self._files = files
@@ -100,11 +103,11 @@ class KernelSync:
                 fields = 0, 0, 0, _FDSYNC, 0, file, 0, 0, 0, 0, _NOTIFY, self._event
                 _REQUEST.pack_into(self._requests, number * _REQUEST.size, *fields)
         self._left, self._failure = len(files), 0
-        if _checked(self._submit(len(files), self._places)) < len(files):
-            raise OSError("only a part of the files was accepted")
+        if _checked(self._submit(len(files), self._request_pointers)) < len(files):
+            raise OSError("io_submit accepted only some of the files")
 
     def close(self) -> None:
-        """Free what the kernel holds for this."""
+        """Release the AIO context and the eventfd."""
         asyncio.get_running_loop().remove_reader(self._event)
         os.close(self._event)
         self._destroy()
@@ -116,7 +119,7 @@ class KernelSync:
             result = _RESULT.unpack_from(self._results, number * _RESULT.size)[2]
             self._failure = -result or self._failure
         self._left -= ended
-        if ended and not self._left:  # a notice may come late, with its result taken before
+        if ended and not self._left:  # a notification may arrive after its result was collected
             failure = self._failure
             self._on_end(OSError(failure, os.strerror(failure)) if failure else None)
 
@@ -125,7 +128,7 @@ def _checked(result: int) -> int:
     """Return the result of a system call.
 
     Raises:
-        OSError: It has failed.
+        OSError: The call has failed.
     """
     if result < 0:
         failure = ctypes.get_errno()
@@ -134,7 +137,7 @@ def _checked(result: int) -> int:
 
 
 class BackgroundSync:
-    """The syncs of one store, one at a time.
+    """Runs the syncs of one store in the background, one at a time.
 
     Args:
         store: The store.
@@ -145,15 +148,15 @@ class BackgroundSync:
         self._store = store
         self._on_end = on_end
         self._kernel: KernelSync | None = None
-        self._is_kernel_able = True
+        self._has_aio = True
 
     def start(self) -> None:
-        """Sync all commits so far. The sync before must have ended."""
-        if not (self._is_kernel_able and self._start_in_kernel()):
+        """Start syncing all commits so far. The previous sync must have ended."""
+        if not (self._has_aio and self._start_in_kernel()):
             start_task(self._sync_in_thread(), "sync")
 
     def close(self) -> None:
-        """Free what the kernel holds. No sync may be running."""
+        """Release the kernel's resources. No sync may be running."""
         if self._kernel is not None:
             self._kernel.close()
             self._kernel = None
@@ -164,7 +167,7 @@ class BackgroundSync:
                 self._kernel = KernelSync(self._on_kernel_end)
             return self._store.start_sync(self._kernel.start)
         except OSError:
-            self._is_kernel_able = False
+            self._has_aio = False
             self.close()
             return False
 
@@ -183,5 +186,5 @@ class BackgroundSync:
             failure = None
         except StoreFailed as error:
             failure = error
-        finally:  # also after a defect, or no other sync would follow
+        finally:  # even after an unexpected exception, or no further sync would start
             self._on_end(failure)

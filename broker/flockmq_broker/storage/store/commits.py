@@ -1,20 +1,21 @@
-"""Decides when the changes of a turn are stored and synced, and when published messages are acknowledged.
+"""Group commit: decides when the changes of a turn are stored and synced, and when publishes are acknowledged.
 
-Theory of operation. The changes of each turn are one commit: a write that survives if the process is killed. It is made
-in the event loop, since deliveries wait for it (about 10 us).
+The changes of each turn are one commit: a write that survives if the process is killed. It is made in the event loop,
+since deliveries wait for it (about 10 us).
 
 With `Durability.POWER`, acknowledgements also wait until the disk has synced. Syncs run in the background, one at a
-time, and each covers all turns that were committed before it started (group commit). So the event loop does not wait,
-and a slow disk only makes the groups larger. A sync starts when the messages of the turn that needs it have left, or
-when the one that was running has ended. If another turn is due then, the sync covers that one, too: publishers that
-wait for acknowledgements often send one message, and then many. If they go on during several syncs, the next ones start
-every SYNC_INTERVAL_S, and cover more messages. Turns without kept messages of this device need none.
+time, and each covers all turns that were committed before it started. So the event loop does not wait, and a slow disk
+only makes the groups larger. A sync starts when the messages of the turn that needs it have been sent, or when the
+running sync has ended. If another turn is due at that moment, the sync waits for that turn too: publishers that wait
+for acknowledgements often send one message, and then many. If publishers keep sending during several syncs, further
+syncs start only every SYNC_INTERVAL_S, and cover more messages. Turns without reliable messages of this device need no
+sync.
 
 With `Durability.PROCESS`, a turn is acknowledged when it is committed, and synced within SYNC_S.
 
-If a commit fails, its changes are kept and committed with the next turn. If a sync fails, the next one is a checkpoint,
-which writes everything again. In both cases clients get their acknowledgements once that has succeeded, and callers of
-`committed` get the error.
+If a commit fails, its changes are kept and committed with the next turn. If a sync fails, the next sync is a
+checkpoint, which writes everything again. In both cases clients get their acknowledgements once the retry has
+succeeded, while callers of `committed` get the error.
 
 Source of group commit: DeWitt et al., Implementation Techniques for Main Memory Database Systems (1984).
 """
@@ -46,19 +47,20 @@ __all__ = ["Commits", "Durability"]
 logger = get_logger(__name__)
 
 SYNC_S: Final = 5.0
-"""Interval at which everything is synced. A power cut loses at most this much with `Durability.PROCESS`. One sync in
-this time causes little wear of an SD card. Guess."""
+"""Interval at which everything is synced. A power cut loses at most this much with `Durability.PROCESS`. One sync per
+interval causes little wear of an SD card. The value is an estimate."""
 
 SYNC_INTERVAL_S: Final = 0.002
-"""Shortest time between the starts of two syncs while publishers do not wait for acknowledgements, so that more
-messages share one. Each writes at least 5 kB. Shorter intervals are no faster (measured with 250 unacknowledged)."""
+"""Shortest time between the starts of two syncs while publishers stream without waiting for acknowledgements, so that
+more messages share a sync. Each sync writes at least 5 kB. Shorter intervals are no faster (measured with 250
+unacknowledged messages)."""
 STREAM_SYNCS: Final = 4
-"""Syncs during which publishers must go on before the next one waits. If they wait for acknowledgements themselves, a
-message may still come a moment after the others. Guess."""
+"""Consecutive busy syncs after which publishers count as streaming. One is not enough: even a publisher that waits for
+acknowledgements may send a message a moment after the others. The value is an estimate."""
 
 UNSTORED_TURNS: Final = 16
-"""Failed commits after which the bundles that wait for the next one are limited. Counting 50,000 takes 8 ms (measured).
-"""
+"""The buffer of unstored bundles is trimmed once per this many failed commits, because counting 50,000 bundles takes 8
+ms (measured)."""
 
 
 class Durability(StrEnum):
@@ -74,9 +76,9 @@ class Commits:
     """Commits and syncs the changes of one node.
 
     Args:
-        store: Stores them.
+        store: Stores the changes.
         durability: What a message survives once it is acknowledged.
-        flush: Requests the end of a turn: called when a sync has failed, or `committed` waits.
+        flush: Requests the end of a turn. Called when a sync has failed, or `committed` waits.
         tell: Called with the text of each problem.
     """
 
@@ -99,18 +101,18 @@ class Commits:
         self._scheduled: asyncio.Handle | None = None
         """The sync that is scheduled."""
         self._waits_for_turn = False
-        """Whether the next sync was postponed until the turn that was due."""
+        """Whether the next sync was postponed until the end of a turn that was due."""
         self._sync_began_s = -math.inf
         self._busy_syncs = 0
-        """How many syncs before this one ended when more turns needed one."""
+        """Number of consecutive syncs that ended with further turns already waiting for a sync."""
         self._syncing_turn = 0
         """The last turn that the running sync covers."""
         self._sync_ended: asyncio.Future[None] | None = None
-        """Completes with the last sync, for `close`."""
+        """Completes when the running sync ends; used by `close`."""
         self._next_waiters: list[asyncio.Future[None]] = []
-        """Complete when the current turn is acknowledged."""
+        """Futures that complete when the current turn is acknowledged."""
         self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
-        """Earlier turns, with what completes when they are acknowledged."""
+        """(turn, future) for earlier turns. Each future completes when its turn is acknowledged."""
         self._sync_upto = 0
         """The last turn that needs a sync before it is acknowledged."""
         self._sync_failed = False
@@ -124,12 +126,12 @@ class Commits:
         self.turn = 0
         """The number of the last committed turn."""
         self.durable = 0
-        """The last turn that is as safe as `durability` says, with all before it."""
+        """All turns up to this number are as safe as `durability` requires."""
         self.unfinished_turn = 0
-        """The first turn with a large message of which pieces are not stored yet; 0: there is none."""
+        """The first turn with a large message whose pieces are not all stored yet; 0 if there is none."""
         self.commits = self.failed = self.syncs = self.syncs_failed = 0
         self.problem = ""
-        """Why nothing can be stored now; empty: it can."""
+        """Why nothing can be stored at present; empty if the store works."""
         self.is_turn_due: Callable[[], bool] = lambda: False
         """Returns whether another commit follows at once."""
         self.on_durable: Callable[[int], None] = lambda _: None
@@ -138,9 +140,10 @@ class Commits:
         """Called with the duration of each sync, in seconds."""
 
     def commit(self, changes: Changes | None, sessions: SessionChanges | None = None) -> bool:
-        """Store what a turn changed. Returns False if this failed, or if a sync has failed since the last call.
+        """Store what a turn changed. Return False if this failed, or if a sync has failed since the last call.
 
-        Changes of the mesh are kept for the next call then. Of the sessions, the caller must describe everything again.
+        After a failed commit, the mesh's changes are kept for the next call, but the caller must supply a full snapshot
+        of the sessions.
         """
         was_unstored = self._unstored is not None
         if self._unstored is not None:
@@ -153,7 +156,8 @@ class Commits:
                 self._store.commit(changes, sessions)
             except StoreFailed as error:
                 self.failed += 1
-                self._unstored = changes or Changes()  # those of sessions come again
+                # Session changes are not kept: the caller supplies them again.
+                self._unstored = changes or Changes()
                 if self.failed % UNSTORED_TURNS == 0:
                     self._unstored.drop_oldest_bundles()
                 self._fail_waiters(error)
@@ -164,7 +168,7 @@ class Commits:
         waits_for_all = self.is_unsafe and bool(self._next_waiters)
         has_own = changes is not None and bool(changes.own)
         binding = has_own or (sessions is not None and sessions.binding) or waits_for_all
-        # Clients still wait for acknowledgements of the turns before one that could not be stored.
+        # After a failed commit, clients are still waiting for the acknowledgements of earlier turns.
         if (binding or was_unstored) and self._durability is Durability.POWER:
             self._sync_upto = self.turn
         if self._next_waiters:
@@ -177,18 +181,18 @@ class Commits:
 
     @property
     def is_stored(self) -> bool:
-        """Whether all that was published can be acknowledged once it is `durable`; False while the disk fails."""
+        """Whether all publishes can be acknowledged once their turn is `durable`; False while the disk fails."""
         return self._unstored is None and not self.is_unsafe
 
-    def _on_disk_mended(self) -> None:
-        """End a turn, since earlier ones may now be stored and acknowledged."""
+    def _on_disk_recovered(self) -> None:
+        """Request a flush after the disk has recovered, so that earlier turns are stored and acknowledged."""
         if not self.is_stored:
             self.is_unsafe = False
             self._flush()
 
     @property
     def acknowledged(self) -> int:
-        """The last turn that may be acknowledged, with all before it."""
+        """All turns up to this number may be acknowledged."""
         return min(self.durable, self.unfinished_turn - 1) if self.unfinished_turn else self.durable
 
     @property
@@ -210,23 +214,23 @@ class Commits:
         await waiter
 
     async def saved(self) -> None:
-        """Return when all changes so far survive a power cut, whatever the durability.
+        """Return when all changes so far would survive a power cut, whatever the durability.
 
         Raises:
-            StoreFailed: They may not survive one.
+            StoreFailed: The changes may not be durable.
         """
         await self.committed()
         await in_thread(self._store.sync)
 
     async def keep(self) -> None:
-        """Sync everything every SYNC_S, with a checkpoint if one is due, which may be earlier; cancel to stop."""
+        """Sync every SYNC_S, or earlier if a checkpoint is due, until cancelled."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SYNC_S):
                     await self._checkpoint_due.wait()
             syncs_failed = self.syncs_failed
             try:
-                # After a failure, only a checkpoint finds out whether the disk can be written again.
+                # After a failure, only a checkpoint can show whether the disk is writable again.
                 failed = self._checkpoint_failed or not self.is_stored
                 await in_thread(self._store.checkpoint if failed else self._store.save)
             except StoreFailed as error:
@@ -239,13 +243,13 @@ class Commits:
                 if self._unstored is None:
                     self.problem = ""
                 if self.syncs_failed == syncs_failed:
-                    self._on_disk_mended()
+                    self._on_disk_recovered()
             self._checkpoint_due.clear()
 
     async def close(self, last_turn: Callable[[], None] = lambda: None) -> None:
         """Commit the `last_turn`, make a last checkpoint, and close the store."""
         if self._unstored is not None:
-            # A checkpoint finds out whether the disk can be written again.
+            # A checkpoint shows whether the disk is writable again.
             with contextlib.suppress(StoreFailed):
                 await in_thread(self._store.checkpoint)
         last_turn()
@@ -266,21 +270,21 @@ class Commits:
         self._store.close()
 
     def _acknowledge_or_sync(self) -> None:
-        """Acknowledge all turns if none needs a sync, otherwise schedule one unless one runs."""
+        """Acknowledge all turns if none needs a sync. Otherwise schedule a sync, unless one is running."""
         if self._sync_upto <= self.durable:
             self.durable = self.turn
             if self._waiters:
                 self._complete_waiters()
         elif not self._is_syncing and not self._closing:  # `close` makes a checkpoint
             self._is_syncing = True
-            # When this turn has ended, so that its messages leave first.
+            # Start after this turn has ended, so that its messages are sent first.
             self._scheduled = asyncio.get_running_loop().call_soon(self._start_sync)
 
     def _start_sync(self) -> None:
         self._scheduled = None
         self._waits_for_turn = not self._waits_for_turn and self.is_turn_due()
         if self._waits_for_turn:
-            self._is_syncing = False  # its commit starts the sync
+            self._is_syncing = False  # the due turn's commit will start the sync
             return
         wait_s = self._sync_began_s + SYNC_INTERVAL_S - time.monotonic()
         if self._busy_syncs >= STREAM_SYNCS and wait_s > 0:
@@ -302,7 +306,7 @@ class Commits:
             if self.on_synced is not None:
                 self.on_synced(time.monotonic() - self._sync_began_s)
             self.durable = max(self.durable, self._syncing_turn)
-            self._on_disk_mended()
+            self._on_disk_recovered()
             self._complete_waiters()
             self._busy_syncs = self._busy_syncs + 1 if self._sync_upto > self.durable else 0
             self._acknowledge_or_sync()

@@ -1,4 +1,4 @@
-"""The SQLite database with a device's state, into which checkpoints write.
+"""The SQLite database that holds a device's state as of the last checkpoint.
 
 Each write is one durable transaction. If it fails, the caller still has the changes.
 """
@@ -34,7 +34,7 @@ class Database:
         relay_log_on_disk: Whether to store relayed bundles, too.
 
     Raises:
-        sqlite3.Error: It is damaged or of another version, or the disk cannot be written.
+        sqlite3.Error: The database is corrupt or has another version, or the disk cannot be written.
         OSError: The file cannot be opened.
     """
 
@@ -43,7 +43,7 @@ class Database:
         self._relay_table = RelayTable()
         self._session_table = SessionTable()
         self._relay_log_on_disk = relay_log_on_disk
-        # Only this user may read it and the journals. SQLite creates its other files with the same mode.
+        # Like the journals, the file is readable by this user only. SQLite gives its other files the same mode.
         os.close(os.open(path, os.O_RDWR | os.O_CREAT, 0o600))
         self.connection = sqlite3.connect(path, timeout=1.0, check_same_thread=False)
         try:
@@ -59,7 +59,7 @@ class Database:
         version = connection.execute("PRAGMA user_version").fetchone()[0]
         if version not in (0, VERSION):
             raise sqlite3.DatabaseError(f"its version is {version}, not {VERSION}")
-        # In one transaction, since each waits for the disk.
+        # Use a single transaction, since each transaction waits for the disk.
         connection.executescript(
             "BEGIN;"
             + MeshTable.SCHEMA
@@ -88,20 +88,20 @@ class Database:
 
     @property
     def log_values(self) -> dict[str, bytes]:
-        """What the delivery log has stored besides its entries."""
+        """The delivery log's metadata, by name."""
         return load_values(self.connection)
 
     def mark_salvaged(self) -> None:
-        """Note that positions are missing, so the next boot must join the mesh like the first one."""
+        """Record that stream positions are missing, so the next boot must join the mesh like a first boot."""
         with self.connection:
             self._mesh_table.set_number(self.connection, "salvaged", 1)
 
     def write(self, changes: Changes, sessions: PendingSessions, upto: int) -> None:
-        """Write changes, with the number of the last journal that they come from.
+        """Write changes, together with the number of the last journal that they come from.
 
         Raises:
             sqlite3.Error: Nothing was written.
-            OverflowError: The same, because a number is too large.
+            OverflowError: Nothing was written, because a number is too large.
         """
         try:
             with self.connection as connection:
@@ -127,7 +127,7 @@ class Database:
             self._mesh_table.set_incarnation(connection, restored.incarnation)
             if not self._relay_log_on_disk:
                 self._relay_table.clear(connection)
-        # Or `insert_rows` would write a temporary file. Not before, since loading sorts all messages.
+        # Otherwise `insert_rows` would write a temporary file. Set only now, since loading sorts all messages.
         connection.execute("PRAGMA temp_store = MEMORY")
         return restored, sessions
 

@@ -18,11 +18,13 @@ __all__ = ["lock_folder"]
 
 
 def lock_folder(folder: Path) -> int | None:
-    """Create and lock a state folder. Returns the open lock; None if there is no folder, and the disk takes none.
+    """Create and lock a state folder, and return the lock's descriptor.
+
+    Return None if the folder is missing and the disk does not allow creating it.
 
     Raises:
         StateInUse: Another process uses the folder.
-        StoreFailed: This user may not write to it.
+        StoreFailed: This user may not write to the folder.
     """
     try:
         lock = _open_lock(folder)

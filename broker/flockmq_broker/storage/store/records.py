@@ -1,12 +1,12 @@
-"""Encodes what a turn has changed as a record of a journal, which earlier releases can read, too.
+"""Encodes the changes of a turn as a journal record, in a format that earlier releases can also read.
 
-Release 0.1.0 knows no MQTT 5. It would take the journal for damaged, and start without any state, if a retained value
-had properties, or a session an expiry. So both are in fields of their own, which earlier releases ignore. The database
-has tables for them, and the store moves such records there sooner, so they are missing there only for the last seconds
-before a device was killed. The delivery log has such fields, too.
+Release 0.1.0 does not support MQTT 5. If a retained value had properties, or a session an expiry, it would consider the
+journal corrupt and start without any state. So both are stored in extra fields, which earlier releases ignore. The
+database has tables for them, and the store checkpoints such records sooner, so the database lacks them only for the
+last seconds before a kill. The delivery log also uses extra fields.
 
-Its entries repeat the own bundles of their turn. So they are compressed with these as the dictionary, and a message is
-in the record once.
+Delivery-log entries repeat the messages in the turn's own bundles. They are therefore compressed with those bundles as
+the dictionary, so that each message takes space in the record only once.
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ if TYPE_CHECKING:
 __all__ = ["decode_record", "encode_record"]
 
 _OLD_FIELDS: Final = 5
-"""Those of a retained value that release 0.1.0 knows: all but the properties."""
+"""The number of fields of a retained value that release 0.1.0 knows: all but the properties."""
 
 _Log: TypeAlias = tuple[list[bytes], dict[str, bytes | None]]
-"""Batches and values."""
+"""The delivery log's batches and metadata values."""
 
 
 class _Changes(Changes, omit_defaults=True):
-    """The changes in the mesh, and what earlier releases ignore."""
+    """The changes in the mesh, plus the extra fields that earlier releases ignore."""
 
     properties: dict[str, bytes] = msgspec.field(default_factory=dict)
-    """By topic: those of retained values."""
+    """The MQTT 5 properties of retained values, by topic."""
     expiries: dict[str, tuple[int, int]] = msgspec.field(default_factory=dict)
     """By session: the values of its last `expires` change."""
     log: _Log | None = None
     lz4: bytes = b""
-    """In place of `log`, if there are own bundles."""
+    """The compressed form of `log`, used instead of it if the turn has own bundles."""
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -80,7 +80,7 @@ def encode_record(changes: Changes, sessions: SessionChanges | None) -> tuple[by
     if properties:
         changes = _Changes(*astuple(changes))
         changes.properties = properties
-    changes.retained = values  # for a moment, which is faster than a copy
+    changes.retained = values  # swapped temporarily, which is faster than copying `changes`
     try:
         return _encode((changes, known)), bool(properties or expiries)
     finally:
@@ -92,7 +92,7 @@ def _dictionary(changes: Changes) -> bytes:
 
 
 def _expiries(changes: list[Change]) -> dict[Any, Any] | None:
-    """Return what the `expires` changes of a turn leave; None if there are none."""
+    """Return the net effect of a turn's `expires` changes, by session; None if there are none."""
     expiries: dict[Any, Any] | None = None
     for verb, values in changes:
         if verb == "expires":

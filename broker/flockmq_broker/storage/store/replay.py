@@ -1,8 +1,8 @@
-"""Combines the changes in the journals of the last process, so that they can be written to the database.
+"""Crash recovery: merges the changes in the previous process's journals, to be written to the database.
 
-Decides: what counts after a gap. Records behind it are sound, but changes before them are missing. So only this
-device's own messages and the retained values are taken from them. The positions in other devices' streams stay before
-the gap, so neighbours send again what came later. MQTT sessions stay as they were before it, too.
+Records after a gap are valid, but changes before them are missing. So only this device's own messages and the retained
+values are taken from them. Positions in other devices' streams stay before the gap, so neighbours resend what came
+later. MQTT sessions also stay as they were before the gap.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ logger = get_logger(__name__)
 
 
 class Replayed(NamedTuple):
-    """What the journals hold."""
+    """The merged changes of all journals."""
 
     changes: Changes
     sessions: PendingSessions
     damaged: dict[Path, str]
-    """The journals of which something is missing, and what."""
+    """The corrupt journals, each with a description of the damage."""
 
 
 def replay(paths: Iterable[Path]) -> Replayed:
     """Read journals, the oldest first."""
-    found = Replayed(Changes(), PendingSessions(), {})
+    result = Replayed(Changes(), PendingSessions(), {})
     checksum: int | None = None
     broken = False
     for path in paths:
@@ -47,7 +47,7 @@ def replay(paths: Iterable[Path]) -> Replayed:
             broken = True
         checksum = content.checksum
         if content.damage:
-            found.damaged[path] = content.damage
+            result.damaged[path] = content.damage
         if content.torn:
             logger.info("%s ends with an incomplete record, as after a power cut", path)
         if content.follows_gap:
@@ -55,26 +55,26 @@ def replay(paths: Iterable[Path]) -> Replayed:
         for number, record in enumerate(content.records):
             broken = broken or number >= content.unbroken
             try:
-                _merge(found, record, broken=broken)
+                _merge(result, record, broken=broken)
             except ValueError as error:
-                found.damaged[path] = f"a record of it is invalid: {error}"
+                result.damaged[path] = f"a record of it is invalid: {error}"
                 broken = True
-    return found
+    return result
 
 
-def _merge(found: Replayed, record: bytes, *, broken: bool) -> None:
+def _merge(result: Replayed, record: bytes, *, broken: bool) -> None:
     """Add the changes of a turn; `broken` if there is a gap before them."""
     changes, sessions = decode_record(record)
     if broken:
         drop_other_streams(changes)
         sessions = None
-    found.changes.merge(changes)
+    result.changes.merge(changes)
     if sessions is not None:
-        found.sessions.merge(sessions)
+        result.sessions.merge(sessions)
 
 
 def drop_other_streams(changes: Changes) -> None:
-    """Drop the positions and bundles of other devices, so that neighbours send these again."""
+    """Drop the positions and bundles of other devices, so that neighbours resend those bundles."""
     device = decode_header(changes.own[0].head).origin if changes.own else ""
     changes.passed = {
         stream: position for stream, position in changes.passed.items() if stream[0] == device

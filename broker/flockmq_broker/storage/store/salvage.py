@@ -1,11 +1,11 @@
-"""Takes back what can be read of a damaged database, so that a device does not start like a new one.
+"""Salvages the readable rows of a corrupt database, so that a device does not lose all its state.
 
-Decides: what is taken. Retained values, MQTT sessions and wills are, row by row. SQLite finds damaged pages, but no
-wrong bytes in a sound one, so values that neighbours would refuse are left out. Positions in other devices' streams are
-not taken: the device joins the mesh like a new one, and asserts no old value before its map agrees with a neighbour's.
-Journals have checksums, so its own messages are taken from them.
+Retained values, MQTT sessions and wills are copied row by row. SQLite detects corrupt pages, but not wrong bytes in a
+well-formed page, so values that neighbours would refuse are left out. Positions in other devices' streams are not
+copied: the device joins the mesh like a new device, and asserts no old value before its map agrees with a neighbour's.
+Its own messages are recovered from the journals, which have checksums.
 
-On failure: sqlite3.Error and OSError say that the new database could not be written, or that nothing is readable.
+sqlite3.Error and OSError mean that the new database could not be written, or that nothing is readable.
 """
 
 from __future__ import annotations
@@ -44,17 +44,17 @@ _NUMBERS: Final = ("incarnation", "clock_bound")
 
 
 def salvage(damaged: Path, journals: dict[int, Path], to: Path, segments: Segments) -> int:
-    """Write what can be read of a database and its journals to a new database. Returns the number of rows.
+    """Copy the readable parts of a database and its journals to a new database. Return the number of rows.
 
     Raises:
-        sqlite3.Error: Neither can be read, or the new one cannot be written.
-        OSError: The same.
+        sqlite3.Error: Nothing can be read, or the new database cannot be written.
+        OSError: For the same reasons.
     """
     with closing(Database(to, relay_log_on_disk=False)) as new:
         rows = _copy(damaged, new.connection) if damaged.is_file() else 0
-        found = replay(path for _, path in sorted(journals.items()))
-        changes = found.changes
-        drop_other_streams(changes)  # it joins the mesh again, and learns all this from others
+        replayed = replay(path for _, path in sorted(journals.items()))
+        changes = replayed.changes
+        drop_other_streams(changes)  # the device rejoins the mesh, and learns all this from others
         changes.heard, changes.known_since, changes.clock_run = {}, None, None
         rows += len(changes.own) + len(changes.retained)
         newest = [
@@ -63,8 +63,8 @@ def salvage(damaged: Path, journals: dict[int, Path], to: Path, segments: Segmen
             *(p[0] for p in changes.passed.values()),
         ]
         changes.incarnation = max(newest) or None
-        segments.restore(found.sessions.log.batches)
-        new.write(changes, found.sessions, max(journals, default=0))
+        segments.restore(replayed.sessions.log.batches)
+        new.write(changes, replayed.sessions, max(journals, default=0))
         new.mark_salvaged()
     return rows
 
@@ -79,9 +79,9 @@ def _copy(damaged: Path, new: sqlite3.Connection) -> int:
             columns = new.execute(f"PRAGMA table_info({table})")
             types = [_TYPES[declared] for _, _, declared, *_ in columns]
             for row in _rows(old, table):
-                if list(map(type, row)) == types and (table != "retained" or _is_sound(*row)):
-                    places = ", ".join("?" * len(row))
-                    new.execute(f"INSERT OR REPLACE INTO {table} VALUES ({places})", row)  # noqa: S608 - constant names
+                if list(map(type, row)) == types and (table != "retained" or _is_valid_value(*row)):
+                    placeholders = ", ".join("?" * len(row))
+                    new.execute(f"INSERT OR REPLACE INTO {table} VALUES ({placeholders})", row)  # noqa: S608 - constant names
                     count += 1
     return count
 
@@ -96,7 +96,7 @@ def _rows(database: sqlite3.Connection, table: str) -> Iterator[tuple[object, ..
         return
 
 
-def _is_sound(*row: object) -> bool:
+def _is_valid_value(*row: object) -> bool:
     """Return whether neighbours would accept a retained value."""
     match row:
         case (str(topic), int(rank), int(clock), str(origin), bytes(payload), int(qos)):

@@ -1,6 +1,6 @@
-"""Combines the changes of persistent sessions in a journal, so that few of them are left for the database.
+"""Coalesces the session changes in a journal, so that few of them have to be written to the database.
 
-Most changes are obsolete: a message that was queued and acknowledged since the last checkpoint needs no row at all,
+Most changes become obsolete: a message that was queued and acknowledged since the last checkpoint needs no row at all,
 which reduces wear of the disk. Changes must come in the order in which they happened.
 """
 
@@ -18,11 +18,11 @@ __all__ = ["PendingSessions"]
 
 
 class _PendingSession:
-    """The changes of one session that are left."""
+    """The net changes of one session."""
 
     def __init__(self, *, replaces: bool) -> None:
         self.replaces = replaces
-        """Whether to delete what the database has of the session first."""
+        """Whether to delete the session's existing rows first."""
         self.settings: dict[object, Change] = {}
         """The last change of each setting: the session itself, a filter, or an incoming packet id."""
         self.messages: dict[object, Change] = {}
@@ -33,18 +33,18 @@ class _PendingSession:
     def changes(self, client_id: str) -> list[Change]:
         """Return the changes in the order in which the database must apply them.
 
-        A message that is stored anew is deleted first: see `SessionJournal.replace`.
+        A message that is stored again is deleted first: see `SessionJournal.replace`.
         """
         first: list[Change] = [("forget", (client_id,))] if self.replaces else []
         return [*first, *self.settings.values(), *self.steps.values(), *self.messages.values()]
 
 
 class PendingSessions:
-    """The combined changes of many turns."""
+    """The coalesced session changes of many turns."""
 
     def __init__(self) -> None:
         self.log = LogChanges()
-        """Those of the delivery log."""
+        """The changes of the delivery log."""
         self._whole = False
         self._sessions: dict[str, _PendingSession] = {}
 
@@ -64,7 +64,7 @@ class PendingSessions:
             self._merge_one(pending, change, verb, client_id, rest)
 
     def changes(self) -> SessionChanges:
-        """Return the changes that are left, for the database or for `merge`."""
+        """Return the net changes, for the database or for `merge`."""
         changes = [
             change
             for client_id, pending in self._sessions.items()

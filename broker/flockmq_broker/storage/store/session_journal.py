@@ -5,10 +5,10 @@ QoS 2 ids that the client has not released), and in which form. The node takes t
 them together with the mesh's before anything is written to a client.
 
 Assumes: sessions report each change as it happens. On failure: changes that could not be stored are dropped, and the
-next ones describe all sessions in full. So nothing accumulates while a disk is full.
+next batch describes all sessions in full. So nothing accumulates while a disk is full.
 
-A client's will is stored as the one message of a session with a NUL in its name (`wills/registry.py`). The replay of
-retained messages is not recorded, only that one is running; it starts anew after a restart.
+A client's will is stored as the only message of a pseudo-session with a NUL in its name (`wills/registry.py`). Of a
+replay of retained messages, only the fact that it is running is recorded; it starts again after a restart.
 """
 
 from collections.abc import Callable, Iterable
@@ -32,7 +32,7 @@ class StoredMessage(NamedTuple):
     flags: int
     topic_field: bytes
     payload: bytes
-    sent: int = 0  # its place among those in flight
+    sent: int = 0  # sort key for the order in which in-flight messages were sent
 
 
 class StoredSession(NamedTuple):
@@ -43,17 +43,17 @@ class StoredSession(NamedTuple):
     filters: dict[str, int]
     messages: list[StoredMessage]  # first those in flight, as they were sent; then the queue
     incoming: set[int]
-    expiry_s: int = NEVER_S  # how long it stays without a connection
+    expiry_s: int = NEVER_S  # the session expiry interval
     left_s: int = 0  # wall time at which its client left; 0: it was connected, or that is unknown
 
 
 class SessionChanges(NamedTuple):
     """The changes of a turn, in order."""
 
-    whole: bool  # they describe all sessions, so everything that was stored before is deleted
-    binding: bool  # a reply to a client depends on them, so they must be as durable as an acknowledged publish
+    whole: bool  # a full snapshot of all sessions, which replaces everything stored before
+    binding: bool  # a reply depends on the changes, so they must be as durable as an acknowledged publish
     changes: list[Change]
-    log: LogChanges | None = None  # those of the delivery log
+    log: LogChanges | None = None  # the changes of the delivery log
 
 
 class SessionJournal:
@@ -71,9 +71,10 @@ class SessionJournal:
         self.changes.append((verb, values))
 
     def replace(self, messages: Iterable[Change]) -> None:
-        """Store messages anew that are stored already."""
+        """Overwrite messages that are already stored."""
         for verb, values in messages:
-            # Otherwise `PendingSessions` would not know that the database may have it, and never delete it there.
+            # Delete first. Otherwise `PendingSessions` would not know that the database may have the message, and would
+            # never delete it there.
             self.changes += (("done", values[:2]), (verb, values))
 
     def next_serial(self) -> int:
@@ -87,7 +88,7 @@ class SessionJournal:
         return self._front
 
     def reserve_serials(self, messages: Iterable[StoredMessage]) -> None:
-        """Avoid serials that are in use."""
+        """Move the counters past the serials of restored messages."""
         for message in messages:
             self._serial = max(self._serial, message.serial, message.sent)
             self._front = min(self._front, message.serial)
@@ -95,7 +96,7 @@ class SessionJournal:
     def take(
         self, everything: Callable[[], list[Change]], log: LogChanges | None = None
     ) -> SessionChanges | None:
-        """Return the changes, or None if there are none. `everything` describes all sessions, if that is necessary."""
+        """Return and clear the changes; None if there are none. `everything` supplies a full snapshot if one is due."""
         if not self.changes and not self.whole and log is None:
             self.binding = False
             return None

@@ -1,29 +1,29 @@
-"""Stores what survives a restart: turns append to a journal, and checkpoints move the changes to an SQLite database.
+"""The persistent store: turns append to a journal, and checkpoints move the changes to an SQLite database.
 
-Stored are the incarnation, the bound of the hybrid clock, stream positions, the retained map, this device's own bundles
-that no neighbour is known to have, persistent MQTT sessions, the delivery log, and, if configured, the bundles that
-this device relays.
+The store holds the incarnation, the bound of the hybrid clock, stream positions, the retained map, this device's own
+bundles that no neighbour is known to have, persistent MQTT sessions, the delivery log, and, if configured, the bundles
+that this device relays.
 
-Three operations, each more durable than the one before:
+There are three operations, in order of increasing durability:
 
-- `commit` writes one record with everything that a turn changed to the journal. The record is in the page cache then
+- `commit` writes one record with everything that a turn changed to the journal. The record is then in the page cache
   (10 us, without waiting for the disk), so it survives if the process is killed.
 - `sync` makes all earlier commits survive a power cut. `commits.py` decides when.
-- `checkpoint` starts a new journal, writes the changes in the old one to the database, in one durable transaction
-  together with the old one's number, and deletes the old one. Most changes are obsolete by then and never reach the
-  database, which reduces wear of an SD card. Entries of the delivery log go to its segments first.
+- `checkpoint` starts a new journal, writes the old journal's changes and number to the database in one durable
+  transaction, and deletes the old journal. Most changes are obsolete by then and never reach the database, which
+  reduces wear of an SD card. Entries of the delivery log are written to its segments first.
 
-`sync` and `checkpoint` block, so they are called in threads. A failed checkpoint is completed before the next one
-starts, so there are at most two journals, with a descriptor each.
+`sync` and `checkpoint` block, so they are called in threads. A failed checkpoint is completed before the next starts,
+so there are at most two journals, with a descriptor each.
 
-After a failed sync it is unknown what reached the disk, and a second sync would not tell, because the kernel has
-dropped the data. Commits count as durable again after a checkpoint, which writes all of them from memory.
+After a failed sync it is unknown what reached the disk, and a second sync would not reveal it, because the kernel has
+dropped the data. Commits count as durable again only after a checkpoint, which writes all of them from memory.
 
 At boot, the journals on disk are applied to the database. If the disk cannot be written, the state is loaded from a
-copy in memory, and commits fail until a checkpoint finds that the disk can be written again.
+copy in memory, and commits fail until a checkpoint finds the disk writable again.
 
-Assumes that one process at a time uses a state directory, which a lock ensures. On failure: damaged files are renamed
-and reported. What can be read of a damaged journal or database still counts (`replay.py`, `salvage.py`).
+A lock ensures that only one process uses a state directory. Corrupt files are renamed and reported, and their readable
+parts are recovered (`replay.py`, `salvage.py`).
 """
 
 from __future__ import annotations
@@ -68,20 +68,21 @@ logger = get_logger(__name__)
 FILE: Final = "mesh.sqlite"
 JOURNAL: Final = "mesh.journal."
 CHECKPOINT_S: Final = 60.0
-"""Age of the journal at which a checkpoint is due. One writes 100 kB (measured), a sync 5. Reading the journal of a
-minute at boot takes no longer than that of a moment with many messages. Guess."""
+"""Age of the journal at which a checkpoint is due. A checkpoint writes 100 kB (measured), a sync 5 kB. Replaying a
+minute's journal at boot takes no longer than replaying a short burst of messages. The value is an estimate."""
 JOURNAL_BYTES_MIN: Final = 4 * 1024 * 1024
-"""Size of the journal at which a checkpoint is due before its time. Its changes take about as much memory."""
+"""Size of the journal at which an early checkpoint is due. Its changes take about as much memory."""
 JOURNAL_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Size that the journals can reach while checkpoints fail or lag; beyond it commits fail. Descriptions of all MQTT
-sessions do not count: each follows a failed commit, and would make the next one fail as well. Guess."""
+"""Size that the journals can reach while checkpoints fail or lag; beyond it commits fail. Full snapshots of the MQTT
+sessions are exempt: each follows a failed commit, and would make the next commit fail too. The value is an estimate."""
 LONG_RECORD_BYTES: Final = 1024 * 1024
 RETRY_S: Final = 0.2
-"""Between attempts to write a longer record. Encoding it in each turn would take a millisecond and more. Guess."""
+"""Time between attempts to write a record longer than LONG_RECORD_BYTES. Encoding it in each turn would take a
+millisecond or more. The value is an estimate."""
 MEMORY: Final = "/dev/shm"  # noqa: S108 - the folder in it has a random name, and only this user can read it
 """A file system in memory, which all Linux systems have."""
 _UNREADABLE: Final = (sqlite3.Error, OSError, OverflowError, TypeError, ValueError)
-"""What a damaged database may raise."""
+"""The exceptions that reading a corrupt database may raise."""
 
 
 class Store:
@@ -90,8 +91,8 @@ class Store:
     Args:
         directory: The state directory; created if it is missing.
         relay_log_on_disk: Whether to store relayed bundles, too.
-        log_bytes_max: How large the delivery log may become.
-        copy_of: The state directory whose files these are, if they are a copy.
+        log_bytes_max: The maximum size of the delivery log.
+        copy_of: The original state directory, if `directory` holds a temporary copy of it.
 
     Raises:
         StateInUse: Another process uses the directory.
@@ -99,7 +100,7 @@ class Store:
     """
 
     crowded = False
-    """Whether the journal is large enough for a checkpoint before its time."""
+    """Whether the journal is large enough for an early checkpoint."""
 
     def __init__(
         self,
@@ -114,7 +115,7 @@ class Store:
         self.log = StoredLog(Segments(directory, log_bytes_max), {}, [])
         """The delivery log that `boot` found."""
         self.unusable = ""
-        """Why nothing can be stored since the start; empty: it can."""
+        """Why the disk has been unwritable since the start; empty if the store is usable."""
         self._relay_log_on_disk = relay_log_on_disk
         self._shown = copy_of or directory
         self._path = directory / FILE
@@ -126,22 +127,21 @@ class Store:
         """Held during a sync, and while a journal is closed."""
         self._checkpoint_lock = threading.Lock()
         self._journals: list[Journal] = []
-        """Commits go to the last one. The one before it, if any, is being moved to the database. There is none while
-        `unusable`.
+        """The open journals. Commits go to the last; an earlier journal is being checkpointed. Empty while `unusable`.
         """
         self._pending, self._pending_sessions = Changes(), PendingSessions()
         """The changes in the last journal."""
         self._unfinished: tuple[Changes, PendingSessions] | None = None
-        """The changes in the journal before it, if its checkpoint has not succeeded."""
+        """The changes in the previous journal, until its checkpoint has succeeded."""
         self._refused, self._retry_at_s = "", 0.0
-        """Why a long record was not written, and when to try again, unless a checkpoint ends before."""
+        """Why a long record was not written, and when to retry unless a checkpoint ends first."""
         self._journal_began_s = 0.0
         self._is_partly_ignored = False
-        """Whether earlier releases ignore a part of the last journal."""
+        """Whether the last journal has fields that earlier releases ignore."""
         self._failed_upto = 0
-        """Number of the last journal when a sync has failed; 0: none has."""
+        """Number of the newest journal at the time of the last failed sync; 0 if no sync has failed."""
         self._syncing: list[tuple[Journal, int]] = []
-        """The journals that the kernel syncs, with their lengths when it began."""
+        """The journals that the kernel is syncing, with their sizes when the sync began."""
 
     # Start.
 
@@ -156,7 +156,7 @@ class Store:
         except StoreFailed as error:
             if not self.unusable:
                 raise
-            logger.error("%s; until that is mended, nothing is acknowledged at QoS 1 and 2", error)
+            logger.error("%s; until that is fixed, nothing is acknowledged at QoS 1 and 2", error)
             restored, sessions = self._load_copy()
         self.sessions = iter(sessions)
         return restored
@@ -167,10 +167,10 @@ class Store:
         return damaged_files(self._path.parent)
 
     def _open(self) -> tuple[Restored, list[StoredSession]]:
-        """Open the database, move the last process's journals into it, and start a new one. Returns the state.
+        """Open the database, apply the previous process's journals, start a new journal, and return the state.
 
         Raises:
-            StoreFailed: This is not possible. If that is because the disk cannot be written, `unusable` is set.
+            StoreFailed: A step failed. If the cause is an unwritable disk, `unusable` is set.
         """
         try:
             try:
@@ -199,7 +199,7 @@ class Store:
             last, damaged = self._apply_journals(self._database, paths)
             loaded = self._database.boot()
             self.log = StoredLog(self.log.segments, self._database.log_values, [])
-            # Not before all of the database was read.
+            # Remove the journals only after the whole database was read successfully.
             self._remove_journals(paths.values(), damaged)
             self._start_journal(last + 1)
         except BaseException:
@@ -211,17 +211,17 @@ class Store:
     def _apply_journals(
         self, database: Database, paths: dict[int, Path]
     ) -> tuple[int, dict[Path, str]]:
-        """Write the changes in the last process's journals to the database.
+        """Write the changes in the previous process's journals to the database.
 
         Returns:
-            The number of the last journal, and what is missing of the damaged ones.
+            The number of the last journal, and the corrupt journals with a description of each.
         """
         applied = database.last_journal
         last = max([applied, *paths])
-        found = replay(path for number, path in sorted(paths.items()) if number > applied)
-        self.log.segments.restore(found.sessions.log.batches)
-        database.write(found.changes, found.sessions, last)
-        return last, found.damaged
+        replayed = replay(path for number, path in sorted(paths.items()) if number > applied)
+        self.log.segments.restore(replayed.sessions.log.batches)
+        database.write(replayed.changes, replayed.sessions, last)
+        return last, replayed.damaged
 
     def _remove_journals(self, paths: Iterable[Path], damaged: dict[Path, str]) -> None:
         """Delete journals whose changes are in the database, but keep the damaged ones."""
@@ -244,7 +244,7 @@ class Store:
         """Load the state from a copy in memory, since the disk cannot be written.
 
         Raises:
-            StoreFailed: There is no memory for it.
+            StoreFailed: The copy cannot be made, for example for lack of memory.
         """
         import tempfile  # noqa: PLC0415 - few devices need it
 
@@ -270,7 +270,7 @@ class Store:
         return restored, sessions
 
     def _replace_damaged(self, error: Exception) -> tuple[Restored, list[StoredSession]]:
-        """Start with what can be read of a damaged database, or else with a new one. The damaged files are kept."""
+        """Start from the salvaged rows of a corrupt database, or else from a new one. The corrupt files are kept."""
         if not is_damage(error):
             raise error
         new = self._path.with_name(f"{FILE}.new")
@@ -287,7 +287,7 @@ class Store:
         return self._open_once()
 
     def _salvage(self, new: Path) -> bool:
-        """Write what can be read to a new database. Returns whether there is anything."""
+        """Copy the readable rows to a new database, and return whether there were any."""
         for leftover in (new, Path(f"{new}-wal"), Path(f"{new}-shm")):
             leftover.unlink(missing_ok=True)
         try:
@@ -351,7 +351,7 @@ class Store:
             self.crowded = journal.size_bytes + journal.saved_bytes > JOURNAL_BYTES_MIN
 
     def _refuse(self, record: bytes, reason: str) -> StoreFailed:
-        """Return the error for a record that was not written. After a long one, the next commits fail at once."""
+        """Return the error for a record that was not written. After a long record, commits fail fast for RETRY_S."""
         if len(record) > LONG_RECORD_BYTES:
             self._refused, self._retry_at_s = reason, time.monotonic() + RETRY_S
         return StoreFailed(reason)
@@ -360,7 +360,7 @@ class Store:
         """Make all commits so far survive a power cut, with a checkpoint if one is due. Blocks while the disk writes.
 
         Raises:
-            StoreFailed: They may not survive one.
+            StoreFailed: The commits may not be durable.
         """
         if (
             self.unusable
@@ -368,14 +368,14 @@ class Store:
             or self._is_partly_ignored
             or self.crowded
             or time.monotonic() - self._journal_began_s > CHECKPOINT_S
-            or not self._has_room()
+            or not self._has_disk_space()
         ):
             self.checkpoint()
         else:
             self.sync()
 
-    def _has_room(self) -> bool:
-        """Return whether the disk has room for a checkpoint. If not, one is tried, to report that soon."""
+    def _has_disk_space(self) -> bool:
+        """Return whether the disk has space for a checkpoint. If not, `save` tries one, to report the fault early."""
         try:
             disk = os.statvfs(self._path.parent)
         except OSError:
@@ -386,7 +386,7 @@ class Store:
         """Make all commits so far survive a power cut. Blocks while the disk writes.
 
         Raises:
-            StoreFailed: They may not survive one.
+            StoreFailed: The commits may not be durable.
         """
         with self._sync_lock:
             if not self._sync_failed:
@@ -399,12 +399,12 @@ class Store:
         self.checkpoint()
 
     def start_sync(self, sync_files: Callable[[list[int]], None]) -> bool:
-        """Start a sync of all commits so far; `end_sync` must follow. Returns False if only `sync` can do it now.
+        """Start an asynchronous sync; `end_sync` must follow. Return False if the caller must use `sync` instead.
 
         Raises:
-            OSError: The kernel refuses that.
+            OSError: The kernel refuses the request.
         """
-        # Never beside another sync: the kernel reports a failure to one of them only.
+        # Never sync concurrently: the kernel reports a failure to only one of the callers.
         if self.unusable or not self._sync_lock.acquire(blocking=False):
             return False
         if self._sync_failed:
@@ -419,7 +419,7 @@ class Store:
         return True
 
     def end_sync(self, error: OSError | None) -> None:
-        """Note how a sync by the kernel has ended.
+        """Record the result of an asynchronous sync.
 
         Raises:
             StoreFailed: The commits may not survive a power cut.
@@ -434,7 +434,7 @@ class Store:
 
     @property
     def _sync_failed(self) -> bool:
-        """Whether a sync has failed, and a checkpoint has not yet replaced all journals of that time."""
+        """Whether a sync has failed, and a checkpoint has not yet replaced all journals that it affected."""
         return self._journals[0].number <= self._failed_upto
 
     def _not_synced(self, error: OSError) -> StoreFailed:
@@ -445,11 +445,11 @@ class Store:
         """Write all commits so far to the database, where they survive a power cut. Blocks while the disk writes.
 
         Raises:
-            StoreFailed: They may not survive one.
+            StoreFailed: The commits may not be durable.
         """
         with self._checkpoint_lock:
             if self.unusable:
-                self._open()  # the mesh has the state already, and commits it with what has changed since
+                self._open()  # the result is not needed: the mesh has the state, and will commit its changes
             if self._unfinished is not None:
                 self._finish_journal(*self._unfinished)
             if not self._journals[-1].empty:
@@ -486,13 +486,13 @@ class Store:
             oldest.path.unlink()
 
     def _write_segments(self, journal: Journal, log: LogChanges) -> None:
-        """Append a journal's entries to the delivery log.
+        """Append a journal's entries to the segments of the delivery log.
 
         The journal is synced first. Otherwise a power cut could leave entries whose turns are lost, and these messages
-        would be logged again. Or it could put a reader back before entries that were left out.
+        would be logged again. It could also move a reader back before entries that were omitted as already read.
 
         Raises:
-            StoreFailed: Some are not written.
+            StoreFailed: Some entries were not written.
         """
         with self._sync_lock:
             try:
@@ -511,10 +511,10 @@ class Store:
             ) from None
 
     def _start_journal(self, number: int) -> tuple[Changes, PendingSessions]:
-        """Write commits to a new journal from now on. Returns the changes in the one before it.
+        """Direct commits to a new journal, and return the changes in the previous journal.
 
         Raises:
-            OSError: It cannot be created.
+            OSError: The journal cannot be created.
         """
         journal = Journal(self._path.with_name(f"{JOURNAL}{number:08}"), number)
         try:
@@ -545,7 +545,7 @@ class Store:
 
 
 def _copy_readable_part(path: Path, to: Path) -> None:
-    """Copy a file up to the first block that a broken disk does not return."""
+    """Copy a file up to the first unreadable block."""
     import shutil  # noqa: PLC0415 - few devices need it
 
     try:

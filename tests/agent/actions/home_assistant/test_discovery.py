@@ -86,7 +86,7 @@ def published(shown):
 def test_link_to_the_live_page_is_shown_where_it_works(host, port, link, monkeypatch):
     ips = [SimpleNamespace(ip=ip, is_IPv4=ip[0] == "1") for ip in ("::1", "127.0.0.1", "192.0.2.7")]
     monkeypatch.setattr("ifaddr.get_adapters", lambda: [SimpleNamespace(ips=ips)])
-    assert home_assistant._page(HttpConfig(host=host, port=port)) == link
+    assert home_assistant._page_url(HttpConfig(host=host, port=port)) == link
 
 
 def part(here, config):

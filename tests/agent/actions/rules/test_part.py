@@ -255,7 +255,7 @@ def test_value_is_known_after_a_restart(tmp_path):
 
 def test_rules_go_on_after_a_bug(tmp_path, monkeypatch):
     monkeypatch.setattr("flockmq_agent.core.parts.supervisor.PAUSE_S", 0)
-    look, failures = DeviceRules._look, []
+    look, failures = DeviceRules._evaluate, []
 
     def fails_first(rules):
         if len(failures) < 3:
@@ -263,7 +263,7 @@ def test_rules_go_on_after_a_bug(tmp_path, monkeypatch):
             raise KeyError("a bug")
         look(rules)
 
-    monkeypatch.setattr(DeviceRules, "_look", fails_first)
+    monkeypatch.setattr(DeviceRules, "_evaluate", fails_first)
 
     async def story():
         async with Device(config(tmp_path, gas())) as lot, client(lot) as here:

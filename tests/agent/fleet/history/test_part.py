@@ -18,7 +18,7 @@ def test_peak_among_readings_that_arrive_together_is_recorded(tmp_path):
             await device.node.committed()
             recorder = device._parts.get("history").recorder
             recorder._end_minute()
-            [minute] = recorder._waiting
+            [minute] = recorder._unwritten
             return minute.values["sensor/a/gas/ppm"]
 
     assert tuple(run(story())) == (10, 9_020 / 3, 9_000)

@@ -32,12 +32,12 @@ def test_what_a_number_rises_by_counts(readings, seen):
     [
         (-1, "-1 is below 0"),
         (1e300, "too large"),
-        (0.5, "no whole number"),
-        (math.nan, "no whole number"),
-        (math.inf, "no whole number"),
-        ("7 people", "no whole number"),
-        ({"in": 1}, "no whole number"),
-        ([1, None], "no whole number"),
+        (0.5, "not a whole number"),
+        (math.nan, "not a whole number"),
+        (math.inf, "not a whole number"),
+        ("7 people", "not a whole number"),
+        ({"in": 1}, "not a whole number"),
+        ([1, None], "not a whole number"),
         ([0] * 65, "65 numbers"),
     ],
 )
@@ -48,5 +48,5 @@ def test_value_that_is_no_count_is_explained(value, reason):
 
 def test_more_than_a_million_at_once_is_a_mistake():
     assert at_once(1_000_000) == 1_000_000
-    with pytest.raises(NotCounted, match="mistake"):
+    with pytest.raises(NotCounted, match="the limit is"):
         risen((0,), (2**40,))

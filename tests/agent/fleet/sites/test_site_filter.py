@@ -96,7 +96,7 @@ def test_broker_with_many_topics_looks_less_often(monkeypatch):
 
 def test_broker_and_its_programs_hear_only_the_own_site(tmp_path, monkeypatch):
     """As devices do; once the mesh has no gateway, they get again what programs have published."""
-    monkeypatch.setattr(site_filter, "LOOK_S", 0.05)
+    monkeypatch.setattr(site_filter, "POLL_S", 0.05)
     false, own = "flock/v1/north/count/x/cars", "flock/v1/south/count/x/cars"
 
     async def story():

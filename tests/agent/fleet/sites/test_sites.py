@@ -302,7 +302,7 @@ def test_only_gateways_pass_on_messages_of_other_sites(tmp_path):
         async with site(tmp_path, "south", [], ["s-1", "s-2"], port=0) as south:
             south["s-1"]._parts.get("sites").watch("north", lambda _: None)
             calls = Calls(south["s-2"].node, "south")
-            with pytest.raises(CallFailed, match="s-2 is no gateway"):
+            with pytest.raises(CallFailed, match="s-2 is not a gateway"):
                 await calls.call("s-1", "elsewhere", msgspec.msgpack.encode([]), binary=True)
             await calls.close()
 

@@ -76,12 +76,12 @@ def test_nothing_runs_without_a_page(tmp_path):
         async with here.open() as feed:
             await feed.receive_json()
             here.node.publish_nowait("home/lamp", b"on")
-            await until(lambda: topics._passing, "a value")
+            await until(lambda: topics._transient, "a value")
         await until(lambda: not live.is_watched, "the end")
         await until(live._task.done, "the end of the updates")
         here.node.publish_nowait("home/lamp", b"off")
         await here.node.committed()
-        assert not topics._passing
+        assert not topics._transient
 
     run(story, tmp_path)
 

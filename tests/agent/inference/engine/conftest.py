@@ -11,6 +11,6 @@ __all__ = ["library", "tpu"]
 
 
 @pytest.fixture
-def own_template(monkeypatch):
-    """Start templates as devices do, so that they are children of this process: see tests/support/fork_servers.py."""
+def own_fork_server(monkeypatch):
+    """Start fork servers as devices do, so that they are children of this process: see tests/support/fork_servers.py."""
     monkeypatch.setattr(asyncio, "create_subprocess_exec", start_program)

@@ -56,13 +56,13 @@ def threads(pid):
 
 
 def on_every_start(monkeypatch, folder, code):
-    """Make each template started from now on run this code first."""
+    """Make each fork server started from now on run this code first."""
     (folder / "sitecustomize.py").write_text(code)
     monkeypatch.setenv("PYTHONPATH", str(folder))
 
 
 def on_every_fork(monkeypatch, folder, code):
-    """Make each worker of templates started from now on run this code first."""
+    """Make each worker of fork servers started from now on run this code first."""
     lines = "".join(f"    {line}\n" for line in code.splitlines())
     hook = f"import os, sys\ndef begin():\n{lines}os.register_at_fork(after_in_child=begin)\n"
     on_every_start(monkeypatch, folder, hook)

@@ -1,4 +1,4 @@
-"""The template that `flockmq run` forks from the device itself, before it imports most modules."""
+"""The fork server that `flockmq run` forks from the device itself, before it imports most modules."""
 
 import os
 import subprocess
@@ -32,9 +32,9 @@ def command(pid):
     return Path(f"/proc/{pid}/cmdline").read_bytes()
 
 async def device():
-    template = SharedTemplate.hold()
+    fork_server = SharedTemplate.hold()
     with protocol.nameless_file() as memory:
-        start = lambda: WorkerProcess.start(template, memory.fileno(), SETTINGS, InferenceLimits())
+        start = lambda: WorkerProcess.start(fork_server, memory.fileno(), SETTINGS, InferenceLimits())
         for _ in range(2):
             worker = await start()
             (pid,) = children()
@@ -45,14 +45,14 @@ async def device():
                 await start()
             except WorkerLost as lost:
                 print(lost)
-    await template.release()
+    await fork_server.release()
 
 asyncio.run(device())
 """
 
 
 @pytest.mark.slow
-def test_first_template_is_forked_and_later_ones_are_programs(tmp_path):
+def test_first_fork_server_is_forked_and_later_ones_are_programs(tmp_path):
     config = tmp_path / "device.toml"
     config.write_text('[model]\nname = "occupancy"\n')
     done = subprocess.run(
@@ -60,7 +60,7 @@ def test_first_template_is_forked_and_later_ones_are_programs(tmp_path):
         env=os.environ | {"OPENBLAS_NUM_THREADS": "1"},
         capture_output=True, text=True, timeout=DEADLINE_S, check=False,
     )  # fmt: skip
-    lost = "was not started: its template was killed by SIGKILL"
+    lost = "was not started: its fork server was killed by SIGKILL"
     assert done.stdout.splitlines() == [
         *("ai_edge_litert forked", lost),
         *("ai_edge_litert new program", lost),

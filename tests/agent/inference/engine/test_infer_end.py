@@ -80,7 +80,7 @@ def test_stop_ends_the_current_inference_and_leaves_no_process():
 
 
 @pytest.mark.parametrize("turns", [0, 1, 2, 3])
-def test_cancelled_stop_completes(own_template, turns):
+def test_cancelled_stop_completes(own_fork_server, turns):
     """A device may stop while it ends a worker for another reason."""
 
     async def scenario():
@@ -98,7 +98,7 @@ def test_cancelled_stop_completes(own_template, turns):
     asyncio.run(scenario())
 
 
-def test_every_stop_waits_for_the_end(own_template):
+def test_every_stop_waits_for_the_end(own_fork_server):
     async def scenario():
         client = InferenceClient()
         await client.start()
@@ -202,7 +202,7 @@ def test_restarted_client_keeps_no_memory_of_earlier_workers():
 
 
 @pytest.mark.slow
-def test_no_descriptor_or_process_is_left_open(own_template):
+def test_no_descriptor_or_process_is_left_open(own_fork_server):
     async def scenario():
         for _ in range(3):
             async with InferenceClient() as client, asyncio.timeout(DEADLINE_S):

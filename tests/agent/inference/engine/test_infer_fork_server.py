@@ -1,4 +1,4 @@
-"""The template from which workers are forked: what they inherit, what it reports, and workers that outlive it."""
+"""The fork server from which workers are forked: what they inherit, what it reports, and workers that outlive it."""
 
 import asyncio
 import gc
@@ -33,7 +33,7 @@ from tests.agent.inference.engine.processes import (
 from tests.support.paths import IMPORT_PATH
 from tests.support.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.usefixtures("own_template")
+pytestmark = pytest.mark.usefixtures("own_fork_server")
 
 SETTINGS = WorkerSettings((Kind.TFLITE,), 1, 1024, 5, EdgeTpu())
 
@@ -59,48 +59,48 @@ os.fork = refused
 
 @asynccontextmanager
 async def held():
-    """Yield a function that starts workers from the loop's template."""
-    template = SharedTemplate.hold()
+    """Yield a function that starts workers from the loop's fork server."""
+    fork_server = SharedTemplate.hold()
 
     async def fork():
-        return await WorkerProcess.start(template, memory.fileno(), SETTINGS, InferenceLimits())
+        return await WorkerProcess.start(fork_server, memory.fileno(), SETTINGS, InferenceLimits())
 
     try:
         with wire.nameless_file() as memory:
             async with asyncio.timeout(DEADLINE_S):
                 yield fork
     finally:
-        await template.release()
+        await fork_server.release()
 
 
 async def forked(fork):
-    """Start and end one worker, and return the template's process id."""
+    """Start and end one worker, and return the fork server's process id."""
     await (await fork()).close()
-    return template_pid()
+    return fork_server_pid()
 
 
 def parent(pid):
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
-def template_pid():
-    """Return the process id of the only template."""
+def fork_server_pid():
+    """Return the process id of the only fork server."""
     (pid,) = children()
     return pid
 
 
-def test_clients_share_one_template_that_ends_with_the_last_client():
+def test_clients_share_one_fork_server_that_ends_with_the_last_client():
     async def scenario():
         async with FailoverClient():
-            template = template_pid()
+            fork_server = fork_server_pid()
             async with InferenceClient() as first, InferenceClient() as second:
                 workers = [client.statistics().worker_pid for client in (first, second)]
-                assert len({template, *workers}) == 3
-                assert children(template) == sorted(workers)
+                assert len({fork_server, *workers}) == 3
+                assert children(fork_server) == sorted(workers)
                 await load(second)
                 await answers(second)
-            assert children() == [template]
-            assert children(template) == []
+            assert children() == [fork_server]
+            assert children(fork_server) == []
         assert children() == []
 
     asyncio.run(scenario())
@@ -109,7 +109,7 @@ def test_clients_share_one_template_that_ends_with_the_last_client():
 def test_client_without_a_model_checks_that_workers_start_and_keeps_none():
     async def scenario():
         async with FailoverClient() as client:
-            assert children(template_pid()) == []
+            assert children(fork_server_pid()) == []
             statistics = client.statistics()
             assert statistics.worker_pid is None
             assert (statistics.workers_started, statistics.workers_lost) == (1, 0)
@@ -118,13 +118,13 @@ def test_client_without_a_model_checks_that_workers_start_and_keeps_none():
     asyncio.run(scenario())
 
 
-def test_template_has_one_thread_and_none_of_its_workers_sockets(monkeypatch, tmp_path):
+def test_fork_server_has_one_thread_and_none_of_its_workers_sockets(monkeypatch, tmp_path):
     on_every_start(monkeypatch, tmp_path, "import warnings\nwarnings.simplefilter('error')\n")
 
     async def scenario():
         async with held() as fork:
             first = await fork()
-            pid, before = template_pid(), descriptors(template_pid())
+            pid, before = fork_server_pid(), descriptors(fork_server_pid())
             gc.collect()  # files of earlier tests
             ours = descriptors()
             workers = [await fork() for _ in range(3)]
@@ -148,7 +148,7 @@ def test_template_has_one_thread_and_none_of_its_workers_sockets(monkeypatch, tm
     asyncio.run(scenario())
 
 
-def test_workers_have_no_pipe_of_a_template_that_uvloop_starts():
+def test_workers_have_no_pipe_of_a_fork_server_that_uvloop_starts():
     uvloop = pytest.importorskip("uvloop")
 
     def pipes(pid):
@@ -157,7 +157,7 @@ def test_workers_have_no_pipe_of_a_template_that_uvloop_starts():
     async def scenario():
         async with held() as fork:
             worker = await fork()
-            assert not pipes(worker.pid) & pipes(template_pid())
+            assert not pipes(worker.pid) & pipes(fork_server_pid())
             await worker.close()
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
@@ -165,7 +165,7 @@ def test_workers_have_no_pipe_of_a_template_that_uvloop_starts():
 
 
 @pytest.mark.slow
-def test_template_keeps_nothing_of_200_ended_workers():
+def test_fork_server_keeps_nothing_of_200_ended_workers():
     async def scenario():
         async with held() as fork:
             pid = await forked(fork)
@@ -196,13 +196,13 @@ def test_crashed_worker_is_reported_with_its_last_output(monkeypatch, tmp_path):
     asyncio.run(scenario())
 
 
-def test_worker_already_reaped_by_its_template_can_be_killed():
+def test_worker_already_reaped_by_its_fork_server_can_be_killed():
     async def scenario():
         async with held() as fork:
             worker = await fork()
             os.kill(worker.pid, signal.SIGKILL)
             # Without running the event loop, which would notice it.
-            wait_until(lambda: worker.pid not in children(template_pid()), "it is reaped")
+            wait_until(lambda: worker.pid not in children(fork_server_pid()), "it is reaped")
             worker.kill("as the test says")
             assert await worker.wait_lost() == "as the test says"
 
@@ -210,13 +210,13 @@ def test_worker_already_reaped_by_its_template_can_be_killed():
 
 
 @pytest.mark.slow
-def test_workers_continue_without_their_template_and_the_next_start_creates_one():
+def test_workers_continue_without_their_fork_server_and_the_next_start_creates_one():
     async def scenario():
         async with InferenceClient() as client, InferenceClient() as other:
             async with asyncio.timeout(DEADLINE_S):
                 await load(client)
                 await load(other)
-                lost, worker = template_pid(), client.statistics().worker_pid
+                lost, worker = fork_server_pid(), client.statistics().worker_pid
                 os.kill(lost, signal.SIGKILL)
                 wait_for_end(lost)
                 for _ in range(20):
@@ -227,20 +227,20 @@ def test_workers_continue_without_their_template_and_the_next_start_creates_one(
                     await answers(client)
                 assert "ended with an unknown status" in caught.value.reason
                 await answers(client)
-                assert template_pid() != lost
-                assert parent(client.statistics().worker_pid) == template_pid()
+                assert fork_server_pid() != lost
+                assert parent(client.statistics().worker_pid) == fork_server_pid()
                 await answers(other)
                 assert other.statistics().workers_lost == 0
 
     asyncio.run(scenario())
 
 
-def test_template_that_fails_to_start_is_reported_with_its_last_output(monkeypatch, tmp_path):
+def test_fork_server_that_fails_to_start_is_reported_with_its_last_output(monkeypatch, tmp_path):
     code = "import os, sys\nprint('no such disk', file=sys.stderr, flush=True)\nos._exit(7)\n"
     on_every_start(monkeypatch, tmp_path, code)
 
     async def scenario():
-        match = r"its template ended with status 7 \(no such disk\)"
+        match = r"its fork server ended with status 7 \(no such disk\)"
         with pytest.raises(WorkerLost, match=match):
             await InferenceClient().start()
         with pytest.raises(WorkerLost, match=match):
@@ -250,11 +250,11 @@ def test_template_that_fails_to_start_is_reported_with_its_last_output(monkeypat
     asyncio.run(scenario())
 
 
-def test_start_of_a_template_times_out(monkeypatch, tmp_path):
+def test_start_of_a_fork_server_times_out(monkeypatch, tmp_path):
     on_every_start(monkeypatch, tmp_path, "import time\ntime.sleep(3600)\n")
 
     async def scenario():
-        with pytest.raises(WorkerLost, match=r"its template sent no reply within 0\.2 s"):
+        with pytest.raises(WorkerLost, match=r"its fork server sent no reply within 0\.2 s"):
             await InferenceClient(InferenceLimits(start_timeout_s=0.2)).start()
         assert children() == []
 
@@ -262,12 +262,12 @@ def test_start_of_a_template_times_out(monkeypatch, tmp_path):
 
 
 @pytest.mark.slow
-def test_stuck_template_is_replaced():
+def test_stuck_fork_server_is_replaced():
     async def scenario():
         limits = InferenceLimits(template_timeout_s=0.2, restart_backoff_s=0.001)
         async with InferenceClient(limits) as client, asyncio.timeout(DEADLINE_S):
             await load(client)
-            stuck = template_pid()
+            stuck = fork_server_pid()
             os.kill(stuck, signal.SIGSTOP)
             await answers(client)
             os.kill(client.statistics().worker_pid, signal.SIGKILL)
@@ -275,12 +275,12 @@ def test_stuck_template_is_replaced():
                 await answers(client)
             await answers(client)
             wait_for_end(stuck)
-            assert template_pid() != stuck
+            assert fork_server_pid() != stuck
 
     asyncio.run(scenario())
 
 
-def test_failed_fork_is_reported_and_the_template_continues(monkeypatch, tmp_path):
+def test_failed_fork_is_reported_and_the_fork_server_continues(monkeypatch, tmp_path):
     full = tmp_path / "full"
     code = REFUSE.format(full=str(full))
     on_every_start(monkeypatch, tmp_path, code)
@@ -293,7 +293,7 @@ def test_failed_fork_is_reported_and_the_template_continues(monkeypatch, tmp_pat
                 await fork()
             full.unlink()
             await (await fork()).close()
-            assert template_pid() == pid
+            assert fork_server_pid() == pid
 
     asyncio.run(scenario())
 
@@ -326,9 +326,9 @@ from tests.agent.inference.engine.processes import children, wait_for_end
 from flockmq_agent.inference.engine.inference_client import InferenceClient
 async def main():
     async with InferenceClient() as client:
-        (template,), worker = children(), client.statistics().worker_pid
-        os.kill(template, signal.SIGKILL)
-        wait_for_end(template)
+        (fork_server,), worker = children(), client.statistics().worker_pid
+        os.kill(fork_server, signal.SIGKILL)
+        wait_for_end(fork_server)
         os.kill(worker, signal.SIGKILL)
         while client.statistics().workers_started < 2:
             await asyncio.sleep(0.005)
@@ -345,7 +345,7 @@ asyncio.run(main())
     )
 
 
-def test_template_and_workers_end_when_their_device_is_killed():
+def test_fork_server_and_workers_end_when_their_device_is_killed():
     program = """
 import asyncio
 from flockmq_agent.inference.engine.inference_client import InferenceClient
@@ -361,8 +361,8 @@ asyncio.run(main())
         env={**os.environ, "PYTHONPATH": IMPORT_PATH},
     ) as device:
         workers = list(map(int, device.stdout.readline().split()))
-        template = parent(workers[0])
-        assert parent(template) == device.pid
+        fork_server = parent(workers[0])
+        assert parent(fork_server) == device.pid
         device.kill()
-        for pid in (template, *workers):
+        for pid in (fork_server, *workers):
             wait_for_end(pid)

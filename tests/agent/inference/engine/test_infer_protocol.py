@@ -89,13 +89,13 @@ def test_arrays_follow_each_other_in_the_shared_memory():
     with wire.nameless_file() as memory:
         ours, theirs = (SharedArrays(memory.fileno(), 100) for _ in range(2))
         place = ours.write(TWO)
-        arrays, end = theirs.read(place.forms_bytes)
+        arrays, end = theirs.read(place.header_bytes)
         assert end == place.end
         reply = theirs.write([arrays[0] * 2, np.zeros((0, 4))], end)
-        (doubled, empty), _ = ours.read(reply.forms_bytes, end)
+        (doubled, empty), _ = ours.read(reply.header_bytes, end)
         assert doubled.tolist() == (TWO[0] * 2).tolist()
         assert empty.shape == (0, 4)
-        for array, wanted in zip(ours.read(place.forms_bytes)[0], TWO, strict=True):
+        for array, wanted in zip(ours.read(place.header_bytes)[0], TWO, strict=True):
             assert array.dtype == wanted.dtype
             assert array.tolist() == wanted.tolist()
         with pytest.raises(ValueError, match="120 bytes; the limit is 100"):

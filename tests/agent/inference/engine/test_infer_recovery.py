@@ -174,7 +174,7 @@ def test_model_is_not_rejected_if_memory_runs_out_while_it_loads():
 
 
 def test_worker_that_fails_to_start_is_reported_with_its_last_output(monkeypatch, tmp_path):
-    # Its early output goes to the template's standard error.
+    # Its early output goes to the fork server's standard error.
     sight = """
 from flockmq_agent.inference.engine.worker import worker
 def run(*_):
@@ -191,7 +191,7 @@ worker.run = run
     asyncio.run(scenario())
 
 
-def test_missing_runtime_is_reported_at_start(own_template, monkeypatch, tmp_path):
+def test_missing_runtime_is_reported_at_start(own_fork_server, monkeypatch, tmp_path):
     code = "import sys\nsys.modules.update(ai_edge_litert=None, tflite_runtime=None, onnxruntime=None)\n"
     on_every_start(monkeypatch, tmp_path, code)
 
@@ -273,9 +273,9 @@ def test_repeated_loss_is_logged_once(caplog):
 def test_worker_with_an_invalid_reply_is_replaced():
     async def scenario():
         with wire.nameless_file() as memory:
-            template = SharedTemplate.hold()
+            fork_server = SharedTemplate.hold()
             worker = await WorkerProcess.start(
-                template, memory.fileno(), SETTINGS, InferenceLimits()
+                fork_server, memory.fileno(), SETTINGS, InferenceLimits()
             )
             os.kill(worker.pid, signal.SIGSTOP)
             asking = asyncio.create_task(worker.request(Verb.INVOKE, DEADLINE_S))
@@ -287,7 +287,7 @@ def test_worker_with_an_invalid_reply_is_replaced():
             with pytest.raises(WorkerLost, match="1 instead of 41"):
                 await worker.request(Verb.INVOKE, DEADLINE_S)
             assert "1 instead of 41" in await worker.wait_lost()
-            await template.release()
+            await fork_server.release()
 
     asyncio.run(scenario())
 
@@ -297,16 +297,16 @@ def test_each_request_has_its_own_timeout():
 
     async def scenario():
         with wire.nameless_file() as memory:
-            template = SharedTemplate.hold()
+            fork_server = SharedTemplate.hold()
             for first_s, second_s in ((2.0, 2.2), (DEADLINE_S, 0.2)):
                 worker = await WorkerProcess.start(
-                    template, memory.fileno(), SETTINGS, InferenceLimits()
+                    fork_server, memory.fileno(), SETTINGS, InferenceLimits()
                 )
                 assert (await worker.request(Verb.INVOKE, first_s)).verb is Verb.FAILED
                 os.kill(worker.pid, signal.SIGSTOP)
                 with pytest.raises(WorkerLost, match=rf"sent no reply within {second_s:g} s"):
                     await worker.request(Verb.INVOKE, second_s)
                 await worker.close()
-            await template.release()
+            await fork_server.release()
 
     asyncio.run(scenario())

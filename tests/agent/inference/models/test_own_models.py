@@ -257,7 +257,7 @@ def test_size_of_pictures_can_be_given_if_the_file_leaves_it_open(tmp_path, call
         in pack_photos("--size", 30, 40).err
     )
     told = pack_photos("--size", 40, 30, file="flower.onnx").err
-    assert "--size is for ONNX files that take pictures, and flower.onnx is none" in told
+    assert "--size is for ONNX files with image input, and flower.onnx is not one" in told
 
 
 def test_models_with_several_outputs_cannot_be_cut():

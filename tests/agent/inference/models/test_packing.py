@@ -93,7 +93,7 @@ def test_untested_edge_tpu_file_is_reported():
     reported = check_sample(draft, Kind.EDGETPU, contents[Kind.EDGETPU], "c.tflite")
     assert "compiled for an Edge TPU" in reported
     assert "--canary-share" in reported
-    with pytest.raises(ModelUnusable, match="none of these files runs on the processor"):
+    with pytest.raises(ModelUnusable, match="none of these files runs on the CPU"):
         pack(DESCRIBED, [("c.tflite", COMPILED)])
 
 

@@ -132,7 +132,7 @@ def test_readable_or_damaged_key_file_is_refused(key):
     path.chmod(0o600)
     for content in (b"{}", path.read_bytes()[:-20], b'{"private":"","keys":[]}'):
         path.write_bytes(content)
-        with pytest.raises(IdentityUnusable, match="is no model key"):
+        with pytest.raises(IdentityUnusable, match="is not a model key"):
             ModelKey(folder_of(key), T_MS)
 
 

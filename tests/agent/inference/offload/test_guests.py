@@ -39,7 +39,7 @@ def test_extreme_input_of_others_does_not_roll_a_version_back(guests, error, fai
         raise error
 
     async def story():
-        client, counted = FailoverClient(guests=guests), []
+        client, counted = FailoverClient(foreign_inputs=guests), []
         worker = SimpleNamespace(infer_filled=infer_filled)
         client.use(SimpleNamespace(client=worker, compiled=None, info=None))
         client.watcher = SimpleNamespace(add_failure=counted.append)

@@ -200,7 +200,7 @@ def test_refused_input_leaves_no_request_open(device):
     made.calls.answer = Answer(failure="invalid", reason="NaN")
     with pytest.raises(Refusal):
         asyncio.run(made.runner.run_elsewhere(job("m")))
-    assert known(made).asked == 0
+    assert known(made).in_flight == 0
 
 
 def test_answer_of_another_device_is_unpacked_once(device, monkeypatch):
@@ -230,7 +230,7 @@ def test_device_is_not_blamed_for_a_deadline_that_was_too_short(device):
         asyncio.run(made.runner.run_elsewhere(job("m")))
     assert refused.value.failure == "late"
     assert not known(made).failures
-    assert not known(made).asked
+    assert not known(made).in_flight
 
 
 @pytest.mark.parametrize(("is_timed", "failures"), [(True, 1), (False, 0)])

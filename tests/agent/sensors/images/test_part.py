@@ -81,7 +81,7 @@ async def listed(device):
 
 @pytest.mark.parametrize("access", ["", "device", "fleet"])
 def test_pictures_go_only_where_their_owner_allows(tmp_path, video, monkeypatch, access):
-    monkeypatch.setattr(device_pictures, "LOOK_S", 0.05)
+    monkeypatch.setattr(device_pictures, "POLL_S", 0.05)
     monkeypatch.setattr(device_pictures, "SEND_S", 0.1)
     monkeypatch.setattr(device_pictures, "HOLD_S", 0.1)
 

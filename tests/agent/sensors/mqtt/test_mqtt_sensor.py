@@ -184,9 +184,9 @@ def test_old_values_at_the_broker_of_a_bridge_give_no_reading(tmp_path):
         ),
         ({"topic": "flock/v1/home/sensor/#", "name": "x"}, "is flockmq's own"),
         ({"topic": "$SYS/#", "name": "x"}, "is flockmq's own"),
-        ({"topic": "a/+", "name": "{2}"}, r"nothing is known as \{2\}; write \{1\}"),
-        ({"topic": "a", "name": "{1}"}, r"nothing is known as \{1\}; topic has no \+"),
-        ({"topic": "a/+", "name": "{}"}, r"nothing is known as \{\}"),
+        ({"topic": "a/+", "name": "{2}"}, r"unknown placeholder \{2\}; write \{1\}"),
+        ({"topic": "a", "name": "{1}"}, r"unknown placeholder \{1\}; topic has no \+"),
+        ({"topic": "a/+", "name": "{}"}, r"unknown placeholder \{\}"),
         (
             {"topic": "a", "name": "x", "field": "b", "fields": {"c": "d"}},
             "field and fields; remove one",
@@ -283,7 +283,7 @@ def test_text_in_a_field_of_numbers_is_named():
     assert not sensor.report().last_problem
     sensor.hear_client(0, "a", b"04A3B2C1")
     assert sensor.report().last_problem == (
-        "a: guest was a number before, but 04A3B2C1 is none, and stays text; if it has ids, write "
+        "a: guest was a number before, but 04A3B2C1 is not, and stays text; if it has ids, write "
         'decimal = "none" in entry 1 of readings'
     )
 

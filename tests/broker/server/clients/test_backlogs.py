@@ -188,8 +188,8 @@ async def test_past_begins_at_its_time_and_not_before_what_is_kept(monkeypatch):
     [
         ("$past/1h", "must be like $past/1h/home/#"),
         ("$past/1h/$share/g/t", "no other `$` filter"),
-        ("$past/home/#", "'home' is no duration"),
-        ("$past/60/t", "'60' is no duration"),
+        ("$past/home/#", "'home' is not a duration"),
+        ("$past/60/t", "'60' is not a duration"),
         ("$past/0s/t", "longer than 0"),
         ("$past/1h/mesh/#", ""),
         ("$past", "must be like $past/1h/home/#"),
@@ -226,7 +226,7 @@ async def test_past_is_refused_where_nothing_is_kept(caplog, was_kept):
 @pytest.mark.parametrize(
     ("since", "said"),
     [
-        ("60", b"'60' is no duration"),
+        ("60", b"'60' is not a duration"),
         ("2h", b"keeps only the last 90m"),
         ("1h", b""),
     ],

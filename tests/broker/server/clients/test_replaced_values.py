@@ -22,8 +22,8 @@ EXPIRES_IN_60_S = b"\x02\0\0\0\x3c"
 def probes(monkeypatch):
     """Cut the acknowledgements of the clients' systems, and return the probes that were sent to them."""
     sent = []
-    monkeypatch.setattr(replaced_values, "_FIRST_LOOK_S", 0.01)
-    monkeypatch.setattr(replaced_values, "_LOOK_S", 0.01)
+    monkeypatch.setattr(replaced_values, "_FIRST_CHECK_S", 0.01)
+    monkeypatch.setattr(replaced_values, "_CHECK_S", 0.01)
     monkeypatch.setattr(byte_stream, "acknowledged_ago_s", lambda _: float("inf"))
     monkeypatch.setattr(byte_stream, "probe", sent.append)
     return sent

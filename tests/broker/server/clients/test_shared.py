@@ -354,7 +354,9 @@ async def test_other_subscriptions_are_not_looked_at_when_a_client_subscribes_or
 def test_places_of_other_devices_are_not_computed_again(monkeypatch):
     """Otherwise a group with members on 1,000 devices would keep the event loop busy while they connect."""
     asked = []
-    monkeypatch.setattr(members, "_places", lambda device, number: asked.append(device) or [number])
+    monkeypatch.setattr(
+        members, "_ring_positions", lambda device, number: asked.append(device) or [number]
+    )
     found = Members()
     for number in range(50):
         found.set(f"d{number}", [(1, 2)])

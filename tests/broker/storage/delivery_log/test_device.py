@@ -92,7 +92,7 @@ def test_since_says_what_is_missing():
     with broker() as (_, port):
         for options, reason in (
             (["--since", "1h"], r"keeps no past messages; set `keep` in \[store\]"),
-            (["--since", "60"], "'60' is no duration"),
+            (["--since", "60"], "'60' is not a duration"),
             (["--since", "1h", "$SYS/#"], "not for filters that begin with"),
             (["--since", "1h", "--retained", "only"], "no retained values"),
         ):
@@ -102,8 +102,8 @@ def test_since_says_what_is_missing():
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
-        ("keep = 7", "'7' is no duration; write a number and one of"),
-        ('keep = "1 month"', "no duration"),
+        ("keep = 7", "'7' is not a duration; write a number and one of"),
+        ('keep = "1 month"', "not a duration"),
         ('keep_topics = ["a"]', "needs a time"),
         ('keep = "1h"\nkeep_topics = []', "is empty"),
         ('keep = "1h"\nkeep_topics = ["a#"]', "wildcard inside a level"),

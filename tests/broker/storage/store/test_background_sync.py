@@ -118,7 +118,7 @@ def test_thread_syncs_where_the_kernel_does_not(tmp_path, monkeypatch, is_known)
     if is_known:
         monkeypatch.setattr(background_sync, "KernelSync", Refusing)
     else:
-        monkeypatch.setattr(background_sync, "_CALLS", {})
+        monkeypatch.setattr(background_sync, "_SYSCALLS", {})
     synced = []
     monkeypatch.setattr("flockmq_broker.base.files.journal._sync", synced.append)
 
@@ -133,7 +133,7 @@ def test_thread_syncs_where_the_kernel_does_not(tmp_path, monkeypatch, is_known)
 
 
 def test_sync_ends_also_if_the_store_has_a_defect(tmp_path, monkeypatch):
-    monkeypatch.setattr(background_sync, "_CALLS", {})
+    monkeypatch.setattr(background_sync, "_SYSCALLS", {})
 
     async def scenario():
         sync = Syncs(tmp_path)

@@ -1,4 +1,4 @@
-"""The topics that a device has for Home Assistant, and the part that deletes those of earlier settings."""
+"""A device's Home Assistant topics, and the part that deletes topics left over from an earlier configuration."""
 
 # ruff: noqa: D102 - `Part` describes them
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 __all__ = ["FormerTopics", "device_id", "home_assistant_topics", "topics_below"]
 
 AGAIN_S: Final = 1.0
-"""Until the next look: joining the mesh takes a second."""
+"""Interval between retries. Joining the mesh takes a second."""
 
 
 class FormerTopics(Part):
-    """Deletes what was published under another prefix; without `[home_assistant]`, all of it."""
+    """Deletes topics that were published under another prefix, or all of them if `[home_assistant]` is absent."""
 
     def __init__(self, home: Home) -> None:
         self._here = here = home.here
@@ -35,12 +35,15 @@ class FormerTopics(Part):
         return {"former topics of Home Assistant": self._delete}
 
     async def _delete(self) -> None:
-        """Delete them, and again what a limit refuses. A device that lost its disk gets them from the mesh first."""
+        """Delete the stale topics, and retry deletions that a limit refuses.
+
+        A device that lost its disk first has to receive the topics from the mesh.
+        """
         here, node = self._here, self._here.node
         while True:
             was_joining = node.joining
-            found = home_assistant_topics(node, here.site, here.device)
-            deleted = [here.delete(topic) for topic in found if topic not in self._in_use]
+            topics = home_assistant_topics(node, here.site, here.device)
+            deleted = [here.delete(topic) for topic in topics if topic not in self._in_use]
             if all(deleted) and not was_joining:
                 return
             await asyncio.sleep(AGAIN_S)
@@ -49,18 +52,18 @@ class FormerTopics(Part):
 
 
 def home_assistant_topics(node: Node, site: str, device: str) -> list[str]:
-    """Return the topics that a device has published for Home Assistant, under any prefix; descriptions first."""
+    """Return a device's retained Home Assistant topics under any prefix, with the discovery topic first."""
     ends = topics_below("", site, device)
     values = node.retained_entries("#")
     return sorted(topic for topic, payload, _ in values if payload and topic.endswith(ends))
 
 
 def topics_below(prefix: str, site: str, device: str) -> tuple[str, str, str, str]:
-    """Return the topics of the description, the obstacles, the rules, and the readings that are silent."""
+    """Return the topics of the discovery payload, the obstacles, the rules and the silent readings."""
     start = f"{prefix}/device/{device_id(site, device)}"
     return f"{start}/config", f"{start}/obstacles", f"{start}/rules", f"{start}/silent"
 
 
 def device_id(site: str, device: str) -> str:
-    """Return the device's id in Home Assistant. Ids of flockmq have no underscore, so it is unique."""
+    """Return the device's id in Home Assistant, which is unique because flockmq ids contain no underscore."""
     return f"flockmq_{site}_{device}"

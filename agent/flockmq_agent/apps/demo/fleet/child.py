@@ -52,7 +52,7 @@ __all__ = ["main", "serve"]
 logger = get_logger(__name__)
 
 STOP_S: Final = 4.0
-"""A device stops in well under a second. The parent kills the process slightly later than this."""
+"""Timeout for stopping, which takes well under a second. The parent kills the process slightly later than this."""
 READ_BYTES: Final = 64 * 1024
 
 
@@ -72,7 +72,7 @@ class _CommandReader:
         return await self._commands.get()
 
     def end(self) -> None:
-        """Stop reading, and add the command to stop."""
+        """Stop reading, and queue a `StopDevice` command."""
         self._loop.remove_reader(self._descriptor)
         self._commands.put_nowait(StopDevice())
 

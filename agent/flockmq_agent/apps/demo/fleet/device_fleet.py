@@ -1,11 +1,11 @@
-"""Runs the demo's devices in processes, and causes the faults.
+"""Runs the demo's devices in processes, and injects the faults.
 
 A kill is SIGKILL to the device's process only. A partition makes each device block its neighbours on the other side,
-all at the same time. It ends when the last device has confirmed that it allows them again. The user may kill a device,
-too, if `revive` is set; this counts as a fault, and the device restarts after OUTAGE_S.
+all at the same time; it ends when the last device has confirmed that it has unblocked them. If `revive` is set, the
+user may kill a device too; this is recorded as a fault, and the device restarts after OUTAGE_S.
 
-Records are read every POLL_S instead of as they arrive, which would take a full core from the devices. A device that
-cannot start, or ends by itself, raises an exception from `watch`.
+Records are polled every POLL_S, because reading them as they arrive would take a full core from the devices. If a
+device cannot start, or exits unexpectedly, `watch` raises an exception.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ __all__ = ["CannotStart", "DeviceEnded", "DeviceFleet"]
 
 POLL_S: Final = 0.02
 DRILLS_MAX: Final = 8
-"""Further ones are ignored: nobody clicks so fast."""
+"""Maximum queued fault-injection requests. Further requests are ignored; nobody clicks that fast."""
 
 
 class CannotStart(FlockmqError):
@@ -62,7 +62,7 @@ class CannotStart(FlockmqError):
 
 
 class DeviceEnded(FlockmqError):
-    """A device ended by itself."""
+    """A device's process exited unexpectedly."""
 
 
 class DeviceFleet:
@@ -74,7 +74,7 @@ class DeviceFleet:
         recorder: Receives the devices' records.
         speed: Trace seconds per second.
         started_ms: Wall time at which the trace was at second 0.
-        revive: Whether people watch: devices have pages, and one that the user kills is restarted.
+        revive: Whether the demo is interactive: devices serve web pages, and restart if the user kills them.
         in_stages: Whether three devices share one model.
     """
 
@@ -100,10 +100,10 @@ class DeviceFleet:
         """Devices to restart OUTAGE_S after their fault began."""
         make_fleet(directory, SITE, self._names)
         self.drills: asyncio.Queue[DrillRequested] = asyncio.Queue(DRILLS_MAX)
-        """What operators ask for on the devices' pages."""
+        """Fault-injection requests that operators have made on the devices' web pages."""
         self._version = ""
         self.first_version = "2" if in_stages else "1"
-        """The model version to begin with; the first one was not cut into stages."""
+        """The initial model version. Only version 2 is cut into stages."""
         self._operator = DemoOperator(identity_of(directory, DESK), SITE)
         for plan in plans:
             state = directory / plan.name
@@ -157,8 +157,7 @@ class DeviceFleet:
             received = [
                 (process.name, record) for process in processes for record in process.drain()
             ]
-            # Handle `EventPublished` first, because other devices may report the event before this one's
-            # line is read.
+            # Handle `EventPublished` first: other devices may report an event before its publisher's line is read.
             received.sort(key=lambda item: not isinstance(item[1], EventPublished))
             for name, record in received:
                 if isinstance(record, StartFailed):
@@ -204,7 +203,7 @@ class DeviceFleet:
         await self._ask_all(StopSensors)
 
     async def reports(self) -> dict[str, dict[str, Any]]:
-        """Return the status of each ready device, without those that are killed meanwhile."""
+        """Return the status of each ready device, omitting devices that are killed meanwhile."""
         up = [p for name, p in self._processes.items() if name in self._recorder.ready]
         answers = await asyncio.gather(*(p.ask(GetStatus) for p in up), return_exceptions=True)
         return {
@@ -257,7 +256,7 @@ class DeviceFleet:
         return self._ledger.killed(name, begin_ns)
 
     def _restart_due(self, now_ns: int) -> None:
-        """Restart the devices that the user killed, when it is time."""
+        """Restart the devices that the user killed at least OUTAGE_S ago."""
         for name, fault in list(self._restart_queue.items()):
             if now_ns - fault.window.begin_ns >= OUTAGE_S * 1e9:
                 del self._restart_queue[name]

@@ -1,8 +1,8 @@
 """Controls a device's process: starts it, reads its records, sends commands, and stops or kills it.
 
 Each process has its own session. So Ctrl-C only reaches the demo, and everything that a device started is killed with
-it. Standard error goes to a log file; its last line is quoted if the device ends by itself. `drain` must be called
-often, and never blocks.
+it. Standard error goes to a log file, whose last line is quoted if the device exits unexpectedly. `drain` must be
+called often, and never blocks.
 """
 
 from __future__ import annotations
@@ -34,11 +34,13 @@ __all__ = ["CommandFailed", "DeviceProcess"]
 PIPE_BYTES: Final = 1024 * 1024
 """Size of the pipe for records: ten times what a device reports after a partition of a minute."""
 READ_BYTES: Final = 256 * 1024
-"""Bytes read at once: a quarter of the pipe, so that the screen is updated soon. Guess."""
+"""Bytes per read: a quarter of the pipe, so that the screen is updated promptly. The value is an estimate, not
+measured."""
 ANSWER_S: Final = 30.0
-"""Time limit for an answer. A command takes milliseconds, unless the machine is busy or the device is stuck. Guess."""
+"""Timeout for an answer. A command takes milliseconds, unless the machine is busy or the device is stuck. The value is
+an estimate, not measured."""
 STOP_S: Final = 5.0
-"""Slightly more than a device needs at most."""
+"""Timeout for stopping: slightly more than the device's own limit (`child.py`)."""
 
 
 class CommandFailed(FlockmqError):
@@ -46,12 +48,12 @@ class CommandFailed(FlockmqError):
 
 
 class DeviceProcess:
-    """One process of a device, from start to end.
+    """One process of a device, from start to exit.
 
     Args:
-        name: The device.
-        config: Its device.toml.
-        log: File to which its standard error is appended.
+        name: The device's id.
+        config: The device's device.toml.
+        log: File to which the process's standard error is appended.
     """
 
     def __init__(self, name: str, config: Path, log: Path) -> None:
@@ -90,16 +92,16 @@ class DeviceProcess:
 
     @property
     def ended_unexpectedly(self) -> bool:
-        """Whether it ended by itself."""
+        """Whether the process has exited without being asked to."""
         return not self._stop_requested and self._process.poll() is not None
 
     @property
     def was_killed(self) -> bool:
-        """Whether someone else killed it with SIGKILL."""
+        """Whether the process was killed from outside with SIGKILL."""
         return self.ended_unexpectedly and self._process.returncode == -signal.SIGKILL
 
     def explain_end(self) -> str:
-        """Explain why it ended, by its signal or status and the last line of its log."""
+        """Explain why the process exited, from its signal or status and the last line of its log."""
         lines = self._log.read_text(errors="replace").split("\n")
         messages = [line.strip() for line in lines if line.strip()]
         status = self._process.returncode
@@ -110,10 +112,10 @@ class DeviceProcess:
         return f"{how}, and {last}"
 
     def drain(self) -> list[Record]:
-        """Return new records, and pass answers on to their callers.
+        """Return new records, and pass command results to the waiting callers.
 
         Raises:
-            LineInvalid: The device wrote something else.
+            MalformedLineError: The device wrote a line that is not a list of records.
         """
         data = b"" if self._closed else self._read()
         if not data:
@@ -131,10 +133,10 @@ class DeviceProcess:
         return records
 
     async def ask(self, make: type[Command], /, **fields: Any) -> CommandResult:
-        """Send a command and wait until it was carried out.
+        """Send a command and wait for its result.
 
         Raises:
-            CommandFailed: It failed, or was not answered in time.
+            DeviceCommandError: The command failed, or was not answered in time.
         """
         self._number += 1
         number = self._number
@@ -155,11 +157,11 @@ class DeviceProcess:
         return done
 
     def crash(self) -> None:
-        """Kill it as a user would. `was_killed` is true afterwards."""
+        """Kill the process as a user would. `was_killed` is true afterwards."""
         self._process.kill()
 
     def kill(self) -> list[Record]:
-        """Kill it with SIGKILL if it still runs, and return its last records."""
+        """Kill the process with SIGKILL if it still runs, and return its last records."""
         self._stop_requested = True
         self._process.kill()
         self._process.wait()
@@ -178,16 +180,16 @@ class DeviceProcess:
                 self._write(StopDevice())
 
     async def wait_stopped(self) -> None:
-        """Wait until it has ended, then kill everything that it started."""
+        """Wait up to STOP_S for the process to exit, then kill its process group."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_S):
                 while self._process.poll() is None:
-                    self.drain()  # a full pipe would block it
+                    self.drain()  # a full pipe would block the device
                     await asyncio.sleep(0.01)
         self.kill_all()
 
     def kill_all(self) -> None:
-        """Kill it and everything that it started."""
+        """Kill the process and everything that it started."""
         self._stop_requested = True
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self.pid, signal.SIGKILL)
@@ -195,7 +197,7 @@ class DeviceProcess:
         self._close()
 
     def _read(self) -> bytes:
-        """Read what is available, one pipe's capacity at most, so that one device cannot delay the others."""
+        """Read the available data, at most one pipe's capacity, so that one device cannot delay the others."""
         chunks: list[bytes] = []
         with contextlib.suppress(BlockingIOError):
             for _ in range(PIPE_BYTES // READ_BYTES):

@@ -1,6 +1,6 @@
 """Creates a temporary fleet: an authority, and the identities of the devices, an operator and a viewer.
 
-So the demo uses mutual TLS like a real fleet. The keys are deleted with their directory.
+With these, the demo uses mutual TLS like a real fleet. The keys are deleted with their directory.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 __all__ = ["DemoOperator"]
 
 LIFE_DAYS: Final = 1
-"""Longer than any demo."""
+"""Validity of a signed manifest: longer than any demo."""
 
 
 class DemoOperator:

@@ -36,14 +36,14 @@ class Reporter(Observer):
 
     Args:
         descriptor: The pipe, in blocking mode.
-        gone: Called once when the reader has closed the pipe.
+        on_closed: Called once when the reader has closed the pipe.
     """
 
     drills = tuple(Drill)
 
-    def __init__(self, descriptor: int, gone: Callable[[], None]) -> None:
+    def __init__(self, descriptor: int, on_closed: Callable[[], None]) -> None:
         self._descriptor = descriptor
-        self._gone = gone
+        self._on_closed = on_closed
         self._broken = False
         self._records: list[Record] = []
 
@@ -64,10 +64,10 @@ class Reporter(Observer):
                 line = line[os.write(self._descriptor, line) :]
         except OSError:
             self._broken = True
-            self._gone()
+            self._on_closed()
 
     def request_drill(self, drill: str, subject: str) -> None:
-        """Report what an operator asks for."""
+        """Report an operator's fault-injection request."""
         self.add(DrillRequested(drill, subject))
 
     def obstacle_published(self, key: str, published_ns: int) -> None:

@@ -1,1 +1,1 @@
-"""Measures the demo: deliveries, latencies, healing times, memory and processor time."""
+"""Measures the demo: deliveries, latencies, healing times, memory and CPU time."""

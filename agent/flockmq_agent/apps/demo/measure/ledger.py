@@ -1,20 +1,20 @@
-"""Counts obstacle events independently of the mesh: what was acknowledged, who received it, when and how often.
+"""Audits the delivery of obstacle events independently of the mesh: who received each, when, and how often.
 
-A device has one or more lives; a kill ends one and a restart begins the next. For each obstacle event, the ledger
-stores when it was published and acknowledged, and when it arrived at each device in each life: as news, or when a map
-was rebuilt (`rebuild`). The figures follow from that:
+A device has one or more lives; a kill ends a life and a restart begins the next. For each obstacle event, the ledger
+stores when it was published and acknowledged, and when it arrived at each device in each life: either as news (a normal
+delivery), or when the device rebuilt its state (`rebuild`). The figures are defined as follows:
 
     missing      acknowledged events that a device did not receive in any life
-    expired      the missing events whose lifetime is over, so they will not arrive any more
+    expired      missing events whose lifetime is over, so they can no longer arrive
     duplicated   events that arrived as news at a device that had already received them as news, in any life
-    healed       when the last device had all events that were acknowledged before the end of a fault, in the life
-                 that it had then, or when those that it lacked had expired; its own events are excepted, since it knows
-                 those
+    healed       the time when every device, in its life at the end of a fault, had all events acknowledged before
+                 that end, or the events it lacked had expired; a device's own events are excluded, since it knows them
     latency      time from publishing to arrival as news, for devices that were connected throughout; otherwise `late`
 
-The records of one device arrive in order, those of different devices do not. So questions about several devices are
-decided LAG_NS later. Times are monotonic nanoseconds, and an event's key is never reused. Events are removed some
-time after they have expired; the missing ones stay counted. Events that were never acknowledged do not count.
+The records of one device arrive in order, but records of different devices do not. So figures that involve several
+devices are evaluated LAG_NS later. Times are monotonic nanoseconds, and an event's key is never reused. Events are
+removed some time after they have expired, but missing events stay counted. Events that were never acknowledged are
+ignored.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from flockmq_agent.apps.demo.measure.percentiles import PercentileHistogram
 __all__ = ["EventLedger", "FaultRecord"]
 
 LAG_NS: Final = 2_000_000_000
-"""Records are read every 20 ms, but a device without processor time may report a second late."""
+"""Evaluation delay. Records are read every 20 ms, but a device that is starved of CPU may report a second late."""
 FORGET_NS: Final = 30_000_000_000
 """How long an event is kept after its expiry: longer than any fault of the demo."""
 
@@ -97,7 +97,7 @@ class EventLedger:
             fault.window.update(self.links)
 
     def on_all_linked(self, at_ns: int) -> None:
-        """Record that all links are up for the first time. Before, no devices count as connected."""
+        """Record that all links are up for the first time. Until then, all devices are treated as separated."""
         self._alone.end_ns = self._alone.joined_ns = at_ns
 
     def acknowledged(self, key: str, origin: str, published_ns: int, acknowledged_ns: int) -> None:
@@ -141,18 +141,18 @@ class EventLedger:
     # Results.
 
     def is_healed(self, now_ns: int) -> bool:
-        """Return whether all faults are healed, by the records so far."""
+        """Return whether all faults are healed, according to the records so far."""
         open_faults = (fault for fault in self.faults if fault.healed_ns is None)
         return all(self._healed_ns(fault, now_ns) is not None for fault in open_faults)
 
     def evaluate(self, now_ns: int) -> list[FaultRecord]:
-        """Decide the questions that are old enough, about once a second. Return the faults that turned out healed."""
+        """Evaluate records older than LAG_NS; call about once a second. Return the faults newly found healed."""
         healed = self._decide(now_ns - LAG_NS)
         self._forget(now_ns - self._ttl_ns - FORGET_NS)
         return healed
 
     def finish(self, now_ns: int) -> list[FaultRecord]:
-        """Decide all questions after the last record. Return the faults that turned out healed."""
+        """Evaluate everything, after the last record. Return the faults newly found healed."""
         return self._decide(now_ns)
 
     def published_ns(self, key: str) -> int | None:
@@ -203,7 +203,7 @@ class EventLedger:
     def _judge(self, key: str, device: str, applied_ns: int) -> None:
         event = self._events.get(key)
         if event is None or event.published_ns is None:
-            return  # never acknowledged, so its time of publishing is unknown
+            return  # never acknowledged, so its publish time is unknown
         windows = [self._alone, *(fault.window for fault in self.faults)]
         apart = any(
             window.overlaps(event.origin, device, event.published_ns, applied_ns)
@@ -239,7 +239,7 @@ class EventLedger:
         return sum(device != event.origin and device not in have for device in self._devices)
 
     def _forget(self, seen_before_ns: int) -> None:
-        """Drop events that expired long ago. They are in the order in which they were first seen."""
+        """Drop events that expired long ago. `_events` is ordered by the time at which each was first seen."""
         if any(fault.window.end_ns is None for fault in self.faults):
             return
         while self._events:

@@ -14,20 +14,20 @@ __all__ = ["LinkTracker", "Separation"]
 
 
 class LinkTracker:
-    """Which ends of links are up."""
+    """Tracks which ends of links are up, and since when."""
 
     def __init__(self) -> None:
         self._up_ns: dict[tuple[str, str], int] = {}
 
     def changed(self, device: str, peer: str, at_ns: int, *, up: bool) -> None:
-        """Record a device's end of a link."""
+        """Record that a device's end of a link went up or down."""
         if up:
             self._up_ns[device, peer] = at_ns
         else:
             self._up_ns.pop((device, peer), None)
 
     def forget(self, device: str) -> None:
-        """Remove the ends of a killed device."""
+        """Remove the link ends of a killed device."""
         self._up_ns = {end: at for end, at in self._up_ns.items() if end[0] != device}
 
     def up(self) -> dict[tuple[str, str], int]:

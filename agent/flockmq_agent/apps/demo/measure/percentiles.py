@@ -1,7 +1,7 @@
-"""Computes percentiles of durations in limited memory.
+"""Computes percentiles of durations in bounded memory.
 
 `PercentileHistogram` covers a whole run, in buckets that are 1 % wide, so a percentile is off by 0.5 % at most.
-`Recent` keeps the values of the last seconds. Maxima are exact. Without values there is no percentile.
+`RecentDurations` keeps the values of the last seconds. Maxima are exact. Without values there is no percentile.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ RECENT_MAX: Final = 4_096
 
 
 class PercentileHistogram:
-    """The durations of a whole run."""
+    """A logarithmic histogram of the durations of a whole run."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -44,10 +44,10 @@ class PercentileHistogram:
 
 
 class Recent:
-    """The durations of the last seconds.
+    """A sliding window of durations.
 
     Args:
-        window_ns: How long a value counts.
+        window_ns: Length of the window.
     """
 
     def __init__(self, window_ns: int) -> None:

@@ -1,9 +1,9 @@
-"""Reads memory and processor time of a process and its descendants from /proc.
+"""Reads the memory and CPU time of a process and its descendants from /proc.
 
 Memory is the proportional set size: a page shared by n processes counts as 1/n in each. So pages that workers share
-with their template are not counted several times. Python's files, which all devices share, count in part only; a device
-that is alone on its machine needs some megabytes more. Processor time includes descendants that were reaped. A process
-that has ended is left out.
+with their fork server are not counted several times. Python's files, which all devices share, are only partly counted;
+a device that is alone on its machine needs a few megabytes more. CPU time includes reaped descendants. Processes that
+have exited are left out.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def rss_mb(pids: set[int]) -> float | None:
 
 
 def cpu_s(pids: set[int]) -> float | None:
-    """Return the processor time since their start, in seconds; None if none of the processes is alive."""
+    """Return the total CPU time of the processes in seconds; None if none of them is alive."""
     times = [
         sum(int(fields[field]) for field in (UTIME, STIME, CUTIME, CSTIME)) / TICKS_PER_S
         for fields in map(_stat, pids)

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 __all__ = ["Recorder"]
 
 RECENT_NS: Final = 10_000_000_000
-"""The table shows latencies of the last ten seconds: a few hundred values."""
+"""Window of the latencies in the table: ten seconds, which is a few hundred values."""
 
 
 class Recorder:
-    """Everything that the devices reported.
+    """Aggregates all records that the devices report.
 
     Args:
         devices: All devices of the fleet.

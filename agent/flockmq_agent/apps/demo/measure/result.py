@@ -31,8 +31,8 @@ class RunOutcome:
         compared_ns: When the digests had been read.
         command_ns: When the command was started.
         digests: Digest of each device's world, all at one hybrid time.
-        rss_mb: Memory of each device.
-        cpu_percent: Processor time of each device.
+        rss_mb: Peak memory of each device.
+        cpu_percent: Average CPU usage of each device.
     """
 
     command_ns: int
@@ -110,7 +110,7 @@ _LATENCIES: Final = {
     "obstacle_to_state": "object to state",
     "capture_to_decision": "capture to result",
 }
-"""The keys of the JSON, in words."""
+"""Display text for the latency keys of the JSON result."""
 
 
 def _figures(result: Result, counts: tuple[str, ...]) -> list[str]:

@@ -1,7 +1,7 @@
-"""Measures each device's peak memory and average processor time.
+"""Measures each device's peak memory and average CPU usage.
 
-Both include everything that the device's process started, above all the inference worker. Call `sample` about once a
-second. Processor time of a killed process counts up to the last sample.
+Both include all descendants of the device's process, above all the inference worker. Call `sample` about once a second.
+The CPU time of a killed process is counted up to the last sample.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ __all__ = ["Usage"]
 
 
 class Usage:
-    """Memory and processor time by device."""
+    """Memory and CPU time by device."""
 
     def __init__(self) -> None:
         self.rss_mb: dict[str, float] = {}
@@ -29,13 +29,13 @@ class Usage:
         self._spent_s: dict[tuple[str, int], float] = {}
 
     def start(self, pids: Mapping[str, int]) -> None:
-        """Start counting processor time."""
+        """Start counting CPU time."""
         self.sample(pids)
         self._began_ns = time.monotonic_ns()
         self._base_s = {pid: spent_s for (_, pid), spent_s in self._spent_s.items()}
 
     def sample(self, pids: Mapping[str, int]) -> None:
-        """Measure all processes, given by device."""
+        """Measure all processes; `pids` has the process id of each device."""
         families = procfs.family(set(pids.values()))
         for device, pid in pids.items():
             rss_mb = procfs.rss_mb(families[pid])
@@ -47,7 +47,7 @@ class Usage:
         self._ended_ns = time.monotonic_ns()
 
     def cpu_percent(self) -> dict[str, float]:
-        """Return the average processor time since `start` by device, in percent of one core."""
+        """Return each device's average CPU usage since `start`, in percent of one core."""
         if self._began_ns is None or self._ended_ns <= self._began_ns:
             return {}
         run_s = (self._ended_ns - self._began_ns) / 1e9

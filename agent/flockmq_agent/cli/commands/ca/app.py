@@ -26,7 +26,7 @@ ca_app = typer.Typer(
 
 
 def checked_via(text: str) -> str:
-    """Return the value of --via, or raise `ConfigError` before a command changes anything."""
+    """Validate and return the value of --via, so that `ConfigError` is raised before a command changes anything."""
     try:
         parse_address(text)
     except AddressInvalid as error:
@@ -63,7 +63,7 @@ Via = Annotated[
 ToBackbone = Annotated[
     bool,
     typer.Option(
-        "--backbone", help="--via is the broker where all sites meet; see `flockmq fleet backbone`."
+        "--backbone", help="--via is the broker that joins all sites; see `flockmq fleet backbone`."
     ),
 ]
 RequiredVia = Annotated[
@@ -90,8 +90,8 @@ SiteOfDevice = Annotated[
 CA = Path("ca")
 
 
-def _teller(*, backbone: bool) -> Callable[[Path, str], str] | None:
-    """Return what publishes through the broker where sites meet; None: through a device."""
+def _publisher(*, backbone: bool) -> Callable[[Path, str], str] | None:
+    """Return the function that publishes to the backbone, or None to publish through a device."""
     if not backbone:
         return None
     from flockmq_agent.cli.commands.ca.backbone import publish_to_backbone
@@ -100,7 +100,7 @@ def _teller(*, backbone: bool) -> Callable[[Path, str], str] | None:
 
 
 class RoleName(StrEnum):
-    """The values of `broker.identity.identity.Role`, which is slow to import."""
+    """A copy of the values of `broker.identity.identity.Role`, whose module is slow to import."""
 
     OPERATOR = "operator"
     DEVICE = "device"
@@ -147,7 +147,7 @@ def issue(
 ) -> None:
     """Create an identity folder for a new member.
 
-    Copy the folder to the member's machine. `flockmq fleet invite` and `flockmq fleet enroll` need no copying.
+    Copy the folder to the member's machine. To avoid copying, use `flockmq fleet invite` and `flockmq fleet enroll`.
     """
     from flockmq_agent.cli.commands.ca import authority as ca
     from flockmq_broker.security.identity.member import Role
@@ -168,7 +168,7 @@ def invite(
         str,
         typer.Option(
             help="Site, for the device.toml of the new device; also for its certificate after `fleet backbone`. "
-            "By default home, but with `fleet invite` that of the device here."
+            "By default the site of this machine's device, or home; always home with `ca invite`."
         ),
     ] = "",
     seed: Annotated[
@@ -181,7 +181,7 @@ def invite(
         str,
         typer.Option(
             metavar="HOST[:PORT]",
-            help="Make the new device a gateway: its device.toml names this broker, where sites meet.",
+            help="Make the new device a gateway to this backbone, the broker that joins sites.",
         ),
     ] = "",
     host: MemberHosts = None,
@@ -197,7 +197,7 @@ def invite(
 ) -> None:
     """Let one device join with `flockmq fleet enroll`.
 
-    Shows a code that works once, and waits until the device has used it.
+    Shows a one-time code, and waits until the device has used it.
     """
     from flockmq_agent.cli.commands.ca.invite import Invited
     from flockmq_agent.cli.commands.ca.invite import invite as do_invite
@@ -205,7 +205,9 @@ def invite(
     from flockmq_broker.security.identity.member import Role
 
     if context.parent is not None and context.parent.info_name == "ca":
-        site = site or OWN_SITE  # scripts of releases up to 0.3.0 get it whatever device is here
+        site = (
+            site or OWN_SITE
+        )  # as up to release 0.3.0, `ca invite` ignores the local device's site
     hosts = [host_of("--host", each) for each in host or []]
     invited = Invited(name, Role(role), site, hosts, seed or [], days, backbone)
     do_invite(directory, invited, host_of("--listen", listen, port), port, minutes, as_json=json)
@@ -251,7 +253,7 @@ def renew(
     """
     from flockmq_agent.cli.commands.ca import authority as ca
 
-    ca.renew(directory, names or [], out, via, site, days or 0, _teller(backbone=backbone))
+    ca.renew(directory, names or [], out, via, site, days or 0, _publisher(backbone=backbone))
 
 
 @ca_app.command()
@@ -264,7 +266,7 @@ def revoke(
     """Revoke all certificates of a member, and change the fleet key."""
     from flockmq_agent.cli.commands.ca import authority as ca
 
-    ca.revoke(directory, name, via, _teller(backbone=backbone))
+    ca.revoke(directory, name, via, _publisher(backbone=backbone))
 
 
 @ca_app.command("rotate-key")
@@ -275,7 +277,7 @@ def rotate_key(via: Via = None, backbone: ToBackbone = False, directory: Directo
     """
     from flockmq_agent.cli.commands.ca import authority as ca
 
-    ca.rotate_key(directory, via, _teller(backbone=backbone))
+    ca.rotate_key(directory, via, _publisher(backbone=backbone))
 
 
 @ca_app.command()
@@ -293,7 +295,7 @@ def publish(via: RequiredVia, backbone: ToBackbone = False, directory: Directory
 
 @ca_app.command()
 def keep(via: RequiredVia, backbone: ToBackbone = False, directory: Directory = CA) -> None:
-    """Renew what is due and publish it, every hour until Ctrl-C."""
+    """Renew and publish due certificates every hour, until Ctrl-C."""
     from flockmq_agent.cli.commands.ca import authority as ca
 
     if not backbone:
@@ -318,16 +320,16 @@ def backbone(
             metavar="HOST...", help="Addresses and names at which gateways reach the broker."
         ),
     ],
-    out: Annotated[Path, path_option(help="Folder to create, or to renew.")] = Path("backbone"),
+    out: Annotated[Path, path_option(help="Folder to create or update.")] = Path("backbone"),
     folder: Annotated[
         str, typer.Option(help="Where the files will be on the broker's machine; by default --out.")
     ] = "",
     nats: Annotated[
-        bool, typer.Option("--nats", help="For a nats-server on each HOST: one, or a cluster.")
+        bool, typer.Option("--nats", help="Configure a nats-server on each HOST instead.")
     ] = False,
     directory: Directory = CA,
 ) -> None:
-    """Prepare a Mosquitto where the sites of the fleet meet: configuration, certificate and access rules."""
+    """Generate the configuration, certificate and access rules of the Mosquitto that joins the fleet's sites."""
     from flockmq_agent.cli.commands.ca.backbone import prepare
 
     prepare(directory, [host_of("HOST", host) for host in hosts], out, folder, nats=nats)

@@ -1,10 +1,10 @@
 """`flockmq ca`: manages the fleet's certificate authority, and publishes changes to the fleet.
 
-Everything is done on the machine that has the authority's folder. Certificates, the revocation list and the fleet key
+All commands run on the machine that holds the authority's folder. Certificates, the revocation list and the fleet key
 are published as retained messages through any running device, so devices that are off receive them later. The
 connection uses a temporary operator certificate, valid for OPERATOR_LIFE.
 
-This machine's clock must be right, and an implausible one is refused. If publishing fails, the change is kept;
+This machine's clock must be correct; an implausible time is refused. If publishing fails, the change stays stored, and
 `flockmq fleet publish` publishes it later.
 """
 
@@ -72,12 +72,12 @@ __all__ = [
 ]
 
 OPERATOR_LIFE: Final = timedelta(minutes=10)
-Tell: TypeAlias = "Callable[[Path, str], str]"
-"""Publishes what the authority in a folder has signed, through an address, and returns what to print."""
-KEEP_S: Final = 3_600.0
-"""Time between runs. Each publishes everything again, for devices that lost their disk."""
-KEEP_RETRY_S: Final = 10.0
-"""Time between attempts while the device does not answer."""
+PublishFunction: TypeAlias = "Callable[[Path, str], str]"
+"""Takes the authority's folder and a broker's address, publishes the signed data, and returns the text to print."""
+RENEW_INTERVAL_S: Final = 3_600.0
+"""Interval between runs of `fleet keep`. Each run republishes everything, for devices that lost their disk."""
+RENEW_RETRY_S: Final = 10.0
+"""Retry interval of `fleet keep` while the device does not answer."""
 
 
 def init(directory: Path, fleet: str, device: str | None = None) -> None:
@@ -97,7 +97,7 @@ def init(directory: Path, fleet: str, device: str | None = None) -> None:
 
 
 def confirm_clock(directory: Path) -> None:
-    """Accept the clock of this machine, which was refused as implausible."""
+    """Accept this machine's clock after the authority has refused it as implausible."""
     now_ms = wall_ms()
     with Authority.at(directory, now_ms, confirmed=True) as authority:
         authority.save(now_ms)
@@ -105,9 +105,9 @@ def confirm_clock(directory: Path) -> None:
 
 
 def show_doubtful_date() -> None:
-    """Print the date of what was just signed, unless this machine's clock is synchronised.
+    """Print the signing date, unless this machine's clock is synchronised.
 
-    Devices rely on it, and in a network without time synchronisation only a person can tell whether it is right.
+    Devices rely on this date. In a network without time synchronisation, only a person can check it.
     """
     now = system_moment()
     if not now.synchronised:
@@ -168,36 +168,37 @@ def renew(
     via: str | None,
     site: str = "",
     days: float = 0,
-    tell: Tell | None = None,
+    publisher: PublishFunction | None = None,
 ) -> None:
     """Renew certificates and publish them.
 
     Args:
         directory: Folder of the authority.
-        names: Members to renew; empty: all whose renewal is due.
-        out: Identity folder of the only member to renew, if it is on this machine; nothing is published then.
-        via: Device through which the certificates are published; None: later.
-        site: The site to which the named devices belong from now on; empty: as before.
-        days: How long the certificates are valid from now on; 0: as before.
-        tell: Publishes through `via`; None: that is a device.
+        names: Members to renew; if empty, all members whose renewal is due.
+        out: Identity folder of a single member on this machine. Its certificate is written there, not published.
+        via: Address through which the certificates are published; None postpones publishing.
+        site: New site of the named devices; empty leaves the site unchanged.
+        days: New validity of the certificates; 0 leaves it unchanged.
+        publisher: Publishes through `via`. If None, `via` is a device.
 
     Raises:
-        ConfigError: `out` is given, and several names.
+        ConfigError: `out` is given together with several names.
         IdentityUnusable: `out` is not a valid identity folder.
     """
     if out is not None:
         _renew_folder(directory, names, out, site, days)
         return
     renew_members(directory, names, site, days)
-    _publish_or_explain(directory, via, tell)
+    _publish_or_explain(directory, via, publisher)
 
 
 def renew_members(
     directory: Path, names: Sequence[str] = (), site: str = "", days: float = 0
 ) -> None:
-    """Renew certificates, and the fleet key if that is due, without publishing them; see `renew`.
+    """Renew certificates, and rotate the fleet key if it is due, without publishing; see `renew`.
 
-    Without names these are those of devices: whoever gave a person a certificate decides whether they get another one.
+    Without names, only device certificates are renewed. Whether a person gets a new certificate is the issuer's
+    decision.
     """
     now_ms = wall_ms()
     with Authority.at(directory, now_ms) as authority:
@@ -228,9 +229,10 @@ def _ends_soon(now_ms: int, member: Issued) -> bool:
 
 
 def _renew_folder(directory: Path, names: Sequence[str], out: Path, site: str, days: float) -> None:
-    """Renew the certificate in an identity folder; without a name, only if it is due.
+    """Renew the certificate in an identity folder; without a name, only if renewal is due.
 
-    The authority may have renewed it before, which reaches only devices, so what counts is the one in the folder.
+    The certificate in the folder decides whether it is due. The authority may already hold a newer certificate, but
+    published renewals reach only devices.
     """
     if len(names) > 1:
         raise ConfigError("--out is the folder of one member; give only one name")
@@ -255,27 +257,30 @@ def _renew_folder(directory: Path, names: Sequence[str], out: Path, site: str, d
     show_doubtful_date()
 
 
-def rotate_key(directory: Path, via: str | None, tell: Tell | None = None) -> None:
+def rotate_key(directory: Path, via: str | None, publisher: PublishFunction | None = None) -> None:
     """Change the fleet key and publish it; see `renew`."""
     now_ms = wall_ms()
     with Authority.at(directory, now_ms) as authority:
         number = authority.rotate_key(now_ms)
     print_line(f"changed the fleet key; it is number {number} now")
     show_doubtful_date()
-    _publish_or_explain(directory, via, tell)
+    _publish_or_explain(directory, via, publisher)
 
 
-def revoke(directory: Path, name: str, via: str | None, tell: Tell | None = None) -> None:
+def revoke(
+    directory: Path, name: str, via: str | None, publisher: PublishFunction | None = None
+) -> None:
     """Revoke all certificates of a member, change the fleet key, and publish both; see `renew`."""
     now_ms = wall_ms()
     with Authority.at(directory, now_ms) as authority:
         has_sites = authority.names_sites
         is_member = any(name in {each.name, each.full_name} for each in authority.members(now_ms))
     if via is not None and (has_sites or not is_member):
-        # An older copy of the folder may lack the member, or take an earlier one of this name for it. Within a site
-        # that is mended afterwards, but other sites do not have its certificate.
-        with suppress(NoDevice):  # said when the revocation is published
-            (tell or publish)(directory, via)
+        # Publish first, which also updates the authority's records. An outdated copy of the folder may lack the member,
+        # or know only an earlier member of this name. Within a site this is repaired afterwards, but other sites do not
+        # have the member's certificate.
+        with suppress(NoDevice):  # reported below, when the revocation is published
+            (publisher or publish)(directory, via)
     with Authority.at(directory, wall_ms()) as authority:
         count = authority.revoke(name, wall_ms())
     print_line(f"revoked {count_of(count, 'certificate')} of {name}, and changed the fleet key")
@@ -284,11 +289,11 @@ def revoke(directory: Path, name: str, via: str | None, tell: Tell | None = None
             "the broker where sites meet refuses it after you run `flockmq fleet backbone` again, and restart it"
         )
     show_doubtful_date()
-    _publish_or_explain(directory, via, tell)
+    _publish_or_explain(directory, via, publisher)
 
 
 def publish(directory: Path, via: str) -> str:
-    """Publish the latest certificates, revocations and fleet key. Return who has them now, for people.
+    """Publish the latest certificates, revocations and fleet key. Return a text that says who received them.
 
     Raises:
         NoDevice: The device cannot be reached, or belongs to another fleet.
@@ -304,50 +309,52 @@ def publish(directory: Path, via: str) -> str:
 
 
 def keep(step: Callable[[], None]) -> None:
-    """Renew what is due and publish everything, every KEEP_S until interrupted. Goes on after a problem.
+    """Call `step`, which renews and publishes, every RENEW_INTERVAL_S until interrupted.
 
-    `step` does that once.
+    Errors are printed, and the step is retried after RENEW_RETRY_S.
     """
     while True:
-        pause_s = KEEP_S
+        pause_s = RENEW_INTERVAL_S
         try:
             step()
         except FlockmqError as error:
-            pause_s = KEEP_RETRY_S
+            pause_s = RENEW_RETRY_S
             sys.stderr.write(f"flockmq fleet keep: {error}; retrying in {pause_s:g} s\n")
         time.sleep(pause_s)  # the command has nothing else to do, and Ctrl-C ends it
 
 
-def _publish_or_explain(directory: Path, via: str | None, tell: Tell | None) -> None:
-    """Publish through a device, or print how to do it later."""
+def _publish_or_explain(
+    directory: Path, via: str | None, publisher: PublishFunction | None
+) -> None:
+    """Publish through `via`, or without it print how to publish later."""
     if via is None:
         print_line(
             "not published yet: run `flockmq fleet publish --via HOST`, with the address of any running device"
         )
     else:
-        print_line((tell or publish)(directory, via))
+        print_line((publisher or publish)(directory, via))
 
 
 async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
-    """Publish through a device. Return its site, and whether the fleet has others."""
+    """Publish through a device. Return the device's site, and whether the fleet has other sites."""
     now_ms = wall_ms()
     with temporary_folder() as folder:
         with Authority.at(directory, now_ms) as authority:
-            every = authority.revocation_list(now_ms)
+            revocations = authority.revocation_list(now_ms)
             write_identity(
                 folder, authority.pem, *authority.operator_credentials(now_ms, OPERATOR_LIFE)
             )
         trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
-        trust.adopt_revocations(every)
+        trust.adopt_revocations(revocations)
         try:
-            found = await identify_device_of_any_site(Lookup(host, port), trust)
+            identified = await identify_device_of_any_site(Lookup(host, port), trust)
         except Unanswered as error:
             raise NoDevice(
                 f"nothing was published through {host}:{port}: {error}; "
                 "`flockmq fleet publish --via HOST` publishes all changes through another device"
             ) from None
-        site = found.introduction.site
-        tls = FleetTls(trust, found.introduction.device)
+        site = identified.introduction.site
+        tls = FleetTls(trust, identified.introduction.device)
         async with connect(Target(host, port, tls)) as client:
             await catch_up(directory, partial(_retained, client), site, now_ms)
             for topic, payload in values_for(directory, [site], now_ms).items():
@@ -357,9 +364,11 @@ async def _publish(directory: Path, host: str, port: int) -> tuple[str, bool]:
 
 
 async def _retained(client: DeviceClient, *filters: str) -> dict[str, bytes]:
-    """Return what a device has retained on these topics."""
+    """Return a device's retained values that match these topic filters."""
     await client.subscribe(*filters)
-    await client.subscribe(DEVICE_TOPIC)  # its value comes after those
+    await client.subscribe(
+        DEVICE_TOPIC
+    )  # sentinel: its retained value arrives after all the others
     values = {}
     async for message in client.messages:
         if message.topic == DEVICE_TOPIC:
@@ -374,38 +383,38 @@ async def catch_up(
     site: str,
     now_ms: int,
 ) -> None:
-    """Bring the authority's record up to date if it is an older copy.
+    """Update the authority's records from the fleet's retained values, in case its folder is an outdated copy.
 
     Args:
         directory: Folder of the authority.
-        retained: Returns what is retained on some topic filters.
-        site: The site that publishes; "+" for all.
-        now_ms: The time.
+        retained: Returns the retained values that match the given topic filters.
+        site: The site whose values are read; "+" for all sites.
+        now_ms: Current wall-clock time.
     """
-    found = await retained(f"flock/v1/{site}/revocation/+", f"flock/v1/{site}/fleet-key/+")
+    values = await retained(f"flock/v1/{site}/revocation/+", f"flock/v1/{site}/fleet-key/+")
     with Authority.at(directory, now_ms) as authority:
-        is_older = authority.is_older(_pems_in(found))
+        is_older = authority.is_older(_pems_in(values))
     if is_older:
         print_line(
             f"{directory} lacked revocations or keys that the devices have, as an older copy does; it is brought up to "
             "date"
         )
-    if is_older or site != "+":  # all sites may have ten thousand
-        found |= await retained(f"flock/v1/{site}/certificate/+")
+    if is_older or site != "+":  # all sites together may have 10,000 certificates
+        values |= await retained(f"flock/v1/{site}/certificate/+")
     with Authority.at(directory, now_ms) as authority:
-        authority.catch_up(_pems_in(found), now_ms)
+        authority.catch_up(_pems_in(values), now_ms)
 
 
 def _pems_in(values: Mapping[str, bytes]) -> list[bytes]:
-    found = []
+    pems = []
     for payload in values.values():
         with suppress(CertificateInvalid):
-            found.append(pem_in(payload))
-    return found
+            pems.append(pem_in(payload))
+    return pems
 
 
 def values_for(directory: Path, sites: Sequence[str], now_ms: int) -> dict[str, bytes]:
-    """Return what the devices of some sites need, by topic."""
+    """Return the revocation lists, fleet keys and certificates to publish for these sites, by topic."""
     values = {}
     with Authority.at(directory, now_ms) as authority:
         fleet = authority.fleet
@@ -417,7 +426,8 @@ def values_for(directory: Path, sites: Sequence[str], now_ms: int) -> dict[str, 
             revoked = authority.revocation_list(now_ms, site)
             values[revocation_topic(site=site, fleet=fleet)] = pem_payload(revoked)
             values[fleet_key_topic(site=site, fleet=fleet)] = pem_payload(notice)
-            # Those of people are there for the authority: it can revoke them after an older copy of it was restored.
+            # People's certificates are published as a backup, so that an authority restored from an outdated copy can
+            # still revoke them.
             for member in (*members.get("", ()), *members.get(site, ())):
                 topic = certificate_topic(site=site, device=member.name)
                 values[topic] = pem_payload(member.pem.encode(), authority.pem)

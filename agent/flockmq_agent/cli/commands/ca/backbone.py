@@ -1,6 +1,6 @@
-"""`flockmq fleet backbone`: prepares the broker where sites meet, and publishes there what all sites need.
+"""`flockmq fleet backbone`: configures the backbone, the broker that joins sites, and publishes certificates to it.
 
-`nats.py` has the files for nats-server, `backbone_acl.py` what members may do at either broker.
+`nats.py` generates the files for nats-server, and `backbone_acl.py` the access rules for both brokers.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ autosave_on_changes true
 autosave_interval {changes}
 """
 SAVED_BEFORE: Final = "autosave_interval 60\n"
-"""How releases 0.2.0 and 0.3.0 configured it."""
+"""The autosave setting that releases 0.2.0 and 0.3.0 generated."""
 USER: Final = """\
 # If root starts Mosquitto, it runs as this user, who can read these files.
 user {user}
@@ -86,12 +86,12 @@ def prepare(
     Args:
         directory: Folder of the authority.
         hosts: Addresses and names at which gateways reach the broker.
-        out: Folder to create, or to renew.
-        folder: Where the files will be on the broker's machine; empty: in `out`.
-        nats: Whether it is a nats-server at each of the hosts, instead of one Mosquitto.
+        out: Folder to create or update.
+        folder: Path of the files on the broker's machine; if empty, `out`.
+        nats: Configure a nats-server on each host, instead of a single Mosquitto.
 
     Raises:
-        ConfigError: There are two nats-servers, or two at one host.
+        ConfigError: A cluster has exactly two nats-servers, or a host is given twice.
     """
     if nats and 1 < len(hosts) < NODES_MIN:
         raise ConfigError(
@@ -118,8 +118,8 @@ def prepare(
         files["acl"] = mosquitto_rules({each.name for each in by_name} - {*sites}).encode()
         files["mosquitto.conf"] = _configuration(fleet, out, folder).encode()
     files |= _with_edits(out, files)
-    some = [NewFile(out / name, content, name in SECRETS) for name, content in files.items()]
-    write_files([*some, NewFile(out / "broker.key", key, secret=True)])
+    new_files = [NewFile(out / name, content, name in SECRETS) for name, content in files.items()]
+    write_files([*new_files, NewFile(out / "broker.key", key, secret=True)])
     if nats:
         _show_nats(hosts, sites, out, folder)
     else:
@@ -128,22 +128,25 @@ def prepare(
         print_line(
             f"the broker's files are in {out}; {copied}start it with `mosquitto -c {configuration}`"
         )
-        _name_lookalikes(by_name, sites)
+        _warn_of_ambiguous_names(by_name, sites)
     show_doubtful_date()
-    nameless = [each.name for each in members if each.role is Role.DEVICE and not each.site]
-    if nameless:
+    siteless = [each.name for each in members if each.role is Role.DEVICE and not each.site]
+    if siteless:
         print_line(
-            f"{', '.join(nameless[:10])}{' and others' if nameless[10:] else ''}: their certificates name no site, so "
+            f"{', '.join(siteless[:10])}{' and others' if siteless[10:] else ''}: their certificates name no site, so "
             "the broker refuses them; run `flockmq fleet renew NAME --site SITE`"
         )
 
 
-def _name_lookalikes(certificates: Sequence[Issued], sites: Sequence[str]) -> None:
-    """Name the members that Mosquitto cannot tell from operators or a site. Releases up to 0.2.0 made such."""
+def _warn_of_ambiguous_names(certificates: Sequence[Issued], sites: Sequence[str]) -> None:
+    """Warn of members that Mosquitto would mistake for an operator or a site.
+
+    Releases up to 0.2.0 issued such certificates.
+    """
     for each in certificates:
         name = each.name
-        is_other = name in sites or (name == Role.OPERATOR and each.role is not Role.OPERATOR)
-        if is_other and each.pem and not each.site and common_name(each.pem.encode()) == name:
+        is_ambiguous = name in sites or (name == Role.OPERATOR and each.role is not Role.OPERATOR)
+        if is_ambiguous and each.pem and not each.site and common_name(each.pem.encode()) == name:
             print_line(
                 f"Mosquitto gives {each.role} {name} the rights of that name: run `flockmq fleet revoke {name}`, and "
                 "let it join again"
@@ -151,7 +154,7 @@ def _name_lookalikes(certificates: Sequence[Issued], sites: Sequence[str]) -> No
 
 
 def _show_nats(hosts: Sequence[str], sites: Sequence[str], out: Path, folder: str) -> None:
-    """Say how to start each node, and what a new site needs."""
+    """Print how to start each nats-server node, and how to add a site."""
     copied = f", which each node needs in {folder}" if folder else ""
     print_line(f"the files of nats-server are in {out}{copied}; start it with")
     for number, host in enumerate(hosts, 1):
@@ -166,36 +169,37 @@ def _configuration(fleet: str, out: Path, folder: str) -> str:
     text = CONFIGURATION.format(
         fleet=fleet, folder=folder or str(out.resolve()), changes=SAVED_AFTER
     )
-    with suppress(OSError, KeyError):  # this user has no name; KeyError before Python 3.13
-        if not folder:  # on another machine, Mosquitto's own user is likely to own them
+    with suppress(OSError, KeyError):  # the user has no name; KeyError before Python 3.13
+        if not folder:  # on another machine, Mosquitto's own user probably owns the files
             text += USER.format(user=getpass.getuser())
     return text
 
 
 def _with_edits(out: Path, files: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return the configurations with what their owner has changed, and copies without that."""
-    found = {}
+    """Return the configuration files with the user's edits merged in, plus an unedited copy of each."""
+    merged = {}
     for name, content in files.items():
         if name == "mosquitto.conf" or name.startswith("node-"):
             new = content.decode()
             before = re.sub("autosave_on_changes .*\n.*\n", SAVED_BEFORE, new)
-            found[name] = with_edits(out / name, new, before).encode()
-            found[name + MADE] = content
-            if found[name] != content:
+            merged[name] = with_edits(out / name, new, before).encode()
+            merged[name + MADE] = content
+            if merged[name] != content:
                 print_line(f"your changes in {out / name} are kept")
-    return found
+    return merged
 
 
 SECRETS: Final = frozenset({CLUSTER_FILE, "acl"})
-"""Files that other users must not read, besides the key. Mosquitto will refuse access rules that they can."""
+"""Files besides the key that other users must not read. Mosquitto will refuse a world-readable ACL file."""
 MARK: Final = "flock/v1/all/published"
-"""Retained at the broker after certificates were published; no site receives it."""
+"""Marker retained at the broker after certificates were published, to detect data loss. No site receives it."""
 
 
 class Published:
-    """What `fleet keep` has published. It repeats everything once a day, and at once if the broker has lost it.
+    """The values that `fleet keep` has already published, so that it sends only changes.
 
-    Each site receives all that is published for it, so an hourly repetition would cost as much as its summaries.
+    Everything is republished once a day, and immediately if the broker has lost its retained values. Each site receives
+    all that is published for it, so hourly republishing would cost as much traffic as the site's summaries.
     """
 
     def __init__(self) -> None:
@@ -205,23 +209,23 @@ class Published:
     def new_in(
         self, values: dict[str, bytes], now_ms: int, *, is_empty: bool = False
     ) -> dict[str, bytes]:
-        """Return what has to be published; everything if the broker is empty."""
+        """Return the values that need publishing: all of them if the broker is empty or a day has passed."""
         if is_empty or not 0 <= now_ms - self._since_ms < DAY_MS:
             self._values, self._since_ms = {}, now_ms
         return {name: value for name, value in values.items() if self._values.get(name) != value}
 
     def add(self, values: dict[str, bytes]) -> None:
-        """Take note of what the broker has accepted."""
+        """Record values that the broker has acknowledged."""
         self._values.update(values)
 
 
 def publish_to_backbone(directory: Path, via: str, published: Published | None = None) -> str:
-    """Publish certificates, revocations and shared keys for all sites. Return that in words.
+    """Publish certificates, revocations and shared keys for all sites. Return a confirmation to print.
 
     Args:
         directory: Folder of the authority.
-        via: The broker.
-        published: What it has already; None: publish everything.
+        via: Address of the backbone.
+        published: Values that the backbone already has; if None, everything is published.
 
     Raises:
         NoDevice: The broker cannot be reached.
@@ -239,20 +243,20 @@ async def _publish(directory: Path, host: str, port: int, published: Published) 
             )
         trust = Trust(folder, lambda: Moment(now_ms, synchronised=True))
         async with connect(Target(host, port, BackboneTls(trust))) as client:
-            known = await retained_at_backbone(client, MARK)
+            markers = await retained_at_backbone(client, MARK)
             await catch_up(directory, partial(retained_at_backbone, client), "+", now_ms)
             with Authority.at(directory, now_ms) as authority:
                 sites = sorted({each.site for each in authority.members(now_ms) if each.site})
-            wanted = values_for(directory, sites, now_ms)
-            new = published.new_in(wanted, now_ms, is_empty=MARK not in known)
+            all_values = values_for(directory, sites, now_ms)
+            new = published.new_in(all_values, now_ms, is_empty=MARK not in markers)
             values = [*new.items()]
             for at in range(0, len(values), AT_ONCE):
-                some = values[at : at + AT_ONCE]
+                batch = values[at : at + AT_ONCE]
                 await asyncio.gather(
-                    *(client.publish(name, payload, retained=True) for name, payload in some)
+                    *(client.publish(name, payload, retained=True) for name, payload in batch)
                 )
-                published.add(dict(some))
-            if MARK not in known:
+                published.add(dict(batch))
+            if MARK not in markers:
                 await client.publish(MARK, b"{}", retained=True)
             if new:
                 await save(client)

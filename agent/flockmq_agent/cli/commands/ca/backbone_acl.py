@@ -1,7 +1,8 @@
-"""The access rules of the broker where sites meet, made from the table of rights (`flockmq_broker/security/acl/rights.py`).
+"""Access rules (ACLs) for the backbone, generated from the table of rights (`flockmq_broker/security/acl/rights.py`).
 
-Mosquitto knows a client by the common name of its certificate: the site of a device, or the role of a member without a
-site. So the names of roles must not count as sites there. nats-server knows it by the whole subject.
+Mosquitto identifies a client by the common name of its certificate: the site of a device, or the role of a member
+without a site. The rules must therefore not treat a role's name as a site. nats-server identifies a client by the whole
+subject.
 """
 
 from __future__ import annotations
@@ -20,22 +21,22 @@ __all__ = ["mosquitto_rules", "nats_users"]
 _EVERYTHING: Final = "flock/v1/#"
 _MEMBERS: Final = {
     Role.OPERATOR: Client.OPERATOR,
-    Role.DEVICE: Client.VIEWER,  # without a site it only reads
+    Role.DEVICE: Client.VIEWER,  # a device without a site may only read
     Role.VIEWER: Client.VIEWER,
 }
-"""By common name: what members without a site may do there."""
+"""The rights of members without a site, by common name."""
 NATS_USER: Final = (
     '  {{ user: "{subject}", allowed_connection_types: ["MQTT"], permissions: {{ publish: {publish}, '
     'subscribe: ["flock.v1", "flock.v1.>", "$MQTT.sub.>"] }} }}'
 )
-"""Clients need the last subject for subscriptions at QoS 1."""
+"""Template of a nats-server user. Clients need the subject `$MQTT.sub.>` to subscribe at QoS 1."""
 
 
 def _of_site(site: str) -> list[str]:
-    """Return the filters of what a site may publish: its summary, what others ask for, and what it asks others."""
+    """Return the filters a site may publish to: its summary, its exported topics, and its subscription requests."""
     if Right.SITE not in RIGHTS[Client.DEVICE]:
         return []
-    # Sites tell each other who was revoked; the fleet's authority has signed it.
+    # Sites may forward revocation lists to each other, since the fleet's authority has signed them.
     classes = (
         "summary",
         "part",
@@ -46,10 +47,10 @@ def _of_site(site: str) -> list[str]:
 
 
 def mosquitto_rules(names: Iterable[str]) -> str:
-    """Return the file with access rules. It is the same for all sites.
+    """Return the content of Mosquitto's ACL file, which does not depend on the list of sites.
 
     Args:
-        names: Of members whose certificates may have that as the common name, since there were no sites yet.
+        names: Members whose certificates may have their name as the common name, because they predate sites.
     """
     lines = ["# %u is the site of a device. Members without a site have their role as the name."]
     others = dict.fromkeys(sorted(set(names) - NO_SITES), Client.VIEWER)
@@ -57,7 +58,7 @@ def mosquitto_rules(names: Iterable[str]) -> str:
         lines.append(f"user {role}")
         if Right.SITES in RIGHTS[client]:
             lines.append(f"topic readwrite {_EVERYTHING}")
-        else:  # the patterns would take it for a site
+        else:  # otherwise the patterns below would treat this name as a site
             lines += [f"topic deny flock/v1/{role}/#", f"topic deny flock/v1/+/wanted-by/{role}/+"]
     lines.append(f"pattern read {_EVERYTHING}")
     lines += [f"pattern write {each}" for each in _of_site("%u")]
@@ -65,7 +66,7 @@ def mosquitto_rules(names: Iterable[str]) -> str:
 
 
 def nats_users(fleet: str, sites: Iterable[str]) -> str:
-    """Return a line for each kind of member without a site that may connect, and for each site."""
+    """Return the nats-server user entries: one for each site, and one for each role that connects without a site."""
     users = [
         (f"CN={role},OU={role},O={fleet}", [_EVERYTHING] if Right.SITES in RIGHTS[client] else [])
         for role, client in _MEMBERS.items()
@@ -78,6 +79,6 @@ def nats_users(fleet: str, sites: Iterable[str]) -> str:
 
 
 def _subjects(filters: Iterable[str]) -> str:
-    """Return filters as nats-server writes them."""
+    """Convert MQTT topic filters to a list of NATS subjects."""
     named = [each.replace("/", ".").replace("+", "*").replace("#", ">") for each in filters]
     return "[" + ", ".join(f'"{each}"' for each in named) + "]" if named else '{ deny: ">" }'

@@ -1,8 +1,8 @@
-"""`flockmq fleet invite`: lets one new device join with a code, which works once and for a few minutes.
+"""`flockmq fleet invite`: lets one new device join with a one-time code that is valid for a few minutes.
 
-Listens with a temporary certificate, and signs one request that proves knowledge of the code
-(`flockmq_broker/security/authority/enrolment.py`). The command succeeds when the device confirms that it has stored its
-identity, and fails after the time or the number of attempts.
+The command listens with a temporary certificate, and signs one request that proves knowledge of the code
+(`flockmq_broker/security/authority/enrolment.py`). It succeeds when the device confirms that it has stored its
+identity, and fails when the code expires or the attempts are used up.
 
 The new device must be able to reach this machine. On failure, `EnrolmentFailed` is raised and no certificate is issued.
 One exception: if only the device's confirmation is lost, it may have a certificate, which `flockmq fleet list` shows.
@@ -55,9 +55,9 @@ if TYPE_CHECKING:
 __all__ = ["Invited", "invite"]
 
 CONNECTIONS_MAX: Final = 8
-"""At the same time, for at most EXCHANGE_S each. One device is expected."""
+"""Maximum concurrent connections, each limited to EXCHANGE_S. Only one device is expected."""
 DOCUMENTATION_ADDRESS: Final = ("198.51.100.1", 9)
-"""An address that no machine has (RFC 5737), so the default route leads there."""
+"""An address reserved for documentation (RFC 5737). No machine has it, so it is reached by the default route."""
 CLOSE_S: Final = 1.0
 """Time to send the rest of the answer before a connection is aborted."""
 
@@ -68,15 +68,15 @@ class Invited(NamedTuple):
     name: str
     role: Role
     site: str
-    """Empty: that of this machine's own device."""
+    """The device's site; if empty, the site of the device on this machine."""
     hosts: Sequence[str]
-    """Addresses and names at which clients reach it; if there is none, the one from which it joins."""
+    """Addresses and names at which clients reach the device; if empty, the address from which it joins."""
     seeds: Sequence[str]
-    """`host:port` of running devices, beside this machine's own."""
+    """`host:port` of running devices, in addition to the device on this machine."""
     days: float
-    """How long each of its certificates is valid."""
+    """Validity of each of the device's certificates."""
     backbone: str = ""
-    """Address of the broker where sites meet, if it is a gateway."""
+    """Address of the backbone, if the device is a gateway."""
 
 
 def invite(
@@ -107,12 +107,12 @@ def invite(
         invited = invited._replace(site=invited.site or (own.site if own else OWN_SITE))
         authority.check_free(invited.name, now_ms, _site_of(authority, invited))
         authority.save(now_ms)
-    beside = own.tls.port if own and own.tls and own.site == invited.site else None
-    asyncio.run(_serve(directory, invited, beside, host, port, minutes, as_json=as_json))
+    own_link_port = own.tls.port if own and own.tls and own.site == invited.site else None
+    asyncio.run(_serve(directory, invited, own_link_port, host, port, minutes, as_json=as_json))
 
 
 def _site_of(authority: Authority, invited: Invited) -> str:
-    """Return the site for the certificate of a new device; empty if the fleet has only one."""
+    """Return the site to put in a new device's certificate; empty if the fleet has a single site."""
     return invited.site if authority.names_sites and invited.role is Role.DEVICE else ""
 
 
@@ -150,18 +150,18 @@ def _parse_seed(text: str) -> str:
 async def _serve(
     directory: Path,
     invited: Invited,
-    beside: int | None,
+    own_link_port: int | None,
     host: str,
     port: int,
     minutes: float,
     *,
     as_json: bool,
 ) -> None:
-    """Listen for the new device. `beside` is the port for links of this machine's own device, if there is one."""
+    """Listen for the new device. `own_link_port` is the link port of the device on this machine, if there is one."""
     context, certificate = _make_context(timedelta(minutes=minutes))
     now_s = asyncio.get_running_loop().time()
     invitation = Invitation(make_code(certificate), now_s + minutes * 60)
-    enrolment = _EnrolmentServer(directory, invited, invitation, beside)
+    enrolment = _EnrolmentServer(directory, invited, invitation, own_link_port)
     try:
         server = await asyncio.start_server(
             enrolment.accept,
@@ -194,7 +194,7 @@ async def _serve(
 async def _wait_for(
     invited: Invited, invitation: Invitation, enrolment: _EnrolmentServer, minutes: float
 ) -> None:
-    """Wait until the device has joined, and print that."""
+    """Wait until the device has joined, and print a confirmation."""
     try:
         async with asyncio.timeout_at(invitation.until_s):
             await enrolment.done
@@ -208,7 +208,7 @@ async def _wait_for(
 
 
 async def _addresses_to_show(host: str) -> list[str]:
-    """Return this machine's addresses: first the one of the default route, then others such as those of bridges."""
+    """Return this machine's addresses, with the default route's first, before others such as network bridges."""
     try:
         addresses = await own_addresses(host)
     except (OSError, ValueError):  # there is no network, or no IPv4
@@ -242,22 +242,22 @@ def _make_context(life: timedelta) -> tuple[ssl.SSLContext, bytes]:
 
 
 class _EnrolmentServer:
-    """Answers devices that want to join, and signs the request of one."""
+    """The server side of enrolment: answers devices that want to join, and signs at most one request."""
 
     def __init__(
-        self, directory: Path, invited: Invited, invitation: Invitation, beside: int | None
+        self, directory: Path, invited: Invited, invitation: Invitation, own_link_port: int | None
     ) -> None:
         self._directory = directory
         self._invited = invited
         self._invitation = invitation
-        self._beside = beside
+        self._own_link_port = own_link_port
         self._connections: set[asyncio.Task[None]] = set()
         self._answer: EnrolmentAnswer | None = None
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Set once a device has stored its identity; an exception tells why none can join."""
+        """Resolved when a device has stored its identity, or with an exception when no device can join any more."""
 
     def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve a connection in a task of our own, since asyncio logs an error if one of its tasks is cancelled."""
+        """Serve a connection in a separate task, since asyncio logs an error if its own handler task is cancelled."""
         if len(self._connections) >= CONNECTIONS_MAX:
             writer.transport.abort()
             return
@@ -273,12 +273,14 @@ class _EnrolmentServer:
     async def _serve_device(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Answer one request; errors of the other side only end its connection."""
+        """Answer one request. An error caused by the client only closes this connection."""
         try:
             async with asyncio.timeout(EXCHANGE_S):
-                question = msgspec.json.decode(await reader.readuntil(b"\n"), type=EnrolmentRequest)
-                here, there = (_address(writer, end) for end in ("sockname", "peername"))
-                answer = self._answer_to(question, here, there)
+                request = msgspec.json.decode(await reader.readuntil(b"\n"), type=EnrolmentRequest)
+                local_address, peer_address = (
+                    _address(writer, end) for end in ("sockname", "peername")
+                )
+                answer = self._answer_to(request, local_address, peer_address)
                 writer.write(msgspec.json.encode(answer) + b"\n")
                 await writer.drain()
                 if not answer.refused and await reader.readuntil(b"\n") == b"stored\n":
@@ -286,14 +288,16 @@ class _EnrolmentServer:
         except (
             OSError, EOFError, TimeoutError, ValueError, RecursionError, asyncio.LimitOverrunError,
         ):  # fmt: skip
-            pass  # it disconnected, was too slow, or is not a device; others can still join
+            pass  # the client disconnected, was too slow, or is not a device; others can still join
         finally:
             await _close(writer)
 
-    def _answer_to(self, question: EnrolmentRequest, here: str, there: str) -> EnrolmentAnswer:
-        """Answer a device whose connection has these addresses, of this machine and of the device."""
+    def _answer_to(
+        self, request: EnrolmentRequest, local_address: str, peer_address: str
+    ) -> EnrolmentAnswer:
+        """Check the code, and sign the request. The addresses are those of the connection's two ends."""
         now_s = asyncio.get_running_loop().time()
-        refused = self._invitation.check(question, now_s)
+        refused = self._invitation.check(request, now_s)
         if refused:
             print_line(f"refused a device: {refused}")
             if not self._invitation.tries_left:
@@ -305,7 +309,7 @@ class _EnrolmentServer:
             return EnrolmentAnswer(refused=refused)
         if self._answer is None:
             try:
-                self._answer = self._sign(question, here, there)
+                self._answer = self._sign(request, local_address, peer_address)
             except (AuthorityUnusable, CertificateInvalid, SecretUnusable) as error:
                 self._finish(EnrolmentFailed(f"{self._invited.name} cannot join: {error}"))
                 return EnrolmentAnswer(
@@ -313,16 +317,24 @@ class _EnrolmentServer:
                 )
         return self._answer
 
-    def _sign(self, question: EnrolmentRequest, here: str, there: str) -> EnrolmentAnswer:
+    def _sign(
+        self, request: EnrolmentRequest, local_address: str, peer_address: str
+    ) -> EnrolmentAnswer:
         name, role, site, hosts, seeds, days, backbone = self._invited
-        if self._beside is not None:
-            seeds = [*seeds, str(Address(here, self._beside))]
-        key = certificates.read_request(question.request.encode())
+        if self._own_link_port is not None:
+            seeds = [*seeds, str(Address(local_address, self._own_link_port))]
+        key = certificates.read_request(request.request.encode())
         now_ms = wall_ms()
         with Authority.at(self._directory, now_ms) as authority:
-            at = _site_of(authority, self._invited)
+            certificate_site = _site_of(authority, self._invited)
             issued = authority.issue(
-                name, role, key, now_ms, hosts=hosts or [there], days=days, site=at
+                name,
+                role,
+                key,
+                now_ms,
+                hosts=hosts or [peer_address],
+                days=days,
+                site=certificate_site,
             )
             return EnrolmentAnswer(
                 name=name,
@@ -344,7 +356,7 @@ class _EnrolmentServer:
 
 
 def _address(writer: asyncio.StreamWriter, end: str) -> str:
-    """Return the address of one end of a connection, without a zone; of IPv4 also on a socket of IPv6."""
+    """Return the IP address of one end of a connection, without an IPv6 zone and with IPv4 mapping removed."""
     address = ipaddress.ip_address(str(writer.get_extra_info(end)[0]).partition("%")[0])
     return str(getattr(address, "ipv4_mapped", None) or address)
 

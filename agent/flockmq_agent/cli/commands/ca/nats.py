@@ -1,8 +1,8 @@
-"""The files of a nats-server, or of a cluster of them, where sites meet.
+"""Configuration files for a backbone that is a nats-server or a cluster of them.
 
-nats-server takes the subject of a certificate as the user name, which is the same for all devices of a site. It has no
-patterns for users, so each site has a line in `sites.conf`. The nodes of a cluster know each other by a password, since
-their TLS accepts the certificate of any member of the fleet.
+nats-server uses the subject of a certificate as the user name, and all devices of a site have the same subject. It has
+no patterns for users, so each site needs a line in `sites.conf`. Cluster nodes authenticate each other with a password,
+since their TLS accepts the certificate of any member of the fleet.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["CLUSTER_FILE", "NODES_MIN", "SITES_FILE", "nats_files"]
 
 NODES_MIN: Final = 3
-"""Of two nodes, both would be needed."""
+"""Minimum cluster size. A cluster of two nodes would stop when either node fails."""
 SITES_FILE: Final = "sites.conf"
 CLUSTER_FILE: Final = "cluster.conf"
 ROUTE_PORT: Final = 6222
@@ -66,14 +66,14 @@ authorization {{ users: [
 def nats_files(
     fleet: str, hosts: Sequence[str], sites: Iterable[str], out: Path, folder: str
 ) -> dict[str, bytes]:
-    """Return the configuration of each node, and what they share, by file name.
+    """Return the configuration of each node and the shared files, by file name.
 
     Args:
         fleet: Name of the fleet.
-        hosts: Where the nodes are.
+        hosts: Host of each node.
         sites: All sites of the fleet.
-        out: Where the files were written before, if they were. The cluster keeps its password.
-        folder: Where they will be on the nodes.
+        out: Output folder. If it has files of an earlier run, the cluster's password is reused.
+        folder: Path of the files on the nodes.
     """
     is_cluster = len(hosts) > 1
     files = {SITES_FILE: SITES.format(users=nats_users(fleet, sites))}
@@ -87,9 +87,13 @@ def nats_files(
         )
         files[f"node-{number}.conf"] = node + f'include "{CLUSTER_FILE}"\n' * is_cluster
     if is_cluster:
-        known = out / CLUSTER_FILE
-        found = re.search(r'password: "(\w+)"', known.read_text()) if known.exists() else None
-        password = found[1] if found is not None else secrets.token_hex(16)
+        cluster_file = out / CLUSTER_FILE
+        match = (
+            re.search(r'password: "(\w+)"', cluster_file.read_text())
+            if cluster_file.exists()
+            else None
+        )
+        password = match[1] if match is not None else secrets.token_hex(16)
         routes = ", ".join(f'"nats://node:{password}@{_bracketed(h)}:{ROUTE_PORT}"' for h in hosts)
         files[CLUSTER_FILE] = CLUSTER.format(
             port=ROUTE_PORT, password=password, routes=routes, folder=folder

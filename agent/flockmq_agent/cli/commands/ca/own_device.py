@@ -1,4 +1,4 @@
-"""The device on the authority's own machine: `flockmq fleet init --device` makes it, and invited devices link to it."""
+"""The device on the authority's own machine. `flockmq fleet init --device` creates it; invited devices link to it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ __all__ = ["OWN_SITE", "check_own_device", "make_own_device", "own_device"]
 CONFIG: Final = Path("device.toml")
 IDENTITY: Final = Path("identity")
 OWN_SITE: Final = "home"
-"""The site of a device if nobody names one."""
+"""The default site of a device."""
 
 
 def check_own_device(name: str) -> None:

@@ -89,11 +89,11 @@ def detect(
     ] = None,
     out: Annotated[
         Path | None,
-        path_option("-o", "--out", help="Picture to create, with objects, zones and lines drawn."),
+        path_option("-o", "--out", help="Image to create, with objects, zones and lines drawn."),
     ] = None,
     json: Json = False,
 ) -> None:
-    """Show what a camera's settings find in a photo."""
+    """Show the objects that a camera's settings detect in a photo."""
     from flockmq_agent.cli.commands.device.detect import detect as do_detect
 
     do_detect(photo, config, sensor, out, as_json=json)
@@ -157,13 +157,13 @@ def status(
         bool, typer.Option("--watch", help="Show devices, links, topics and latencies live.")
     ] = False,
     world: Annotated[
-        bool, typer.Option("--world", help="Show all readings, results and objects it knows.")
+        bool, typer.Option("--world", help="Show all known readings, results and objects.")
     ] = False,
     sites: Annotated[bool, typer.Option("--sites", help="Show all sites that are joined.")] = False,
 ) -> None:
-    """Say whether everything is fine.
+    """Show whether everything is fine.
 
-    Then shows a device's links, sensors and models.
+    Also shows a device's links, sensors and models.
     """
     if check + watch + world + sites > 1:
         raise typer.BadParameter("use only one of --check, --watch, --world and --sites")
@@ -214,14 +214,14 @@ def sites(
 @device_app.command()
 @connects_to_device
 def teach(
-    label: Annotated[str, typer.Argument(metavar="NAME", help="What the last seconds showed.")],
+    label: Annotated[str, typer.Argument(metavar="NAME", help="Label of the last readings.")],
     connection: ConnectionOptions,
     seconds: Annotated[
-        float, number_option(min=0.1, max=60, help="How many seconds ago it began.")
+        float, number_option(min=0.1, max=60, help="How many seconds of readings to label.")
     ] = 5.0,
     json: Json = False,
 ) -> None:
-    """Teach a device what its last readings showed."""
+    """Label a device's last readings, so that it learns from them."""
     from flockmq_agent.cli.commands.device.labels import teach as do_teach
 
     run_async(do_teach(connection.target(), label, seconds, as_json=json))
@@ -232,7 +232,7 @@ def teach(
 def labels(
     connection: ConnectionOptions,
     forget: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Forget what the device was taught about it.")
+        str | None, typer.Option(metavar="NAME", help="Delete the device's examples of this label.")
     ] = None,
     json: Json = False,
 ) -> None:
@@ -270,7 +270,7 @@ def remove(
 ) -> None:
     """Forget a device that will not return.
 
-    Deletes what the fleet retains of it; one that still runs publishes that again.
+    Deletes its retained values from the fleet; a device that is still running publishes them again.
     If the fleet has identities, also use `flockmq fleet revoke`.
     """
     from flockmq_agent.cli.commands.device.remove import remove as do_remove

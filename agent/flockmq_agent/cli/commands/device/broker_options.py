@@ -16,10 +16,10 @@ __all__ = ["check_broker", "parse_neighbours"]
 
 
 def check_broker(name: str, host: str) -> None:
-    """Check that the name is an id and the host a loopback address.
+    """Check that the name is a valid id and the host a loopback address.
 
     Raises:
-        ConfigError: One of them is not.
+        ConfigError: The name or the host is invalid.
     """
     if not is_id(name):
         raise ConfigError(f"--name {name} is not a valid id; use 1 to 32 of a-z, 0-9 and -")
@@ -31,12 +31,12 @@ def check_broker(name: str, host: str) -> None:
 
 
 def parse_neighbours(own_name: str, texts: Iterable[str]) -> list[Neighbour]:
-    """Return the neighbours given as `name=host:port`.
+    """Parse neighbours given as `name=host:port`.
 
     Raises:
-        ConfigError: One of them has another form, or is not on this machine.
+        ConfigError: A neighbour is malformed, or is not on this machine.
     """
-    found: list[Neighbour] = []
+    neighbours: list[Neighbour] = []
     for text in texts:
         name, _, address = text.partition("=")
         try:
@@ -49,12 +49,12 @@ def parse_neighbours(own_name: str, texts: Iterable[str]) -> list[Neighbour]:
             )
         if name == own_name:
             raise ConfigError(f"--neighbour {text}: {name} is the name of this broker itself")
-        if any(name == other.name for other in found):
+        if any(name == other.name for other in neighbours):
             raise ConfigError(f"--neighbour {text}: {name} is given twice")
         if not is_loopback(where.host):
             raise ConfigError(
                 f"--neighbour {text} is on another machine, and this broker is not encrypted; "
                 "use `flockmq run` with [tls], or plain_listen = true, in device.toml"
             )
-        found.append(Neighbour(name, *where))
-    return found
+        neighbours.append(Neighbour(name, *where))
+    return neighbours

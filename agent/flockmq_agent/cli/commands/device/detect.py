@@ -1,4 +1,4 @@
-"""`flockmq model detect`: shows what a camera's settings find in a photo."""
+"""`flockmq model detect`: runs object detection on a photo, with a camera's settings."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ CAMERA: Final = "flockmq_agent.sensors.camera.sensor:make"
 def detect(
     photo: Path, config: Path, name: str | None, out: Path | None, *, as_json: bool = False
 ) -> None:
-    """Print what the camera `name` finds in a photo, and write a copy with it drawn to `out`.
+    """Print the objects that the camera `name` detects in a photo, and write an annotated copy to `out`.
 
     Raises:
         AgentError: The camera, its settings or the photo cannot be used.
@@ -43,15 +43,15 @@ def detect(
         from flockmq_agent.sensors.camera import photo_check  # noqa: PLC0415 - OpenCV is optional
     except ImportError as error:
         raise SensorError(f"this needs OpenCV: {error}; pip install 'flockmq[camera]'") from None
-    picture = photo_check.read_photo(photo)
+    image = photo_check.read_photo(photo)
     with waiting("running the model"):
-        found = asyncio.run(photo_check.find_objects(options, picture))
+        result = asyncio.run(photo_check.find_objects(options, image))
     if out is not None:
-        photo_check.write_photo(photo_check.draw(picture, options, found), out)
+        photo_check.write_photo(photo_check.draw(image, options, result), out)
     if as_json:
-        print_json(_report(found))
+        print_json(_report(result))
         return
-    _print(found, options)
+    _print(result, options)
     if out is not None:
         print_line(f"created {out}")
 
@@ -75,16 +75,16 @@ def _camera(config: Config, path: Path, name: str | None) -> SensorConfig:
     return next(iter(cameras.values())) if name is None else cameras[name]
 
 
-def _print(found: Found, options: Options) -> None:
+def _print(result: Found, options: Options) -> None:
     print_line(
-        f"{options.model} ({options.format}), pictures of {found.width} x {found.height}: {found.ms:.0f} ms"
+        f"{options.model} ({options.format}), pictures of {result.width} x {result.height}: {result.ms:.0f} ms"
     )
-    for (kind, score, (top, left, bottom, right)), zones in found.objects:
+    for (kind, score, (top, left, bottom, right)), zones in result.objects:
         inside = f"  in {', '.join(zones)}" if zones else ""
         print_line(
             f"{printable(kind):16} {score:.2f}  x {left:.2f} to {right:.2f}, y {top:.2f} to {bottom:.2f}{inside}"
         )
-    number = len(found.objects)
+    number = len(result.objects)
     if number:
         print_line(f"{count_of(number, 'object')} with a score of at least {options.score_min:g}")
     else:
@@ -93,11 +93,11 @@ def _print(found: Found, options: Options) -> None:
         )
 
 
-def _report(found: Found) -> dict[str, Any]:
+def _report(result: Found) -> dict[str, Any]:
     return {
-        "width": found.width,
-        "height": found.height,
-        "ms": round(found.ms, 3),
+        "width": result.width,
+        "height": result.height,
+        "ms": round(result.ms, 3),
         "objects": [
             {
                 "kind": kind,
@@ -105,6 +105,6 @@ def _report(found: Found) -> dict[str, Any]:
                 "box": [round(share, 6) for share in (left, top, right, bottom)],
                 "zones": zones,
             }
-            for (kind, score, (top, left, bottom, right)), zones in found.objects
+            for (kind, score, (top, left, bottom, right)), zones in result.objects
         ],
     }

@@ -49,7 +49,7 @@ __all__ = ["enroll"]
 
 ATTEMPTS: Final = 3
 RETRY_S: Final = 1.0
-"""Between attempts. Both are guesses; the user can run the command again."""
+"""Delay between attempts. This value and ATTEMPTS are estimates; the user can run the command again."""
 
 
 def enroll(text: str, at: str, identity: Path, config: Path) -> None:
@@ -93,7 +93,9 @@ async def _join(code: Code, host: str, port: int, identity: Path, config: Path) 
                     _store(_read_answer(line), certificates.key_bytes(key), identity, config)
                     stored = True
                     writer.write(b"stored\n")
-                    await reader.read()  # until the authority has received it and closes
+                    await (
+                        reader.read()
+                    )  # wait until the authority has read the confirmation and closes
                     return
         except (OSError, EOFError, TimeoutError, ValueError, asyncio.LimitOverrunError) as error:
             if stored:
@@ -131,8 +133,8 @@ async def _connect(
             host, port, ssl=context, server_hostname="", limit=LINE_BYTES_MAX
         )
     try:
-        shown = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-        if fingerprint(shown) != code.fingerprint:
+        server_certificate = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        if fingerprint(server_certificate) != code.fingerprint:
             raise EnrolmentFailed(
                 f"the server at {host}:{port} did not create this code, and nothing was sent to it; check --at"
             )

@@ -1,4 +1,4 @@
-"""`flockmq model teach` and `flockmq model labels`: teach a device what its readings show, and list that."""
+"""`flockmq model teach` and `flockmq model labels`: label a device's readings, and list the labels it has learnt."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ if TYPE_CHECKING:
 __all__ = ["forget", "labels", "teach"]
 
 WAIT_S: Final = 10.0
-"""A device writes the examples to its disk before it answers."""
+"""Timeout for the answer. A device writes the examples to its disk before it answers."""
 
 
 async def teach(target: Target, label: str, seconds: float, *, as_json: bool) -> None:
-    """Teach a device what the last seconds showed.
+    """Make a device learn its readings of the last `seconds` as examples of a label.
 
     Raises:
-        NotTaught: It cannot learn that now.
+        NotTaught: The device cannot learn the label at present.
         NoDevice: No device answers.
     """
-    by = target.login.name if target.login is not None else _person()
+    by = target.login.name if target.login is not None else _os_user_name()
     answer = await _ask(target, {"label": label, "seconds": seconds, "by": by})
     if as_json:
         print_json(answer)
@@ -47,7 +47,7 @@ async def teach(target: Target, label: str, seconds: float, *, as_json: bool) ->
 
 
 async def forget(target: Target, label: str, *, as_json: bool) -> None:
-    """Let a device forget what it was taught about a label. Raises as `teach`."""
+    """Make a device delete its examples of a label. Raises the same errors as `teach`."""
     answer = await _ask(target, {"label": label, "forget": True})
     if as_json:
         print_json(answer)
@@ -105,7 +105,7 @@ def _render(report: dict[str, Any], console: Console) -> None:
         )
     for device, reason in report["ignored"].items():
         console.print(
-            f"[yellow]the lesson of {escaped(device)} does not count: {escaped(reason)}[/yellow]"
+            f"[yellow]the lesson of {escaped(device)} is ignored: {escaped(reason)}[/yellow]"
         )
 
 
@@ -114,14 +114,14 @@ async def _ask(target: Target, request: dict[str, Any]) -> dict[str, Any]:
     request["id"] = uuid.uuid4().hex
     async with connect(target) as client:
         await client.subscribe(TAUGHT_TOPIC)
-        # At QoS 0, since a device with a full disk acknowledges nothing, but answers.
+        # Use QoS 0: a device with a full disk acknowledges nothing, but still answers.
         await client.send(TEACH_TOPIC, msgspec.json.encode(request), 0, retained=False)
         with suppress(TimeoutError), waiting(f"waiting for {target}"):
             async with asyncio.timeout(WAIT_S):
                 async for message in client.messages:
                     answer: dict[str, Any] = msgspec.json.decode(message.payload)
                     if message.retained or answer.get("id", request["id"]) != request["id"]:
-                        continue  # to somebody else
+                        continue  # the answer to another client's request
                     if answer["problem"]:
                         raise NotTaught(answer["problem"])
                     return answer
@@ -130,8 +130,8 @@ async def _ask(target: Target, request: dict[str, Any]) -> dict[str, Any]:
     )
 
 
-def _person() -> str:
-    """Return the name of this user."""
+def _os_user_name() -> str:
+    """Return the operating system's name for the current user; empty if there is none."""
     try:
         return getpass.getuser()
     except (KeyError, OSError):

@@ -1,7 +1,7 @@
-"""Limits how many log lines of each kind are written.
+"""Rate limit for log lines, per call site.
 
-Lines are of one kind if they come from the same place in the code. Beyond the limit they are only counted, and the next
-line of that kind reports the count. Errors are always written.
+Lines beyond the limit are only counted, and the next line from that call site reports the count. Errors are always
+written.
 
 Without a limit, a client that connects and sends malformed packets causes 50 lines a second from one address. That
 fills an SD card within months, and hides every other line. `flockmq status` counts all of these events anyway.
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 __all__ = ["LogRateLimit"]
 
 LINES_MAX: Final = 20
-"""Lines of one kind per WINDOW_S. A fleet of ten logs about as many when it links up. Guess."""
+"""Maximum lines per call site and WINDOW_S. An estimate: a fleet of ten logs about this many when it links up."""
 WINDOW_S: Final = 60.0
 
 
@@ -38,7 +38,7 @@ class LogRateLimit(logging.Filter):
         self._dropped: Counter[tuple[str, int]] = Counter()
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Return whether to write a record; add how many of its kind were dropped before it."""
+        """Return whether to write a record, and append the number of records dropped before it at its call site."""
         if record.levelno >= logging.ERROR:
             return True
         now_s = self._clock()

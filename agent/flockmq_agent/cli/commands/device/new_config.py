@@ -1,4 +1,4 @@
-"""Writes the device.toml of a device that has just got its identity, and says how to start it.
+"""Generates the device.toml of a newly enrolled device, and prints how to start the device.
 
 An existing file is never changed: the lines that it lacks are printed instead.
 """
@@ -25,21 +25,21 @@ if TYPE_CHECKING:
 __all__ = ["configure"]
 
 PAGE: Final = "[http]\n"
-"""The device's page, for browsers on the same machine."""
+"""The table that enables the device's web page, for browsers on the same machine."""
 
 
 def configure(
     name: str, site: str, seeds: Sequence[str], identity: Path, config: Path, backbone: str = ""
 ) -> None:
-    """Create device.toml for a new device, or print what an existing one lacks.
+    """Create device.toml for a new device, or print the lines that an existing file lacks.
 
     Args:
         name: The device's id.
-        site: Its site.
-        seeds: `host:port` of devices that it can link to, beside those that it finds by mDNS.
-        identity: Its identity folder.
-        config: The file.
-        backbone: Address of the broker where sites meet, if it is a gateway.
+        site: The device's site.
+        seeds: `host:port` of devices to link to, in addition to those found by mDNS.
+        identity: The device's identity folder.
+        config: Path of device.toml.
+        backbone: Address of the backbone, if the device is a gateway.
     """
     where = identity.absolute()
     with contextlib.suppress(ValueError):  # outside the folder of device.toml: keep the full path
@@ -60,7 +60,7 @@ def configure(
 
 
 def _create(config: Path, text: str) -> None:
-    """Write device.toml, or print it if that fails: the device has joined, and its code works only once."""
+    """Write device.toml, or print it on failure: enrolment cannot be repeated, since the code works only once."""
     try:
         write_file(config, text.encode())
     except SecretUnusable as error:
@@ -80,17 +80,21 @@ def _tables(name: str, site: str, seeds: Sequence[str], identity: Path) -> dict[
 def _missing_tables(config: Path, tables: Mapping[str, str], identity: Path) -> str:
     """Return the tables that an existing device.toml lacks, or has with other values."""
     try:
-        there = load(config)
+        existing = load(config)
     except ConfigError as error:
         print_line(f"{config} cannot be used: {error}")
         return "\n".join(tables.values())
-    wanted = tomllib.loads(tables[""])
+    expected = tomllib.loads(tables[""])
     matches = {
-        "": (there.device, there.site) == (wanted["device"], wanted["site"]),
-        "tls": there.tls is not None and Path(there.tls.identity).resolve() == identity.resolve(),
+        "": (existing.device, existing.site) == (expected["device"], expected["site"]),
+        "tls": existing.tls is not None
+        and Path(existing.tls.identity).resolve() == identity.resolve(),
         "discovery": bool(
-            there.neighbour or there.hub or there.discovery.seeds or there.discovery.mdns
+            existing.neighbour
+            or existing.hub
+            or existing.discovery.seeds
+            or existing.discovery.mdns
         ),
-        "bridge": any(bridge.sites for bridge in there.bridge),
+        "bridge": any(bridge.sites for bridge in existing.bridge),
     }
     return "\n".join(text for name, text in tables.items() if not matches[name])

@@ -1,6 +1,6 @@
-"""`flockmq fleet remove`: asks a device to delete what is retained of a device that will not return.
+"""`flockmq fleet remove`: asks a running device to delete the retained values of a decommissioned device.
 
-`flockmq_agent/fleet/telemetry/removal.py` decides which topics those are.
+`flockmq_agent/fleet/telemetry/removal.py` selects the topics.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 __all__ = ["remove"]
 
 WAIT_S: Final = 10.0
-"""A device answers in its next event loop turn, which takes a tenth of a second under load, or seconds on a processor
-that others use."""
+"""Timeout for the answer. A device answers in its next turn, which takes a tenth of a second under load, or seconds on
+a CPU shared with other programs."""
 
 
 class Removed(msgspec.Struct):
-    """The device's answer."""
+    """The device's answer to a removal request."""
 
     device: str
     topics: int

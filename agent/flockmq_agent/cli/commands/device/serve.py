@@ -54,7 +54,7 @@ SIGNALS: Final = tuple(
     if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN  # `nohup` ignores it
 )
 CLOSE_S: Final = 2.0
-"""How long tasks and threads may go on after the server has stopped."""
+"""Grace period for remaining tasks and threads after the server has stopped."""
 REPORT_S: Final = 1.0
 """How often a broker without an agent publishes its report."""
 
@@ -70,10 +70,10 @@ class Server(Protocol):
 
 
 def exit_on_signals() -> None:
-    """Let signals end the process at once, until it serves.
+    """Make signals end the process immediately, until `serve` installs its own handlers.
 
-    That is their default action, except for the first process of a container. SIGABRT, which systemd sends to a process
-    that hangs, ends it at any time and prints a traceback.
+    This is their default action, except for PID 1 in a container. SIGABRT, which systemd sends to a hung process, ends
+    the process at any time and prints a traceback.
     """
     faulthandler.enable(2)  # the file descriptor, since `sys.stderr` may be replaced
     for number in SIGNALS:
@@ -81,7 +81,7 @@ def exit_on_signals() -> None:
 
 
 def set_up_logging() -> None:
-    """Log to standard error, with the time unless the journal adds it."""
+    """Log to standard error, with timestamps unless the systemd journal adds its own."""
     when = "" if is_journal() else "%(asctime)s "
     handler = logging.StreamHandler(sys.stderr)
     handler.addFilter(LogRateLimit(time.monotonic))
@@ -94,11 +94,11 @@ def set_up_logging() -> None:
 async def serve(
     make: Callable[[], Server], after_start: Callable[[Server], Coroutine[None, None, None]]
 ) -> None:
-    """Run a server until a signal.
+    """Run a server until a signal stops it.
 
     Args:
         make: Creates the server.
-        after_start: Runs beside the server once it has started.
+        after_start: Runs concurrently with the server once it has started.
     """
     server = make()
     stopped = asyncio.Event()
@@ -121,11 +121,11 @@ async def serve(
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         await server.stop()
-        loop.call_later(CLOSE_S, _leave_tasks)
+        loop.call_later(CLOSE_S, _force_exit)
 
 
-def _leave_tasks() -> None:
-    """End the process although a sensor's task or thread does not end. Everything is stored by then."""
+def _force_exit() -> None:
+    """Force the process to exit when a sensor's task or thread does not end. All state is stored by then."""
     logging.getLogger("flockmq").warning("the process ends, although a task or thread still runs")
     os._exit(0)
 
@@ -180,7 +180,7 @@ def run_broker(
 
     async def publish_reports(server: Server) -> None:
         assert isinstance(server, Node)
-        # The program that started it may have stopped reading, or logs to a full disk.
+        # The parent process may have stopped reading the output, or may log to a full disk.
         with suppress(OSError):
             print_line(f"{name} serves MQTT on {host}:{server.port}; press Ctrl-C to stop")
         logging.getLogger("flockmq").warning(NO_IDENTITY, name)
@@ -203,6 +203,8 @@ async def report_regularly(node: Node, started_s: float) -> None:
 
     while True:
         report = node_report(node.statistics(), time.monotonic() - started_s)
-        with suppress(Refused):  # clients have filled this turn; the next report follows soon
+        with suppress(
+            Refused
+        ):  # clients have used up this turn's capacity; the next report follows soon
             node.publish_nowait(NODE_TOPIC, orjson.dumps(report), retained=True)
         await asyncio.sleep(REPORT_S)

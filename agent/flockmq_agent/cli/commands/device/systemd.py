@@ -1,7 +1,7 @@
-"""Talks to systemd: the notification protocol (man sd_notify), the journal, and the installed service.
+"""Integration with systemd: the notification protocol (man sd_notify), the journal, and the installed service.
 
-A device reports when it is ready, and then regularly while its event loop runs; if the loop hangs, systemd restarts the
-device. Without the variables that systemd sets for a service, nothing is sent.
+A device notifies systemd when it is ready, and then regularly while its event loop runs; if the loop hangs, systemd
+restarts the device. Without the variables that systemd sets for a service, nothing is sent.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ UNIT: Final = Path("/etc/systemd/system/flockmq.service")
 """The service that `deploy/pi/install` installs."""
 
 KEEPALIVES_PER_TIMEOUT: Final = 3
-"""man sd_watchdog_enabled recommends two."""
+"""Keep-alives sent per watchdog timeout; man sd_watchdog_enabled recommends two."""
 
 
 class Supervisor:
@@ -52,7 +52,7 @@ class Supervisor:
 
 
 def how_to_start(config: Path) -> str:
-    """Return the commands that start the device of a device.toml: the service's, if it runs this one."""
+    """Return advice on starting the device: by `systemctl` if the installed service uses this device.toml."""
     try:
         command = f" run --config {config.absolute()}\n"
         if command in UNIT.read_text(encoding="utf-8"):
@@ -60,7 +60,7 @@ def how_to_start(config: Path) -> str:
                 "`sudo systemctl enable --now flockmq`, or restart the service if it already runs"
             )
     except (OSError, ValueError):
-        pass  # there is no service, or not ours
+        pass  # no service is installed, or its unit file is not flockmq's
     return "`flockmq run`" if config == Path("device.toml") else f"`flockmq run --config {config}`"
 
 

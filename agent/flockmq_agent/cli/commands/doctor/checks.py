@@ -38,15 +38,15 @@ def doctor(config_path: Path | None, *, as_json: bool = False) -> int:
     """Print a summary and all findings, the worst first; return the exit status."""
     if config_path is None and exists(USUAL_CONFIG):
         config_path = USUAL_CONFIG
-    found = list(findings(config_path))
-    status = int(any(finding.state == "missing" for finding in found))
+    results = list(findings(config_path))
+    status = int(any(finding.state == "missing" for finding in results))
     if as_json:
-        print_json({"findings": [finding._asdict() for finding in found]})
+        print_json({"findings": [finding._asdict() for finding in results]})
         return status
     console = console_for_tables()
     colours = {"ok": "green", "warn": "yellow", "missing": "red"}
-    console.print(_summary(found))
-    for finding in sorted(found, key=lambda each: _WORST_FIRST.index(each.state)):
+    console.print(_summary(results))
+    for finding in sorted(results, key=lambda each: _WORST_FIRST.index(each.state)):
         colour = colours[finding.state]
         console.print(f"[{colour}]{finding.state:>7}[/{colour}]  {escape(finding.what)}")
         if finding.advice:
@@ -54,9 +54,9 @@ def doctor(config_path: Path | None, *, as_json: bool = False) -> int:
     return status
 
 
-def _summary(found: list[Finding]) -> str:
-    """Return in one line whether a device can run here."""
-    states = Counter(finding.state for finding in found)
+def _summary(results: list[Finding]) -> str:
+    """Return a one-line summary of whether a device can run on this machine."""
+    states = Counter(finding.state for finding in results)
     warnings = f", with {count_of(states['warn'], 'warning')}" if states["warn"] else ""
     if states["missing"]:
         return f"[bold red]A device cannot work here: {count_of(states['missing'], 'problem')}[/]{warnings}"

@@ -67,7 +67,9 @@ def check_device_toml(path: Path) -> Iterator[Finding]:
         yield from _check_running(report)
     else:
         ports = [check_port(host, port) for host, port in config.listeners().values()]
-        is_running = any(port.state != "ok" for port in ports)  # perhaps: it may require a login
+        is_running = any(
+            port.state != "ok" for port in ports
+        )  # the device may be running but require a login
         yield from ports
         if config.ask is not None and config.ask.privacy is not None:
             problem = config.ask.privacy.problem
@@ -126,54 +128,54 @@ def _fetch_own_report(config: Config) -> DeviceReport | None:
 
 
 def _check_running(report: DeviceReport) -> Iterator[Finding]:
-    """List the problems that the running device knows, and who helps it."""
+    """List the problems that the running device reports, and the state of its inference offloading."""
     yield Finding("ok", f"{report.device} is running, up {report.uptime_s:.0f} s")
     for problem in report_problems(report):
         state: Literal["missing", "warn"] = "missing" if problem.level == FAILING else "warn"
         yield Finding(state, headline(problem).plain, printable(f"{problem.why}; {problem.do}"))
     if report.together is not None:
-        yield from _check_together(report.together)
+        yield from _check_offloading(report.together)
 
 
-def _check_together(together: TogetherStatus) -> Iterator[Finding]:
-    """Check who helps the running device with inference."""
-    for name, wanted in together.asks.items():
-        if wanted.why_not:
-            state: Literal["ok", "warn"] = "ok" if wanted.devices else "warn"
-            yield Finding(state, f"nobody helps with {name}", printable(wanted.why_not))
+def _check_offloading(together: TogetherStatus) -> Iterator[Finding]:
+    """Check which remote workers the running device can offload inference to."""
+    for name, offloaded in together.asks.items():
+        if offloaded.why_not:
+            state: Literal["ok", "warn"] = "ok" if offloaded.devices else "warn"
+            yield Finding(state, f"nobody helps with {name}", printable(offloaded.why_not))
         else:
-            yield Finding("ok", f"{', '.join(wanted.devices)} can help with {name}")
-    for device, helper in together.helpers.items():
-        if helper.left_alone_s:
-            what = f"{device} is not asked for {helper.left_alone_s} s"
-            yield Finding("warn", what, printable(helper.reason))
+            yield Finding("ok", f"{', '.join(offloaded.devices)} can help with {name}")
+    for device, worker in together.helpers.items():
+        if worker.left_alone_s:
+            what = f"{device} is not asked for {worker.left_alone_s} s"
+            yield Finding("warn", what, printable(worker.reason))
 
 
 def _check_identity(device: str, folder: Path) -> Finding:
     try:
-        found = Trust(folder, system_moment).statistics()
+        identity = Trust(folder, system_moment).statistics()
     except (IdentityUnusable, SecretUnusable) as error:
         return Finding("missing", f"identity: {error}")
     what = (
-        f"identity: {found.role} {found.name} of fleet {found.fleet}, certificate {found.standing}, "
-        f"{found.days_left:.0f} days left"
+        f"identity: {identity.role} {identity.name} of fleet {identity.fleet}, certificate {identity.standing}, "
+        f"{identity.days_left:.0f} days left"
     )
-    if found.name != device or found.role != "device":
+    if identity.name != device or identity.role != "device":
         return Finding(
             "missing",
             what,
             f"this device is {device}; get an identity for it with `flockmq fleet enroll`",
         )
-    if found.standing in {Standing.REVOKED, Standing.EXPIRED}:
+    if identity.standing in {Standing.REVOKED, Standing.EXPIRED}:
         advice = f"other devices refuse it: delete {folder}, and run `flockmq fleet enroll` with a new code"
         return Finding("warn", what, advice)
-    if found.expiring or found.standing != Standing.GOOD:
-        return Finding("warn", what, "; ".join(found.expiring) or "set this device's clock")
+    if identity.expiring or identity.standing != Standing.GOOD:
+        return Finding("warn", what, "; ".join(identity.expiring) or "set this device's clock")
     return Finding("ok", what)
 
 
 def _check_operator(folder: Path, device_folder: Path) -> Finding:
-    """Check the identity with which the page rolls models back. A device also runs without it."""
+    """Check the operator identity that the web page uses to roll back models. The device also runs without it."""
     advice = "until then the device's page cannot roll models back"
     try:
         trust = Trust(device_folder, system_moment)
@@ -219,16 +221,16 @@ def _check_plugins(plugins: dict[str, dict[str, Any]]) -> Finding:
 def _check_factory(
     what: str, factory: str, device: str, options: dict[str, Any], kind: type[object]
 ) -> Finding:
-    """Check that a factory returns an object of the right kind, and the model of a sensor that has one.
+    """Check that a factory returns an object of the right kind; for a sensor with a model, also check the model.
 
     Raises:
-        FactoryFailed: It raised an exception, perhaps since another program uses what it opens.
+        FactoryFailed: The factory raised an exception, perhaps because another program uses its camera or port.
     """
     try:
         instead = INSTEAD if kind is Features else {}
-        made = call_factory(factory, device, options, kind, instead)
-        if isinstance(made, ChecksModel):
-            asyncio.run(made.check_model())
+        instance = call_factory(factory, device, options, kind, instead)
+        if isinstance(instance, ChecksModel):
+            asyncio.run(instance.check_model())
     except FactoryFailed:
         raise
     except AgentError as error:
@@ -237,7 +239,7 @@ def _check_factory(
 
 
 def check_models(directory: str | None) -> Finding:
-    """Check the packages in a folder of models; None: those that ship with flockmq."""
+    """Check the model packages in a folder; if None, the packages that ship with flockmq."""
     try:
         files = PackageFolder(directory)
     except AgentError as error:

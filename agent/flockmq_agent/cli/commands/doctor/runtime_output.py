@@ -1,8 +1,8 @@
 """Hides the informational lines that LiteRT prints when it loads a model.
 
-LiteRT prints them from C++ on standard error, and has no option against it. Everything written to standard error is
-collected for a while, and printed afterwards without the lines that begin with "INFO:". If the runtime crashes the
-process, the collected output is lost.
+LiteRT prints them from C++ on standard error, and has no option to turn them off. So standard error is captured
+temporarily, and printed afterwards without the lines that begin with "INFO:". If the runtime crashes the process, the
+captured output is lost.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ STANDARD_ERROR: Final = 2
 
 @contextlib.contextmanager
 def without_info_lines() -> Iterator[TextIO]:
-    """Remove informational lines from standard error; yields the real one, for progress."""
+    """Filter informational lines out of standard error. Yields the real standard error, for progress output."""
     try:
         file = tempfile.TemporaryFile()  # noqa: SIM115 - closed by `with` below
-    except OSError:  # the disk is full, so the lines stay
+    except OSError:  # the disk is full, so nothing is filtered
         yield sys.stderr
         return
     with file as collected:

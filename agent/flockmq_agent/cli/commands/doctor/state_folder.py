@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 __all__ = ["check_state_folder"]
 
 FREE_MB_MIN: Final = 64
-"""More than the mesh's store and the models need together."""
+"""Required free space: more than the mesh's store and the models need together."""
 UNSTORED: Final = "a device that cannot store acknowledges no messages"
 
 
@@ -36,12 +36,12 @@ def check_state_folder(state: Path) -> Iterator[Finding]:
         )
     elif disk.f_files and not disk.f_favail:
         advice = f"delete some files; {UNSTORED}"
-        yield Finding("missing", f"the disk of {state} takes no more files", advice)
+        yield Finding("missing", f"the disk of {state} has no free inodes for more files", advice)
     elif free_mb < FREE_MB_MIN:
         yield Finding("missing", f"{free_mb} MB free for {state}", f"free some space; {UNSTORED}")
     else:
         yield Finding("ok", f"{free_mb} MB free for {state}")
-    if kept := damaged_files(state):
-        names = ", ".join(path.name for path in kept)
+    if damaged := damaged_files(state):
+        names = ", ".join(path.name for path in damaged)
         advice = "the device's log says what was lost; delete them if nobody needs them"
         yield Finding("warn", f"damaged files are kept in {state}: {names}", advice)

@@ -1,1 +1,1 @@
-"""The commands that publish, show, save and repeat messages."""
+"""The commands that publish, show, record and replay messages."""

@@ -1,4 +1,4 @@
-"""Names and options of the commands that publish, show, save and repeat messages."""
+"""Names and options of the commands that publish, show, record and replay messages."""
 # ruff: noqa: FBT002, PLC0415 - typer makes flags of boolean parameters; each command imports what it needs when called
 
 import os
@@ -57,12 +57,12 @@ Seconds = Annotated[
 ]
 Since = Annotated[
     str | None,
-    typer.Option(metavar="TIME", help="Begin with the messages of that long ago, such as 1h."),
+    typer.Option(metavar="TIME", help="Start with stored messages up to this old, such as 1h."),
 ]
 Qos = Annotated[int, typer.Option("--qos", "-q", min=0, max=2, help="Quality of service.")]
 RetainAsPublished = Annotated[
     bool,
-    typer.Option("--retain-as-published", help="Mark new messages as retained too, if they are."),
+    typer.Option("--retain-as-published", help="Keep the retain flag on live messages too."),
 ]
 RemoveRetained = Annotated[
     bool,
@@ -101,7 +101,7 @@ Stdin = Annotated[
 Lines = Annotated[bool, typer.Option("--lines", "-l", help="Publish each line of standard input.")]
 Repeat = Annotated[int, typer.Option(min=1, help="Publish the message this many times.")]
 RepeatDelay = Annotated[
-    float, number_option(min=0, metavar="SECONDS", help="Time between them, with --repeat.")
+    float, number_option(min=0, metavar="SECONDS", help="Delay between repetitions, with --repeat.")
 ]
 RecordingFile = Annotated[
     Path, typer.Argument(parser=expanded, metavar="FILE", help="The recording.")
@@ -109,7 +109,7 @@ RecordingFile = Annotated[
 
 
 class RetainedChoice(StrEnum):
-    """Which messages to show."""
+    """The values of `--retained`: show all messages, only retained values, or no retained values."""
 
     ALL = "all"
     ONLY = "only"
@@ -187,7 +187,7 @@ def sub(
         if remove_retained or only:
             raise ConfigError("--since shows no retained values; leave it out to get them")
         topic_filters = _past_filters(topic_filters, since)
-    wanted = MessageSelection(
+    selection = MessageSelection(
         topic_filters=topic_filters,
         qos=qos,
         messages_max=0 if subscribe_only else count,
@@ -209,7 +209,7 @@ def sub(
     )
     printing = do_sub(
         connection.target(),
-        wanted,
+        selection,
         form,
         stops_if_refused=context.info_name != "watch" or since is not None,
         session=session,
@@ -246,7 +246,7 @@ def pub(
 ) -> None:
     """Publish a message, and wait until the device has accepted it.
 
-    At QoS 0 nothing tells whether it has, so the default is 1.
+    QoS 0 has no acknowledgement, so the default is QoS 1.
     """
     from flockmq_agent.cli.commands.messages.pub import Repetition, check_topic, content_of
     from flockmq_agent.cli.commands.messages.pub import pub as do_pub
@@ -297,7 +297,7 @@ def trace(
     connection: ConnectionOptions,
     json: Json = False,
 ) -> None:
-    """Show who gets a message, and why somebody does not."""
+    """Show which subscribers get a message, and why others do not."""
     from flockmq_agent.cli.commands.messages.pub import check_topic
     from flockmq_agent.cli.commands.messages.trace import trace as do_trace
 
@@ -329,7 +329,7 @@ def replay(
     file: RecordingFile,
     connection: ConnectionOptions,
     speed: Annotated[
-        float, number_option(min=0.001, help="How many times as fast as it was recorded.")
+        float, number_option(min=0.001, help="Playback speed; 2 is twice as fast as recorded.")
     ] = 1.0,
     prefix: Annotated[
         str | None,
@@ -338,7 +338,7 @@ def replay(
 ) -> None:
     """Publish the messages of a recording again, with the same timing.
 
-    The exit status is 1 if the device refused some, such as those on topics that only devices may write.
+    The exit status is 1 if the device refused any message, for example on a topic that only devices may write.
     """
     from flockmq_agent.cli.commands.messages.replay import replay as do_replay
 

@@ -1,4 +1,4 @@
-"""A message as one line of JSON: what `flockmq sub --json` prints, and what a recording consists of."""
+"""The JSON line format of a message, used by `flockmq sub --json` and in recordings."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["MessageLine", "MessageProperties", "encoded", "line_of"]
 
 Text = Annotated[str, msgspec.Meta(max_length=PROPERTIES_BYTES_MAX - 3)]
-"""A text that fits in a property."""
+"""A string short enough for an MQTT 5 property."""
 
 
 class MessageProperties(msgspec.Struct, omit_defaults=True):
@@ -41,11 +41,11 @@ class MessageLine(msgspec.Struct, omit_defaults=True):
     qos: Annotated[int, msgspec.Meta(ge=0, le=2)]
     retained: bool
     encoding: Literal["utf-8", "base64"] = "utf-8"
-    """Of the payload. Only those that are not UTF-8 text are base64."""
+    """Encoding of `payload`. Base64 is used only for payloads that are not UTF-8 text."""
     properties: MessageProperties | None = None
 
     def content(self) -> bytes:
-        """Return the payload. Raises `ValueError` if it is not the base64 that it claims to be."""
+        """Return the payload as bytes. Raises `ValueError` if its base64 is invalid."""
         if self.encoding == "base64":
             return b64decode(self.payload, validate=True)
         return self.payload.encode()
@@ -59,11 +59,11 @@ _NAMES: Final = {
     "correlation_data": (of_mqtt.CORRELATION_DATA, "CorrelationData"),
     "user": (of_mqtt.USER_PROPERTY, "UserProperty"),
 }
-"""By field of `MessageProperties`: its identifier in MQTT, and paho's name."""
+"""The MQTT identifier and paho's name for each field of `MessageProperties`."""
 
 
 def encoded(properties: MessageProperties | None) -> bytes:
-    """Return the properties of a message, if any, as they follow its topic in a packet."""
+    """Encode a message's properties as the property block of a PUBLISH packet."""
     properties = properties or MessageProperties()
     given = [(number, getattr(properties, field)) for field, (number, _) in _NAMES.items()]
     single = [(number, value) for number, value in given[:-1] if value is not None]
@@ -81,7 +81,7 @@ def line_of(message: aiomqtt.Message, at_ms: int) -> bytes:
         text = payload.decode()
     except UnicodeDecodeError:
         text, encoding = b64encode(payload).decode(), "base64"
-    found = {
+    properties = {
         field: getattr(message.properties, name)
         for field, (_, name) in _NAMES.items()
         if hasattr(message.properties, name)
@@ -94,6 +94,6 @@ def line_of(message: aiomqtt.Message, at_ms: int) -> bytes:
             message.qos,
             message.retain,
             encoding,
-            MessageProperties(**found) if found else None,
+            MessageProperties(**properties) if properties else None,
         )
     )

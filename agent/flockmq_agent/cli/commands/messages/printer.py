@@ -1,8 +1,8 @@
-"""Prints messages with their time, age, topic and payload, or in another form.
+"""Prints messages as text (time, age, topic and payload), as JSON, or as bare payloads.
 
-The age is computed from the payload's `at_ms`, so it is right only if both clocks are; it can be negative. A payload
+The age is computed from the payload's `at_ms`, so it is correct only if both clocks are; it can be negative. A payload
 that is invalid for its topic is marked. Binary payloads are shown as hexadecimal bytes, and control characters as
-escapes. Long payloads are cut on a terminal, but not in a pipe.
+escapes. Long payloads are truncated on a terminal, but not in a pipe.
 """
 
 from __future__ import annotations
@@ -32,23 +32,23 @@ if TYPE_CHECKING:
 __all__ = ["OutputForm", "format_message", "printer"]
 
 BYTES_SHOWN_MAX: Final = 64
-"""For a binary payload."""
+"""Maximum bytes shown of a binary payload."""
 DAY_SHOWN_MS: Final = 12 * 3_600_000
-"""The time of an older message is shown with its day."""
+"""Messages older than this are shown with their date."""
 CHARACTERS_SHOWN_MAX: Final = 500
-"""On a terminal: five lines of a hundred columns. A model's manifest has three thousand characters."""
+"""Maximum payload shown on a terminal: five lines of 100 columns. A model's manifest has 3,000 characters."""
 OLD_MS: Final = 1_000
 """Ages above this are shown in seconds, in yellow."""
 NO_AGE: Final = " " * 7
 
 
 class OutputForm(Enum):
-    """How messages are printed."""
+    """The output format of messages."""
 
     TEXT = auto()
     JSON = auto()
     PAYLOAD = auto()
-    """With a line end after each."""
+    """Payloads only, each followed by a line end."""
     BYTES = auto()
     """Payloads without line ends."""
 
@@ -85,8 +85,8 @@ def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _made_ms(message: aiomqtt.Message) -> int:
-    """Return when a past message says that it was made; 0 if it does not."""
+def _published_ms(message: aiomqtt.Message) -> int:
+    """Return the original publish time of a past message, from its user property; 0 if it has none."""
     text = dict(getattr(message.properties, "UserProperty", ())).get(TIME_NAME, "")
     return int(text) if re.fullmatch("[0-9]{13}", text) else 0
 
@@ -94,7 +94,7 @@ def _made_ms(message: aiomqtt.Message) -> int:
 def format_message(message: aiomqtt.Message, now_ms: int, characters_max: int | None) -> Text:
     """Format a message as one line, with at most `characters_max` of its payload (None: all)."""
     payload, topic = bytes(message.payload), str(message.topic)
-    at_ms = _made_ms(message) or now_ms
+    at_ms = _published_ms(message) or now_ms
     at = datetime.fromtimestamp(at_ms / 1000).astimezone()
     day = f"{at:%Y-%m-%d} " if abs(now_ms - at_ms) > DAY_SHOWN_MS else ""
     age, shown = _age_and_text(payload, now_ms)

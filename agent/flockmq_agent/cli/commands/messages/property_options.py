@@ -1,4 +1,4 @@
-"""The options of `flockmq pub` for the MQTT 5 properties of a message. Their names are those of the standard."""
+"""The options of `flockmq pub` for the MQTT 5 properties of a message, named as in the standard."""
 # ruff: noqa: PLC0415 - `--help` does not need what checks the values
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ __all__ = ["PropertyOptions", "property_options"]
 
 
 class PropertyOptions(NamedTuple):
-    """The options as they were typed."""
+    """The property options as given on the command line, not yet validated."""
 
     content_type: str | None
     response_topic: str | None
@@ -30,7 +30,7 @@ class PropertyOptions(NamedTuple):
         """Return the message's properties; None if it has none.
 
         Raises:
-            ConfigError: One is invalid, or they are too long.
+            ConfigError: A property is invalid, or the properties are too long in total.
         """
         from flockmq_agent.cli.commands.messages.message_line import MessageProperties
 
@@ -59,9 +59,9 @@ class PropertyOptions(NamedTuple):
                 raise ConfigError(f"--response-topic: {error}") from None
         texts = [self.content_type or "", *self.user_property]
         for text in texts:
-            if unfit := unfit_character(text):
+            if invalid := unfit_character(text):
                 raise ConfigError(
-                    f"{text[:80]!r} has the character {unfit}, for which clients disconnect; take it out"
+                    f"{text[:80]!r} has the character {invalid}, for which clients disconnect; take it out"
                 )
         texts += [self.response_topic or "", self.correlation_data or ""]
         if sum(len(os.fsencode(text)) for text in texts) > PROPERTIES_BYTES_MAX:
@@ -79,13 +79,13 @@ def _name_and_value(text: str) -> tuple[str, str]:
 
 def property_options(
     content_type: Annotated[
-        str | None, typer.Option(help="What the message is, such as text/plain.")
+        str | None, typer.Option(help="Content type, such as text/plain.")
     ] = None,
     response_topic: Annotated[
-        str | None, typer.Option(metavar="TOPIC", help="Where an answer is expected.")
+        str | None, typer.Option(metavar="TOPIC", help="Topic on which an answer is expected.")
     ] = None,
     correlation_data: Annotated[
-        str | None, typer.Option(help="What the answer must contain, to be recognized.")
+        str | None, typer.Option(help="Value that matches an answer to this request.")
     ] = None,
     user_property: Annotated[
         list[str] | None,

@@ -1,7 +1,7 @@
-"""`flockmq pub`: publishes a message, or each line of standard input as one.
+"""`flockmq pub`: publishes a message, or each line of standard input as a message.
 
-A message that a device would acknowledge and drop, because it is too long, is refused here: release 0.1.0 gives no
-reason.
+Oversized messages are refused here, before sending: a device would acknowledge and drop them, and release 0.1.0 gives
+no reason.
 """
 
 from __future__ import annotations
@@ -36,14 +36,17 @@ class Repetition(NamedTuple):
 
     times: int
     delay_s: float = 0.0
-    """Time between two of them."""
+    """Delay between repetitions."""
 
 
 ONCE: Final = Repetition(1)
 
 
 def check_topic(topic: str, *, deletes: bool = False) -> None:
-    """Raise `ConfigError` unless devices accept messages on this topic. `deletes`: it is to lose its retained value."""
+    """Raise `ConfigError` unless devices accept messages on this topic.
+
+    `deletes` is set if the message deletes the topic's retained value.
+    """
     try:
         check_topic_name(topic, deletes=deletes)
         decode_topic(topic.encode())
@@ -52,7 +55,7 @@ def check_topic(topic: str, *, deletes: bool = False) -> None:
 
 
 def check_payload(payload: bytes, source: str) -> bytes:
-    """Return the payload, or raise `ConfigError` if devices accept no message of this length."""
+    """Return the payload, or raise `ConfigError` if it is too long for devices to accept."""
     if len(payload) > MESSAGE_BYTES_MAX:
         raise ConfigError(
             f"{source} is too long for a message; devices accept {MESSAGE_BYTES_MAX:,} bytes"
@@ -61,10 +64,10 @@ def check_payload(payload: bytes, source: str) -> bytes:
 
 
 def content_of(file: Path | None) -> bytes:
-    """Return the content of a file as a message; of standard input without one.
+    """Read a payload from a file, or from standard input if `file` is None.
 
     Raises:
-        ConfigError: It cannot be read, or is too long.
+        ConfigError: The input cannot be read, or is too long.
     """
     source_name = str(file or "standard input")
     try:
@@ -86,7 +89,7 @@ async def pub(
     repetition: Repetition = ONCE,
     client_id: str | None = None,
 ) -> None:
-    """Publish a message; None: each line of standard input, until its end.
+    """Publish a message, or each line of standard input if `payload` is None.
 
     Raises:
         ConfigError: A message is too long.
@@ -115,9 +118,9 @@ async def _repeated(payload: bytes, repetition: Repetition) -> AsyncIterator[byt
 
 
 async def _lines() -> AsyncIterator[bytes]:
-    """Yield the lines of standard input without their ends.
+    """Yield the lines of standard input without their line ends.
 
-    Not read by a thread, which would keep the program from ending while it waits for input.
+    No reader thread is used: while blocked on input, it would keep the program from exiting.
     """
     number, rest, data = sys.stdin.fileno(), b"", b"-"
     while data:
@@ -135,7 +138,7 @@ async def _until_readable(number: int) -> None:
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     try:
         loop.add_reader(number, ready.set)
-    except PermissionError:  # a regular file, which can always be read
+    except PermissionError:  # a regular file, which is always readable
         return
     try:
         await ready.wait()

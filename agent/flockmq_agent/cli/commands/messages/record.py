@@ -1,7 +1,7 @@
 """`flockmq messages record`: saves messages with their timing.
 
-Each message is written when it is read, so a killed program loses only those of the last moment. Times follow the clock
-that never jumps. Of a device of release 0.1.0, only values from before the recording have the retained flag.
+Each message is written as soon as it is read, so a killed program loses only the very last messages. Timestamps follow
+the monotonic clock. With a device of release 0.1.0, only values from before the recording have the retain flag.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ async def record(
     messages_max: int | None,
     seconds: float | None,
 ) -> None:
-    """Save messages in a new file until cancelled, or until a number or a time is reached.
+    """Save messages in a new file until cancelled, or until the message count or the time limit is reached.
 
     Raises:
         NoDevice: No broker answers, or the connection breaks.
@@ -54,7 +54,7 @@ async def record(
 
 
 def _created(path: Path) -> BinaryIO:
-    """Create a file with the header of a recording. Raises OSError; then there is none."""
+    """Create a file with the header of a recording. Raises OSError, and then leaves no new file behind."""
     file = path.open("xb")
     try:
         file.write(HEADER + b"\n")
@@ -62,7 +62,7 @@ def _created(path: Path) -> BinaryIO:
     except OSError:
         path.unlink()
         with suppress(OSError):
-            file.close()  # writes the header again
+            file.close()  # tries again to flush the header
         raise
     return file
 

@@ -1,11 +1,11 @@
-"""The file of `flockmq messages record`: lines of JSON, the first of which names the format and its version.
+"""The file format of `flockmq messages record`: JSON lines, after a header line with the format and its version.
 
-The others are messages in the order of their arrival (`message_line.py`). Every later release must open these files, so
-fields may be added, but keep their names and meaning. The version is raised only if older releases would misread a new
-file.
+The other lines are messages in order of arrival (`message_line.py`). Every later release must open these files, so
+fields may be added, but existing fields keep their names and meaning. The version is raised only if older releases
+would misread a new file.
 
-A file may be compressed with gzip, and have a byte-order mark or Windows line ends. An incomplete last line, which a
-killed program leaves, is left out. On failure: `RecordingUnusable` with the cause.
+A file may be compressed with gzip, and may have a byte-order mark or Windows line ends. An incomplete last line, as
+left by a killed program, is ignored. Failures raise `RecordingUnusable` with the cause.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ __all__ = ["HEADER", "Recording", "open_recording"]
 FORMAT: Final = "flockmq recording"
 VERSION: Final = 1
 LINE_BYTES_MAX: Final = 6 * MESSAGE_BYTES_MAX + 256 * KIB
-"""JSON writes a control character in six bytes. The rest is for the topic and the properties."""
+"""Maximum line length. JSON escapes a control character in six bytes; the rest is for the topic and the properties."""
 GZIP_START: Final = b"\x1f\x8b"
 
 
 class RecordingHeader(msgspec.Struct):
-    """The first line."""
+    """The first line of a recording."""
 
     format: str
     version: int
@@ -51,7 +51,7 @@ _read_message: Final = msgspec.json.Decoder(MessageLine).decode
 
 
 class Recording:
-    """The messages of an open file."""
+    """Reader for the messages of an open recording."""
 
     def __init__(self, path: Path, file: BufferedReader) -> None:
         self._path = path
@@ -59,14 +59,14 @@ class Recording:
         packed = file.peek(len(GZIP_START)).startswith(GZIP_START)
         self._file = gzip.GzipFile(fileobj=file) if packed else file
         self._number = 0
-        """Of the last line that was read."""
+        """Number of the last line read."""
         self.cut_off = False
-        """Whether the end of the file is missing, as far as it has been read."""
+        """Whether the file was found to be truncated. Only final after all messages were read."""
         self._check_header(self._read_line())
 
     @property
     def share(self) -> float | None:
-        """How much of the file has been read, from 0 to 1; None if it is no regular file."""
+        """The fraction of the file that has been read, from 0 to 1; None if it is not a regular file."""
         size_bytes = os.fstat(self._source.fileno()).st_size
         return self._source.tell() / size_bytes if size_bytes else None
 
@@ -122,10 +122,10 @@ class Recording:
 
 @contextmanager
 def open_recording(path: Path) -> Iterator[Recording]:
-    """Open a recording, and check its first line.
+    """Open a recording, and check its header.
 
     Raises:
-        RecordingUnusable: It cannot be read.
+        RecordingUnusable: The file cannot be read.
     """
     try:
         file = path.open("rb")

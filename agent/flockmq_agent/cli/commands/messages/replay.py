@@ -1,7 +1,8 @@
 """`flockmq messages replay`: publishes the messages of a recording again, with the same timing.
 
-Messages that the device refuses are counted and left out. Those on topics that only devices may write always are,
-unless they get a prefix. So is what the recorded device told its own programs, or this one would pass for it.
+Messages that the device refuses are counted and skipped. Without a prefix, this includes all messages on topics that
+only devices may write. The recorded device's messages on `local/flockmq/` are skipped too, or the target would appear
+to be that device.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 __all__ = ["due_times", "replay"]
 
 UNACKNOWLEDGED_MAX: Final = 20
-"""As many as paho sends before it waits for an acknowledgement."""
+"""Maximum messages in flight; the same window as paho's."""
 
 
 class Replay:
@@ -45,7 +46,7 @@ class Replay:
         """The topic of the first refused message, and the reason."""
 
     async def publish(self, topic: str, message: MessageLine) -> None:
-        """Publish a message; wait only if many are not acknowledged."""
+        """Publish a message; wait only if the window of unacknowledged messages is full."""
         if len(self._sending) == UNACKNOWLEDGED_MAX:
             await self._finish_oldest()
         self._sending.append((topic, asyncio.create_task(self._send(topic, message))))
@@ -56,7 +57,7 @@ class Replay:
             await self._finish_oldest()
 
     async def abandon(self) -> None:
-        """Forget what is not acknowledged."""
+        """Cancel the publishes that are not yet acknowledged."""
         tasks = [task for _, task in self._sending]
         for task in tasks:
             task.cancel()
@@ -73,7 +74,7 @@ class Replay:
         self.first_refused = self.first_refused or f"{printable(topic)}: {reason}"
 
     async def _send(self, topic: str, message: MessageLine) -> str:
-        """Return why the message is refused; empty if it is not."""
+        """Publish a message. Return the reason if it is refused, otherwise an empty string."""
         if topic.startswith("local/flockmq/"):
             return "only for programs of the device that was recorded"
         payload = message.content()
@@ -82,7 +83,7 @@ class Replay:
             check_payload(payload, "it")
         except ConfigError as error:
             return str(error)
-        # Refusals are reported from QoS 1 on. On devices' topics the device sets the QoS anyway.
+        # Refusals are reported only at QoS 1 and 2. On `flock/` topics the device sets the QoS anyway.
         qos = message.qos or int(topic.startswith("flock/"))
         code = await self._client.send(
             topic,
@@ -95,7 +96,7 @@ class Replay:
 
 
 async def replay(target: Target, path: Path, speed: float, prefix: str | None) -> bool:
-    """Publish the messages of a recording, and print how many. Returns whether the broker has accepted all.
+    """Publish the messages of a recording, and print their number. Return whether the broker accepted all.
 
     Raises:
         ConfigError: The prefix is not a topic.
@@ -129,7 +130,7 @@ async def replay(target: Target, path: Path, speed: float, prefix: str | None) -
 
 
 def due_times(messages: Iterable[MessageLine], speed: float) -> Iterator[tuple[float, MessageLine]]:
-    """Yield each message with the seconds from the first one to it."""
+    """Yield each message with its due time, in seconds after the first message."""
     first_ms = None
     for message in messages:
         if first_ms is None:

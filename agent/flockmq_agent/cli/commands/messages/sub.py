@@ -1,7 +1,7 @@
 """`flockmq sub` and `flockmq watch`: print messages as they arrive (`printer.py`).
 
-The messages of a kept session are acknowledged once they are printed, so a killed program loses none: the next one with
-the same client id gets them again.
+Messages of a persistent session are acknowledged only after they are printed, so a killed program loses none: the next
+run with the same client id receives them again.
 """
 
 from __future__ import annotations
@@ -31,22 +31,22 @@ __all__ = ["MessageSelection", "sub"]
 
 
 class MessageSelection(NamedTuple):
-    """Which messages to print, and when to stop."""
+    """The messages that `flockmq sub` prints, and the conditions on which it stops."""
 
     topic_filters: Sequence[str]
     qos: int = 1
     messages_max: int | None = None
-    """None: until cancelled. 0: only subscribe."""
+    """Number of messages after which to stop. None runs until cancelled; 0 only subscribes."""
     retained: bool | None = None
-    """None: retained values and other messages."""
+    """True prints only retained values, False only other messages, and None both."""
     seconds: float | None = None
-    """None: without a time limit."""
+    """Time after which to stop; None for no limit."""
     excluded: Sequence[str] = ()
     """Filters of topics whose messages are not printed."""
     unsubscribed: Sequence[str] = ()
-    """Filters that a kept session no longer has."""
+    """Filters to remove from a persistent session."""
     as_published: bool = False
-    """Whether new messages keep the retained flag with which they were published."""
+    """Whether live messages keep the retain flag with which they were published."""
     deletes: bool = False
     """Whether to delete the retained values that are printed."""
 
@@ -65,59 +65,60 @@ class MessageSelection(NamedTuple):
 
 async def sub(
     target: Target,
-    wanted: MessageSelection,
+    selection: MessageSelection,
     form: OutputForm,
     *,
     stops_if_refused: bool,
     session: Session = ONE_CONNECTION,
 ) -> bool:
-    """Print messages as they arrive. Return False if the time was over before all that were wanted had arrived.
+    """Print messages as they arrive. Return False if the time limit expired before the message count was reached.
 
     Args:
         target: The device.
-        wanted: Which messages.
-        form: How to print them.
-        stops_if_refused: Raise NotAccepted if the broker refuses a filter; False waits, as `flockmq watch` always did.
-        session: The session at the broker.
+        selection: The messages to print, and when to stop.
+        form: The output format.
+        stops_if_refused: Raise NotAccepted if the broker refuses a filter. If False, keep waiting, as `flockmq watch`
+            does.
+        session: The session on the broker.
 
     Raises:
         NoDevice: No broker answers.
         NotAccepted: The broker refuses a filter, or does not support MQTT 5 where an option requires it.
     """
     mqtt5 = stops_if_refused or form is OutputForm.JSON or session.is_kept
-    mqtt5_for = "--retain-as-published" if wanted.as_published else ""
+    mqtt5_for = "--retain-as-published" if selection.as_published else ""
     async with AsyncExitStack() as stack:
         client = await stack.enter_async_context(
             listen(target, mqtt5=mqtt5, mqtt5_for=mqtt5_for, session=session)
         )
         deletes = None
-        if wanted.deletes:
+        if selection.deletes:
             deletes = await stack.enter_async_context(connect(target))
-        if wanted.unsubscribed:
-            await client.unsubscribe([*wanted.unsubscribed])
-        refused = wanted.topic_filters and await client.subscribe_all(
-            wanted.topic_filters, wanted.qos, as_published=wanted.as_published
+        if selection.unsubscribed:
+            await client.unsubscribe([*selection.unsubscribed])
+        refused = selection.topic_filters and await client.subscribe_all(
+            selection.topic_filters, selection.qos, as_published=selection.as_published
         )
         if refused and stops_if_refused:
-            said = f"; it says {client.remark!r}" if client.remark else ""
-            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}{said}")
+            reason = f"; it says {client.remark!r}" if client.remark else ""
+            raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}{reason}")
         if client.remark:
             sys.stderr.write(f"flockmq: the broker on {target} says {client.remark!r}\n")
         with suppress(TimeoutError):
-            async with asyncio.timeout(wanted.seconds):
-                await _print_messages(client, wanted, printer(form), deletes)
+            async with asyncio.timeout(selection.seconds):
+                await _print_messages(client, selection, printer(form), deletes)
                 return True
-    return wanted.messages_max is None
+    return selection.messages_max is None
 
 
 async def _print_messages(
     client: ListeningClient,
-    wanted: MessageSelection,
+    selection: MessageSelection,
     show: Callable[[aiomqtt.Message], None],
     deletes: DeviceClient | None,
 ) -> None:
-    """Print messages until there were as many as wanted, and delete their retained values through `deletes`."""
-    left, matches = wanted.messages_max, wanted.matcher()
+    """Print messages until the count is reached. If `deletes` is a client, use it to delete their retained values."""
+    left, matches = selection.messages_max, selection.matcher()
     if left == 0:
         return
     async for message in client.received():

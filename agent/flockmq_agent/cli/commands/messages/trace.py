@@ -1,8 +1,8 @@
-"""`flockmq trace`: asks all devices what they do with messages on a topic.
+"""`flockmq trace`: asks all devices how they deliver the messages on a topic.
 
-The questions are calls in the name of the connected device. It lists the devices of its mesh, and each answer names the
-neighbours of a device, so brokers without an agent are asked, too. Devices of releases before 0.4.0 do not answer;
-their neighbours tell whether they are there.
+The queries are calls made in the name of the connected device. Its retained statuses list the devices of the mesh, and
+each answer names the answering device's neighbours, so brokers without an agent are queried too. Devices of releases
+before 0.4.0 do not answer; their neighbours' answers show whether they are up.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
 __all__ = ["trace"]
 
 WAIT_S: Final = 10.0
-"""Time for the connected device to say who it is."""
+"""Timeout for the connected device to identify itself."""
 ANSWER_S: Final = 3.0
-"""How long to wait for the next answer: several round trips through a large fleet."""
+"""Timeout for the next answer: several round trips through a large fleet."""
 STATUSES: Final = "flock/v1/+/status/+"
 
 
@@ -48,43 +48,43 @@ class _Reply(msgspec.Struct):
 
 
 async def trace(target: Target, topic: str, *, as_json: bool) -> None:
-    """Print who gets the messages on a topic, and why somebody does not.
+    """Print which subscribers get the messages on a topic, and why others do not.
 
     Raises:
-        NoDevice: No device answers there.
-        NotAccepted: The device does not let this client ask others.
+        NoDevice: No device answers.
+        NotAccepted: The device does not allow this client to query other devices.
     """
     async with connect(target) as client:
-        asking = _Asking(client, topic)
+        tracer = _Tracer(client, topic)
         with waiting(f"asking the devices about {topic}"):
-            if not await asking.introduce():
+            if not await tracer.introduce():
                 raise NoDevice(
                     f"the broker on {target} is no device; choose one started by `flockmq run` with --host and --port"
                 )
-            found = await asking.ask_all()
+            results = await tracer.ask_all()
     if as_json:
-        print_json({"topic": topic, "devices": found})
+        print_json({"topic": topic, "devices": results})
     else:
-        for line in lines_of(topic, found, time.time_ns() // 1_000_000):
+        for line in lines_of(topic, results, time.time_ns() // 1_000_000):
             print_line(line)
 
 
-class _Asking:
-    """Asks the devices of one mesh."""
+class _Tracer:
+    """Sends the trace query to all devices of one mesh, and collects the answers."""
 
     def __init__(self, client: DeviceClient, topic: str) -> None:
         self._client = client
         self._question = msgspec.json.encode(Question(topic))
         self._device = self._site = ""
-        """Those of the connected device."""
+        """Id and site of the connected device."""
         self._sites: dict[str, str] = {}
-        """By device: the site in its topics."""
-        self._found: dict[str, Found] = {}
+        """The site in each device's topics, by device."""
+        self._results: dict[str, Found] = {}
         self._calls: dict[str, tuple[str, float]] = {}
-        """By id of a call without an answer: the device, and when it was asked."""
+        """Unanswered calls by id: the queried device, and the time of the query."""
 
     async def introduce(self) -> bool:
-        """Learn which devices there are. Return False if the broker belongs to none."""
+        """Learn the connected device's id and the list of devices. Return False if the broker is not a device."""
         await self._client.subscribe(STATUSES, DEVICE_TOPIC)
         with suppress(TimeoutError, ValueError):
             async with asyncio.timeout(WAIT_S):
@@ -97,29 +97,29 @@ class _Asking:
         return False
 
     async def ask_all(self) -> list[Found]:
-        """Return what each device says, the connected one first."""
+        """Query all devices, and return a result for each, the connected device first."""
         await self._client.subscribe(f"flock/v1/+/reply/{self._device}/+/+")
         await self._ask(self._device)
-        for device in [each for each in self._found if self._found[each].state is State.SILENT]:
+        for device in [each for each in self._results if self._results[each].state is State.SILENT]:
             await self._ask(device)
         with suppress(TimeoutError):
             while self._calls:
                 async with asyncio.timeout(ANSWER_S):
                     message = await anext(self._client.messages)
                 await self._on_message(message)
-        if self._found[self._device].answer is None:
+        if self._results[self._device].answer is None:
             await self._check_rights()
         self._explain_silence()
-        others = sorted(self._found.keys() - {self._device})
-        return [self._found[each] for each in (self._device, *others)]
+        others = sorted(self._results.keys() - {self._device})
+        return [self._results[each] for each in (self._device, *others)]
 
     async def _ask(self, device: str) -> None:
         if any(device == asked for asked, _ in self._calls.values()):
             return
-        self._found.setdefault(device, Found(device))
+        self._results.setdefault(device, Found(device))
         call = f"{CALL}{secrets.token_hex(8)}"
         self._calls[call] = device, time.monotonic()
-        # At QoS 0, since a device with a full disk acknowledges nothing, but answers.
+        # Use QoS 0: a device with a full disk acknowledges nothing, but still answers.
         await self._client.send(self._topic(device, call), self._question, 0, retained=False)
 
     def _topic(self, device: str, call: str) -> str:
@@ -136,7 +136,7 @@ class _Asking:
             device = names["device"]
             self._sites[device] = names["site"]
             state = State.SILENT if status.state == "up" else State(status.state)
-            self._found[device] = Found(device, state, since_ms=status.at_ms)
+            self._results[device] = Found(device, state, since_ms=status.at_ms)
 
     async def _on_message(self, message: Message) -> None:
         device, asked_s = self._calls.pop(parse(message.topic).get("id", ""), ("", 0.0))
@@ -146,22 +146,22 @@ class _Asking:
             reply = msgspec.json.decode(message.payload, type=_Reply)
         except (ValueError, RecursionError):  # msgspec's errors are ValueErrors
             return
-        found = self._found[device]
+        result = self._results[device]
         if reply.result is None:
-            found.state = State.UNKNOWING
+            result.state = State.UNKNOWING
             return
-        found.state, found.answer = State.ANSWERED, reply.result
+        result.state, result.answer = State.ANSWERED, reply.result
         passed_ms = (time.monotonic() - asked_s) * 1000 - reply.result.took_ms
-        found.ms = round(max(0.0, passed_ms / 2), 1)
+        result.ms = round(max(0.0, passed_ms / 2), 1)
         for neighbour in reply.result.links:
-            if neighbour not in self._found or self._found[neighbour].state in {
+            if neighbour not in self._results or self._results[neighbour].state in {
                 State.DOWN,
                 State.LOST,
             }:
                 await self._ask(neighbour)
 
     async def _check_rights(self) -> None:
-        """Raise `NotAccepted` if the connected device lets this client ask nobody."""
+        """Raise `NotAccepted` if the connected device does not allow this client to send queries."""
         topic = self._topic(self._device, f"{CALL}{secrets.token_hex(8)}")
         with suppress(NoDevice):
             code = await self._client.send(
@@ -173,12 +173,12 @@ class _Asking:
                 )
 
     def _explain_silence(self) -> None:
-        """Tell devices of earlier releases from those that cannot be reached."""
-        answers = [each.answer for each in self._found.values() if each.answer is not None]
-        there = {self._device, *(name for answer in answers for name in answer.links)}
+        """Classify the devices that did not answer: either they run an earlier release, or they are unreachable."""
+        answers = [each.answer for each in self._results.values() if each.answer is not None]
+        reachable = {self._device, *(name for answer in answers for name in answer.links)}
         for device, why in (each for answer in answers for each in answer.not_linked.items()):
-            if device not in there:
-                self._found.setdefault(device, Found(device)).why = why
-        for found in self._found.values():
-            if found.state is State.SILENT and (found.device in there or not answers):
-                found.state = State.UNKNOWING
+            if device not in reachable:
+                self._results.setdefault(device, Found(device)).why = why
+        for result in self._results.values():
+            if result.state is State.SILENT and (result.device in reachable or not answers):
+                result.state = State.UNKNOWING

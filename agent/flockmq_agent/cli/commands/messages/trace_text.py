@@ -1,4 +1,4 @@
-"""Says in a few lines what the devices have answered about a topic, the answer first."""
+"""Formats the result of `flockmq trace` as a few lines of text, with the conclusion first."""
 
 from __future__ import annotations
 
@@ -18,27 +18,27 @@ __all__ = ["Found", "State", "lines_of"]
 
 
 class State(StrEnum):
-    """What is known of a device."""
+    """The outcome of querying a device."""
 
     ANSWERED = "answered"
     SILENT = "silent"
-    """It should be up, but cannot be reached."""
+    """The device's status is `up`, but it cannot be reached."""
     UNKNOWING = "does not know trace"
     DOWN = "down"
     LOST = "lost"
 
 
 class Found(msgspec.Struct, omit_defaults=True):
-    """What was found out about one device."""
+    """The trace result for one device."""
 
     device: str
     state: State = State.SILENT
     ms: float | None = None
-    """How long a message takes to it."""
+    """One-way latency to the device."""
     why: str = ""
-    """Why a neighbour has no link to it."""
+    """A neighbour's reason for having no link to the device."""
     since_ms: int = 0
-    """When its state was published."""
+    """The time at which the device's status was published."""
     answer: Answer | None = None
 
 
@@ -50,13 +50,13 @@ _STATES: Final = {
 }
 
 
-def lines_of(topic: str, found: list[Found], now_ms: int) -> Iterator[str]:
+def lines_of(topic: str, results: list[Found], now_ms: int) -> Iterator[str]:
     """Yield the text, line by line."""
-    answers = [each.answer for each in found if each.answer is not None]
+    answers = [each.answer for each in results if each.answer is not None]
     count = sum(len(each.gets) for each in answers)
     if count:
         yield f"{topic}: {count_of(count, 'subscriber')} {'gets' if count == 1 else 'get'} it"
-    elif any(each.state in {State.SILENT, State.UNKNOWING} for each in found):
+    elif any(each.state in {State.SILENT, State.UNKNOWING} for each in results):
         yield f"{topic}: nobody gets it on the devices that answer"
     elif any(reason.client for each in answers for reason in each.reasons):
         yield f"{topic}: nobody gets it"
@@ -68,27 +68,29 @@ def lines_of(topic: str, found: list[Found], now_ms: int) -> Iterator[str]:
     else:
         ago_s = max(0, now_ms - last.at_ms) / 1000
         yield f"the last message was published on {last.origin}, {_ago(ago_s)} ago"
-    told = Counter(reason.text for each in answers for reason in each.reasons if not reason.client)
-    common = [text for text, times in told.items() if times > 1 or len(answers) == 1]
+    reason_counts = Counter(
+        reason.text for each in answers for reason in each.reasons if not reason.client
+    )
+    common = [text for text, times in reason_counts.items() if times > 1 or len(answers) == 1]
     yield from map(printable, common)
-    width = max(len(each.device) for each in found)
+    width = max(len(each.device) for each in results)
     quiet = 0
-    for each in found:
-        says = _says(each, common)
-        quiet += not says
+    for each in results:
+        lines = _device_lines(each, common)
+        quiet += not lines
         time = "" if each.ms is None else f"{each.ms:.1f} ms"
-        for number, text in enumerate(says):
+        for number, text in enumerate(lines):
             head = (each.device, time) if not number else ("", "")
             yield f"  {head[0]:{width}}  {head[1]:>9}  {printable(text)}"
     if quiet:
         yield f"  {count_of(quiet, 'device')} without a subscriber"
 
 
-def _says(found: Found, common: list[str]) -> list[str]:
-    """Return what there is to say about one device."""
-    answer = found.answer
+def _device_lines(result: Found, common: list[str]) -> list[str]:
+    """Return the lines about one device, without the reasons in `common`."""
+    answer = result.answer
     if answer is None:
-        return [_STATES[found.state] + (f": {found.why}" if found.why else "")]
+        return [_STATES[result.state] + (f": {result.why}" if result.why else "")]
     about = {each.client for each in answer.reasons if each.why in {Why.NO_LOCAL, Why.SHARED}}
     return [
         *(f"{client} gets it" for client in answer.gets if client not in about),

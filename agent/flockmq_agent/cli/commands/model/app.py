@@ -37,7 +37,7 @@ PackageName = Annotated[
     ),
 ]
 Days = Annotated[
-    float, number_option(min=0.001, max=400, help="For how many days devices may adopt it.")
+    float, number_option(min=0.001, max=400, help="Days for which devices may adopt the version.")
 ]
 Wait = Annotated[
     int,
@@ -46,17 +46,17 @@ Wait = Annotated[
     ),
 ]
 EarlierWait = Annotated[int, typer.Option("--wait", min=0, max=10_000, hidden=True)]
-"""The name of --wait-for in release 0.3.0, which people took for seconds."""
+"""Hidden alias of --wait-for, its name in release 0.3.0. Users mistook that name for a number of seconds."""
 Within = Annotated[float, number_option(min=0.1, max=604_800, help="Seconds to wait at most.")]
 DetectorFormat = Annotated[
-    str, typer.Option(help="What cameras need for a detection model: ssd, yolo, yolox, detr, ...")
+    str, typer.Option(help="Output format of a detection model: ssd, yolo, yolox, detr, ...")
 ]
 Labels = Annotated[
-    Path | None, path_option(help="File with the names of its classes, for --format.")
+    Path | None, path_option(help="File with the model's class names, for --format.")
 ]
 PictureSize = Annotated[
     tuple[int, int] | None,
-    typer.Option(help="Width and height of its pictures, if its file leaves them open."),
+    typer.Option(help="Width and height of input images, if the model file does not fix them."),
 ]
 Bases = Annotated[
     list[str] | None,
@@ -79,24 +79,24 @@ TOLERANCE = number_option(
     help="Allowed difference of the sample's outputs; by default the difference between runtimes.",
 )
 CANARY_SHARE = number_option(
-    min=0, max=1, help="Share of devices that adopt it first, from 0 to 1."
+    min=0, max=1, help="Share of devices that adopt the version first, from 0 to 1."
 )
 HEALTH_WINDOW = number_option(
     min=0,
     max=86_400,
-    help="Seconds for which these devices are observed first, from an inference on.",
+    help="Seconds for which a device monitors the version, from its first inference.",
 )
 ERROR_SHARE = number_option(
-    min=0, max=1, help="Share of inferences that may fail before a device goes back."
+    min=0, max=1, help="Share of inferences that may fail before a device rolls back."
 )
 LATENCY_FACTOR = number_option(
-    min=0, max=1e6, help="How many times slower it may be before a device goes back; 0: no limit."
+    min=0, max=1e6, help="Maximum slowdown factor before a device rolls back; 0: no limit."
 )
 
 ERROR_FACTOR = number_option(
     min=0,
     max=1e6,
-    help="How many times the previous version's error its forecasts may have; 0: any.",
+    help="Maximum forecast error, as a multiple of the previous version's; 0: no limit.",
 )
 
 
@@ -127,7 +127,7 @@ def pack(
         list[str] | None,
         typer.Option(
             metavar="TENSOR",
-            help="Also pack it in stages for several devices, cut here; may be repeated.",
+            help="Also pack stages for several devices, cut at this tensor; may be repeated.",
         ),
     ] = None,
     stage: Annotated[
@@ -162,12 +162,15 @@ def pack(
         latency_factor_max=latency_factor,
         error_factor_max=error_factor,
     )
-    described = VersionDescription(name, version, task, rollout, low, high, seed, tolerance)
+    description = VersionDescription(name, version, task, rollout, low, high, seed, tolerance)
     folder = out or Path(f"{name}-{version}")
-    shown = DetectorOptions(format, labels, size)
+    detector_options = DetectorOptions(format, labels, size)
     lists = base or (), cut or (), stage or ()
-    taught = ExampleOptions(examples, features)
-    print_result(lambda: model.pack(files, described, folder, *lists, shown, taught), as_json=json)
+    example_options = ExampleOptions(examples, features)
+    print_result(
+        lambda: model.pack(files, description, folder, *lists, detector_options, example_options),
+        as_json=json,
+    )
 
 
 @model_app.command()
@@ -208,7 +211,9 @@ def verify(
     from flockmq_agent.cli.connection.connect import target_of
     from flockmq_agent.cli.output.text import print_result
 
-    def is_typed(*options: str) -> bool:  # not taken from the environment or flockmq.toml
+    def is_typed(
+        *options: str,
+    ) -> bool:  # given on the command line, not by environment or flockmq.toml
         sources = map(context.get_parameter_source, options)
         return any(each is not None and each.name == "COMMANDLINE" for each in sources)
 
@@ -244,7 +249,9 @@ def publish(
     ] = False,
     upload: Annotated[
         bool,
-        typer.Option(help="Upload the files to a device first, or not if one already has them."),
+        typer.Option(
+            help="Upload the files to a device first; not needed if one already has them."
+        ),
     ] = True,
     canary_share: Annotated[float | None, CANARY_SHARE] = None,
     health_window: Annotated[float | None, HEALTH_WINDOW] = None,
@@ -254,7 +261,7 @@ def publish(
     site: Annotated[
         list[str] | None,
         typer.Option(
-            help="Publish to this site through the broker where sites meet, at --host; all: to every site. May be "
+            help="Publish to this site through the backbone broker at --host; all: to every site. May be "
             "repeated."
         ),
     ] = None,
@@ -336,7 +343,7 @@ def status(
     within: Within = 300,
     json: Json = False,
 ) -> None:
-    """Show which version each device runs, and what it rejected."""
+    """Show which version each device runs, and which it rejected."""
     from flockmq_agent.cli.commands.model import show as model_show
 
     model_show.status(connection.target(), name, wait_for or wait, within, as_json=json)

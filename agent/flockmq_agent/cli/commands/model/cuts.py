@@ -1,4 +1,4 @@
-"""`flockmq model cuts`, and what `pack` prints about the stages that --cut makes."""
+"""`flockmq model cuts`, and the parsing and printing of pipeline stages for `flockmq model pack --cut`."""
 
 from __future__ import annotations
 
@@ -36,10 +36,10 @@ MEMORY: Final = "memory="
 
 
 def parse_stage(text: str) -> StagePlan:
-    """Return the stage that --stage describes: a name, then what it needs, separated by colons.
+    """Parse a value of --stage: the stage's name, then its requirements, separated by colons.
 
     Raises:
-        ModelUnusable: It needs something unknown.
+        ModelUnusable: A requirement is unknown.
     """
     name, *words = text.split(":")
     needs = Needs()
@@ -58,7 +58,7 @@ def parse_stage(text: str) -> StagePlan:
 
 
 def describe_needs(needs: Needs) -> str:
-    """Describe what a stage needs, for people; empty if it needs nothing."""
+    """Return a stage's requirements as readable text; empty if it has none."""
     words = (
         "the sensor" if needs.sensor else "",
         {"edgetpu": "an Edge TPU", "gpu": "a GPU"}.get(needs.accelerator, ""),
@@ -68,11 +68,11 @@ def describe_needs(needs: Needs) -> str:
 
 
 def print_cuts(path: Path, *, as_json: bool) -> None:
-    """Print where a model file can be cut, and suggest a place.
+    """Print the tensors at which a model file can be cut, and suggest one.
 
     Raises:
         ModelUnusable: The file is not a usable model.
-        ModelMissing: It cannot be read.
+        ModelMissing: The file cannot be read.
     """
     ((_, data),) = read_models([path])
     with without_info_lines() as errors, waiting(f"reading {path}", errors):
@@ -80,8 +80,8 @@ def print_cuts(path: Path, *, as_json: bool) -> None:
         cuts = file.cuts()
     best = suggested(cuts)
     if as_json:
-        found = [cut._asdict() | {"suggested": cut is best} for cut in cuts]
-        sys.stdout.write(msgspec.json.encode({"cuts": found}).decode() + "\n")
+        rows = [cut._asdict() | {"suggested": cut is best} for cut in cuts]
+        sys.stdout.write(msgspec.json.encode({"cuts": rows}).decode() + "\n")
         return
     if not cuts:
         print_line(f"{path} cannot be cut: {file.explain_no_cuts()}")

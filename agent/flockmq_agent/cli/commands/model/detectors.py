@@ -1,4 +1,4 @@
-"""Packs models that take pictures, detection models with what cameras need to know of them."""
+"""Prepares image models for packing, and adds the metadata that cameras need to use a detection model."""
 
 from __future__ import annotations
 
@@ -33,27 +33,27 @@ __all__ = ["DetectorOptions", "describe_detector", "prepare_detector"]
 
 
 class DetectorOptions(NamedTuple):
-    """What a person has said about a detection model."""
+    """The command-line options that describe a detection model."""
 
     format: str = ""
-    """Empty: it is none."""
+    """The detector's output format; empty if the model is not a detector."""
     labels: Path | None = None
     size: tuple[int, int] | None = None
-    """Width and height of its pictures, if its file leaves them open."""
+    """Width and height of the input images, if the model file does not fix them."""
 
 
 def prepare_detector(
     files: Sequence[tuple[str, bytes]], options: DetectorOptions
 ) -> list[tuple[str, bytes]]:
-    """Return the files so that other devices can run them: detectors with one input and one output.
+    """Convert the files so that remote workers can run them: a detector gets one input and one output.
 
     Raises:
-        ModelUnusable: They are not of the format.
+        ModelUnusable: A file does not match the given format.
     """
     if not options.format:
         if options.labels:
             raise ModelUnusable("--labels needs --format, such as --format yolo")
-        return [(name, _of_one_size(name, data, options.size)) for name, data in files]
+        return [(name, _with_fixed_size(name, data, options.size)) for name, data in files]
     if options.format not in set(Format):
         raise ModelUnusable(f"--format {options.format} is unknown; use one of {', '.join(Format)}")
     format_ = Format(options.format)
@@ -61,38 +61,38 @@ def prepare_detector(
     for name, data in files:
         if (kind_of(data) is Kind.ONNX) == (format_ is Format.SSD):
             kinds = "TFLite" if format_ is Format.SSD else "ONNX"
-            raise ModelUnusable(f"--format {format_} is for {kinds} files, and {name} is none")
+            raise ModelUnusable(f"--format {format_} is for {kinds} files, and {name} is not one")
         try:
             fixed = data if format_ is Format.SSD else as_detector(data, format_, options.size)
         except PictureSizeMisfit as error:
-            raise _misfit(name, error) from None
+            raise _size_error(name, error) from None
         prepared.append((name, fixed))
     return prepared
 
 
-def _of_one_size(name: str, data: bytes, size: tuple[int, int] | None) -> bytes:
-    """Return a model that is no detector, with pictures of a size if one is given. Raises ModelUnusable."""
+def _with_fixed_size(name: str, data: bytes, size: tuple[int, int] | None) -> bytes:
+    """Fix the image size of a model that is not a detector, if a size is given. Raises ModelUnusable."""
     if size is None:
         return data
     if kind_of(data) is not Kind.ONNX or not takes_pictures(data):
-        raise ModelUnusable(f"--size is for ONNX files that take pictures, and {name} is none")
+        raise ModelUnusable(f"--size is for ONNX files with image input, and {name} is not one")
     try:
         return with_picture_size(data, size)
     except PictureSizeMisfit as error:
-        raise _misfit(name, error) from None
+        raise _size_error(name, error) from None
 
 
-def _misfit(name: str, error: PictureSizeMisfit) -> ModelUnusable:
+def _size_error(name: str, error: PictureSizeMisfit) -> ModelUnusable:
     return ModelUnusable(f"{name} {error}; {error.remedy('--size 640 640', '--size')}")
 
 
 def describe_detector(
     draft: Draft, options: DetectorOptions, files: Sequence[tuple[str, bytes]]
 ) -> Draft:
-    """Return a draft with what cameras need to know.
+    """Return the draft with the detector's format and class labels added.
 
     Raises:
-        ModelUnusable: The model is not of the format, or has another number of classes.
+        ModelUnusable: The model does not match the format, or its number of classes differs from the labels.
         SensorError: The labels cannot be read.
     """
     if not options.format:
@@ -104,7 +104,7 @@ def describe_detector(
     try:
         output = next(
             iter(facts_of(files[0][1]).outputs), JOINED
-        )  # a TFLite file has no such facts
+        )  # only ONNX files have output names here
         model.fit(draft.inputs[0].shape, {output: draft.outputs[0].shape})
     except ValueError as error:
         raise ModelUnusable(f"{files[0][0]} {error}") from None

@@ -1,7 +1,7 @@
-"""Reads example inputs of a model as people save them: a folder for each label, with files in it.
+"""Reads a model's example inputs from a folder that has a subfolder of files for each label.
 
-An array is one input, or has a row for each. A `.csv` file is a table of numbers, so it has one input too, or one in
-each line. Pictures are scaled to the model's size; black becomes `low` and white `high`.
+An array is either a single input, or has one row per input. The same holds for a `.csv` file, which is a table of
+numbers. Images are scaled to the model's input size; black becomes `low` and white `high`.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ ARRAYS: Final = frozenset({".npy", ".npz"})
 
 
 def find_examples(folder: Path) -> dict[str, list[Path]]:
-    """Return the files of each label, in the order of their names. Hidden files are ignored.
+    """Return the files of each label, sorted by name. Hidden files are ignored.
 
     Raises:
         ModelMissing: A folder cannot be read.
-        ModelUnusable: There are no labels, or one has no examples or no usable name.
+        ModelUnusable: There are no labels, or a label has no examples or an invalid name.
     """
-    found: dict[str, list[Path]] = {}
+    examples: dict[str, list[Path]] = {}
     spellings: dict[str, Path] = {}
     for each in _listed(folder, only_folders=True):
         name = tidied(each.name)
@@ -51,23 +51,23 @@ def find_examples(folder: Path) -> dict[str, list[Path]]:
             raise ModelUnusable(
                 f"the folders {other} and {each.name} are one label; put all examples into one"
             )
-        found[name] = _listed(each)
-        for file in found[name]:
+        examples[name] = _listed(each)
+        for file in examples[name]:
             if file.suffix.lower() not in ARRAYS | PICTURES | {".csv"}:
                 raise ModelUnusable(f"{file} is no example; use .npy, .npz, .csv, .jpg or .png")
-        if not found[name]:
+        if not examples[name]:
             raise ModelUnusable(f"the folder {each} is empty; put examples into it, or remove it")
-    if len(found) > MAKER_LABELS_MAX:
+    if len(examples) > MAKER_LABELS_MAX:
         raise ModelUnusable(
-            f"--examples {folder} has {len(found)} labels; {MAKER_LABELS_MAX} are possible"
+            f"--examples {folder} has {len(examples)} labels; {MAKER_LABELS_MAX} are possible"
         )
-    if not found:
+    if not examples:
         raise ModelUnusable(f"--examples {folder} has no folders; make one for each label")
-    return found
+    return examples
 
 
 def _listed(folder: Path, *, only_folders: bool = False) -> list[Path]:
-    """Return what is in a folder. Raises ModelMissing."""
+    """Return the sorted entries of a folder, without hidden ones. Raises ModelMissing."""
     try:
         shown = (each for each in folder.iterdir() if not each.name.startswith("."))
         return sorted(each for each in shown if not only_folders or each.is_dir())
@@ -83,14 +83,14 @@ def read_examples(
     Args:
         path: The file.
         inputs: The model's inputs.
-        low: What black is in the model's pictures.
-        high: What white is.
+        low: The input value of a black pixel.
+        high: The input value of a white pixel.
 
     Raises:
         ModelMissing: The file cannot be read.
-        ModelUnusable: It does not fit the model.
-        SensorError: It is no picture.
-        TextUnusable: It is no text.
+        ModelUnusable: The data does not fit the model.
+        SensorError: An image file cannot be decoded.
+        TextUnusable: A table is not a text file.
     """
     try:
         return _examples(_read(path, inputs, low, high), inputs)
@@ -103,7 +103,7 @@ def read_examples(
 
 
 def _examples(arrays: Mapping[str, Array], inputs: Sequence[TensorInfo]) -> list[list[Array]]:
-    """Return the examples in arrays. Raises ModelUnusable, InferenceError."""
+    """Split arrays into single examples. Raises ModelUnusable, InferenceError."""
     rows = [_rows(arrays[tensor.name], tensor) for tensor in inputs]
     if len({len(each) for each in rows}) != 1:
         raise ModelUnusable("its arrays have different numbers of rows; save one for each example")
@@ -129,7 +129,7 @@ def _read(path: Path, inputs: Sequence[TensorInfo], low: float, high: float) -> 
 
 
 def _load(path: Path) -> Any:
-    """Return what numpy has saved. Raises OSError, ModelUnusable."""
+    """Load a `.npy` or `.npz` file. Raises OSError, ModelUnusable."""
     try:
         return np.load(io.BytesIO(path.read_bytes()), allow_pickle=False)
     except (ValueError, EOFError, MemoryError, zipfile.BadZipFile):
@@ -153,7 +153,7 @@ def _read_archive(path: Path, inputs: Sequence[TensorInfo]) -> Mapping[str, Arra
 
 
 def _read_picture(path: Path, tensor: TensorInfo, low: float, high: float) -> Array:
-    """Return a picture as the model takes it. Raises SensorError, ModelUnusable."""
+    """Read an image, and convert it to the model's input layout and range. Raises SensorError, ModelUnusable."""
     shape = tensor.shape[-3:]
     colours_first = len(shape) == 3 and shape[0] == 3 and shape[2] != 3
     if len(shape) != 3 or not (colours_first or shape[2] == 3) or set(tensor.open) - {0}:
@@ -165,22 +165,24 @@ def _read_picture(path: Path, tensor: TensorInfo, low: float, high: float) -> Ar
         from flockmq_agent.sensors.camera.capture import opencv  # noqa: PLC0415 - OpenCV is optional
     except ImportError as error:
         raise ModelUnusable(f"this needs OpenCV: {error}; pip install 'flockmq[camera]'") from None
-    room = shape[1:] if colours_first else shape[:2]
-    picture = opencv.prepared(photo_check.read_photo(path), (room[0], room[1]), Placing.STRETCHED)
-    placed = picture.transpose(2, 0, 1) if colours_first else picture
+    image_size = shape[1:] if colours_first else shape[:2]
+    image = opencv.prepared(
+        photo_check.read_photo(path), (image_size[0], image_size[1]), Placing.STRETCHED
+    )
+    placed = image.transpose(2, 0, 1) if colours_first else image
     if not tensor.is_float:
-        return placed  # such a model takes the pixels as they are
+        return placed  # an integer model accepts raw pixel values
     return np.float32(low) + placed.astype(np.float32) * np.float32((high - low) / 255)
 
 
 def _rows(array: Array, tensor: TensorInfo) -> Array:
-    """Return an array with a row for each input in it. Raises ModelUnusable."""
+    """Reshape an array to one row per example. Raises ModelUnusable."""
     if set(tensor.open) - {0}:
-        return array[None]  # only the model knows what fits
-    wanted, size = _longer_than_one(tensor.shape), math.prod(tensor.shape)
-    if _longer_than_one(array.shape) in {wanted, (size,)}:
+        return array[None]  # dynamic shape: only the model can tell whether the array fits
+    expected, size = _longer_than_one(tensor.shape), math.prod(tensor.shape)
+    if _longer_than_one(array.shape) in {expected, (size,)}:
         return array.reshape(1, *tensor.shape)
-    if _longer_than_one(array.shape[1:]) in {wanted, (size,)}:
+    if _longer_than_one(array.shape[1:]) in {expected, (size,)}:
         return array.reshape(-1, *tensor.shape)
     raise ModelUnusable(
         f"it has the shape {array.shape}, but the model takes {tensor.shape}, or a row for each input"

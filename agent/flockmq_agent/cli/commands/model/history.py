@@ -1,4 +1,4 @@
-"""`flockmq model history`: shows who published which version of a model, as a device remembers it."""
+"""`flockmq model history`: shows who published which version of a model, from one device's records."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
     """Print the versions, newest last.
 
     Raises:
-        NoDevice: No broker answers, or the device follows no model.
+        NoDevice: No broker answers, or the device tracks no model.
     """
     payload = asyncio.run(first_payload(target, [VERSIONS_TOPIC], WAIT_S))
     if payload is None:
@@ -45,25 +45,25 @@ def history(target: Target, name: str | None, *, as_json: bool) -> None:
 def print_history(
     known: Mapping[str, Sequence[PastVersion]], name: str | None, titles: tuple[str, str]
 ) -> None:
-    """Print who has signed what, newest last.
+    """Print a table of signed versions and their signers, newest last.
 
     Args:
-        known: What was signed, by name.
-        name: Only this one; None: all.
-        titles: Those of the columns with names and with versions.
+        known: The versions, by name of the model or setting.
+        name: Show only this name; None shows all.
+        titles: Headings of the name column and the version column.
     """
     title, version = titles
     table = Table(title, "counter", version, "signed by", "at", "", box=None, pad_edge=False)
-    for about, versions in sorted(known.items()):
+    for subject, versions in sorted(known.items()):
         before: PastVersion | None = None
-        for each in versions if name in {None, about} else []:
-            made = time.strftime("%Y-%m-%d %H:%M", time.localtime(each.made_ms / 1000))
+        for each in versions if name in {None, subject} else []:
+            signed_at = time.strftime("%Y-%m-%d %H:%M", time.localtime(each.made_ms / 1000))
             table.add_row(
-                escaped(about),
+                escaped(subject),
                 str(each.counter),
                 escaped(each.version),
                 escaped(each.operator) or "nobody",
-                made,
+                signed_at,
                 escaped(_conflict(before, each)),
             )
             before = each
@@ -74,7 +74,7 @@ def print_history(
 
 
 def _conflict(before: PastVersion | None, version: PastVersion) -> str:
-    """Return a warning if an operator did not know the version before, as in a part of a split network."""
+    """Return a warning if a version was published without knowledge of its predecessor, as in a network split."""
     if before is None or not did_not_know(version, before):
         return ""
     return f"{version.operator or 'its publisher'} did not know version {before.version}"

@@ -1,4 +1,4 @@
-"""Makes and checks the file of labels beside a model, by which devices recognise what its features show."""
+"""Creates and checks a package's label file, with which devices classify a model's feature vectors."""
 
 from __future__ import annotations
 
@@ -29,42 +29,42 @@ if TYPE_CHECKING:
 __all__ = ["ExampleOptions", "Labels", "add_labels", "check_labels", "print_labels"]
 
 HELD_OUT: Final = 5
-"""One of so many examples is held out for the test: the last ones of each label, since neighbours in a recording look
-alike."""
+"""One in HELD_OUT examples is held out for testing. The last examples of each label are chosen, since consecutive
+examples of a recording are similar."""
 
 
 class ExampleOptions(NamedTuple):
-    """What a person has said about examples."""
+    """The command-line options for example inputs."""
 
     folder: Path | None = None
-    """Has a folder of example inputs for each label."""
+    """The folder with a subfolder of example inputs for each label."""
     output: str = ""
-    """The output with the features; may be empty if there is only one."""
+    """Name of the model output that has the features; may be empty if there is only one output."""
 
 
 class Tested(NamedTuple):
-    """How well a label is recognised in examples that were not used to learn it."""
+    """The test result for one label, on examples held out from learning."""
 
     label: str
     examples: int
     held_out: int
     taken_for: Counter[str]
-    """The labels that were recognised in those held out."""
+    """How often each label was predicted for the held-out examples."""
 
     @property
     def recognised(self) -> int:
-        """How many were recognised."""
+        """The number of held-out examples that were classified correctly."""
         return self.taken_for[self.label]
 
 
 class Labels(NamedTuple):
-    """The file of labels, and what a test showed."""
+    """An encoded label file, with its test results."""
 
     data: bytes
     tested: tuple[Tested, ...]
 
     def described(self) -> dict[str, dict[str, int]]:
-        """Return the test's result for programs."""
+        """Return the test results for `--json`."""
         return {
             each.label: {
                 "examples": each.examples,
@@ -78,17 +78,17 @@ class Labels(NamedTuple):
 def add_labels(
     draft: Draft, files: Mapping[Kind, bytes], options: ExampleOptions, low: float, high: float
 ) -> tuple[Draft, Labels]:
-    """Learn labels from examples, and return the version with them.
+    """Learn labels from examples. Return the draft with the label file added, and the labels.
 
     Args:
-        draft: The version.
-        files: Its files.
-        options: The examples.
-        low: What black is in the model's pictures.
-        high: What white is.
+        draft: The version being packed.
+        files: The version's model files.
+        options: The folder of examples, and the output to use.
+        low: The input value of a black pixel.
+        high: The input value of a white pixel.
 
     Raises:
-        ModelUnusable: An example does not fit the model, or its outputs cannot be features.
+        ModelUnusable: An example does not fit the model, or the output cannot serve as features.
         ModelMissing: An example cannot be read.
     """
     if options.folder is None:
@@ -115,7 +115,7 @@ def add_labels(
 
 
 def _output(backend: Backend, name: str) -> int:
-    """Return the number of the output with the features. Raises ModelUnusable."""
+    """Return the index of the output that has the features. Raises ModelUnusable."""
     names = [each.name for each in backend.outputs]
     if name not in names if name else len(names) > 1:
         raise ModelUnusable(
@@ -132,7 +132,7 @@ def _output(backend: Backend, name: str) -> int:
 
 
 def _run(backend: Backend, example: list[Array], at: int, path: Path) -> FloatArray:
-    """Return the features of an example, as a device gets them."""
+    """Compute the features of an example, in the same way as a device."""
     try:
         features = backend.run(example)[at].astype(np.float32).ravel()
     except InferenceError as error:
@@ -143,15 +143,17 @@ def _run(backend: Backend, example: list[Array], at: int, path: Path) -> FloatAr
 
 
 def _test(features: Mapping[str, FloatArray]) -> tuple[Tested, ...]:
-    """Learn from most examples, and recognise the others."""
-    kept = {label: each[: len(each) - len(each) // HELD_OUT] for label, each in features.items()}
-    space, votes = LabelSpace.fitted(kept), Votes()
+    """Learn from most examples, and classify the held-out ones."""
+    training = {
+        label: each[: len(each) - len(each) // HELD_OUT] for label, each in features.items()
+    }
+    space, votes = LabelSpace.fitted(training), Votes()
     votes.teach(MAKER, space.means)
     tested = []
     for label, each in features.items():
-        found = [votes.nearest(space.vector(one)) for one in each[len(kept[label]) :]]
-        names = Counter(one.label for one in found if one is not None)
-        tested.append(Tested(label, len(each), len(found), names))
+        predictions = [votes.nearest(space.vector(one)) for one in each[len(training[label]) :]]
+        names = Counter(one.label for one in predictions if one is not None)
+        tested.append(Tested(label, len(each), len(predictions), names))
     return tuple(tested)
 
 
@@ -171,10 +173,10 @@ def print_labels(labels: Labels) -> None:
 
 
 def check_labels(draft: Draft, data: bytes) -> None:
-    """Check a version's file of labels, and print what is in it.
+    """Check a version's label file, and print its labels.
 
     Raises:
-        ModelUnusable: It is damaged, or does not fit the model.
+        ModelUnusable: The file is corrupt, or does not fit the model.
     """
     try:
         space = LabelSpace.decode(data)

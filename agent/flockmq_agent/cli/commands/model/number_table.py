@@ -1,9 +1,10 @@
-"""Reads a table of numbers as programs and spreadsheets save it.
+"""A tolerant CSV reader for tables of numbers, as saved by programs and spreadsheets.
 
-Decides: what separates the columns, which lines are titles, whether the first column numbers the rows, and how numbers
-are written (`text/written_values.py`). All cells decide that together: where 1,5 is one and a half, 100.000 is a
-hundred thousand. Empty rows, and empty columns beside the table, are left out. On failure: `ModelUnusable`, which names
-the line, the cell, and what to do.
+It detects the column separator, the header lines, an index column, and the number notation (`text/written_values.py`).
+The notation is inferred from all cells together: in a table where 1,5 is one and a half, 100.000 is a hundred thousand.
+Empty rows, and empty columns around the table, are ignored.
+
+Failures raise `ModelUnusable`, which names the line, the cell, and a remedy.
 """
 
 from __future__ import annotations
@@ -27,13 +28,14 @@ if TYPE_CHECKING:
 __all__ = ["read_number_table"]
 
 TABLE_BYTES_MAX: Final = 256 * 1024 * 1024
-"""Some ten million numbers. Larger ones are better saved as `.npy`."""
+"""Maximum file size, about ten million numbers. Larger tables are better saved as `.npy`."""
 CELL_CHARACTERS: Final = 32
-"""Of a cell, in a message."""
+"""Maximum characters of a cell quoted in an error message."""
 SEPARATORS: Final = (";", "\t", ",", " ")
-"""The first one that gives a line with numbers only separates the columns; others are in titles, or decimal marks."""
+"""Candidate separators. The first that yields a purely numeric line is used; the others may occur in headers, or as
+decimal marks."""
 _STATED: Final = re.compile(r"sep=(.)", re.IGNORECASE)
-"""The first line of tables for Excel."""
+"""Excel's optional first line, which declares the separator."""
 
 
 class _Row(NamedTuple):
@@ -45,9 +47,9 @@ def read_number_table(path: Path) -> Array:
     """Return the numbers in a table.
 
     Raises:
-        OSError: It cannot be read.
-        TextUnusable: It is no text.
-        ModelUnusable: It has no numbers, or something else among them.
+        OSError: The file cannot be read.
+        TextUnusable: The file is not text.
+        ModelUnusable: The table has no numbers, or has other values among them.
     """
     lines = read_text(path, "the table", bytes_max=TABLE_BYTES_MAX).split("\n")
     stated = _STATED.fullmatch(lines[0].strip())
@@ -61,15 +63,17 @@ def read_number_table(path: Path) -> Array:
         for row in rows:
             for cell in row.cells:
                 notation.note(cell)
-        if any(_wrong(row.cells, notation) is None for row in rows):
+        if any(_first_non_number(row.cells, notation) is None for row in rows):
             return np.array(_numbers(rows, notation))
         tried.append((rows, notation))
     begun = (each for each in tried if _has_numbers(*each))
     rows, notation = next(begun, tried[0])
-    _numbers(rows, notation)  # names what is wrong, unless all rows pass for titles
+    _numbers(rows, notation)  # raises a specific error, unless all rows look like headers
     for line, cells in reversed(rows):
         if any(char.isdecimal() for cell in cells for char in cell):
-            raise ModelUnusable(f"line {line}{_problem(_wrong(cells, notation) or '', notation)}")
+            raise ModelUnusable(
+                f"line {line}{_problem(_first_non_number(cells, notation) or '', notation)}"
+            )
     raise ModelUnusable("it has no numbers; save a line of them for each example, or remove it")
 
 
@@ -87,30 +91,30 @@ def _rows(lines: Sequence[str], separator: str) -> list[_Row]:
 
 
 def _cells(line: str, separator: str) -> list[str]:
-    """Return the cells of a line, without quotes and without empty ones at its end. Raises ModelUnusable."""
+    """Return the cells of a line, without quotes and trailing empty cells. Raises ModelUnusable."""
     if separator == " ":
         return line.split()
     try:
-        [found] = csv.reader([line], delimiter=separator, skipinitialspace=True)
+        [raw_cells] = csv.reader([line], delimiter=separator, skipinitialspace=True)
     except csv.Error as error:
         raise ModelUnusable(f"it is no table: {error}") from None
-    cells = [cell.strip() for cell in found]
+    cells = [cell.strip() for cell in raw_cells]
     while cells and not cells[-1]:
         cells.pop()
     return cells
 
 
 def _numbers(rows: list[_Row], notation: TableNotation) -> list[list[float]]:
-    """Return the numbers of each row below the titles. Raises ModelUnusable."""
+    """Return the numbers of each row below the headers. Raises ModelUnusable."""
     title: list[str] = []
-    while rows and _is_title(rows, notation):
+    while rows and _is_header(rows, notation):
         title = rows[0].cells
         rows = rows[1:]
-    if title and not title[0] and _number_the_rows([row.cells[0] for row in rows]):
+    if title and not title[0] and _is_index_column([row.cells[0] for row in rows]):
         rows = [_Row(row.line, row.cells[1:]) for row in rows]
     table: list[list[float]] = []
     for line, cells in rows:
-        wrong = _wrong(cells, notation)
+        wrong = _first_non_number(cells, notation)
         if wrong is not None:
             raise ModelUnusable(f"line {line}{_problem(wrong, notation)}")
         if table and len(cells) != len(table[0]):
@@ -119,24 +123,24 @@ def _numbers(rows: list[_Row], notation: TableNotation) -> list[list[float]]:
     return table
 
 
-def _is_title(rows: Sequence[_Row], notation: TableNotation) -> bool:
-    """Return whether the first row is above the numbers: most of it is text, or it numbers the columns."""
+def _is_header(rows: Sequence[_Row], notation: TableNotation) -> bool:
+    """Return whether the first row is a header: it is mostly text, or it numbers the columns."""
     cells, *others = (row.cells for row in rows)
     numbers = [cell for cell in cells if _is_like_a_number(cell, notation)]
     if cells[0] == "#" or 2 * len(numbers) <= len(
         [cell for cell in cells if not says_nothing(cell)]
     ):
-        return True  # numpy writes a # in front
+        return True  # numpy starts a header with #
     counted = [str(at) for at in range(len(numbers))]
     if numbers != counted or not others:
         return False
-    # pandas does that for columns without names. A column of numbers with decimals has none in its title, but 0, 1 may
-    # well be an example.
+    # pandas numbers unnamed columns 0, 1, 2. But a row `0, 1` may well be an example, so further evidence is needed: an
+    # empty first cell, or at least three columns above data with decimals.
     return not cells[0] or (len(counted) > 2 and all("." in each[-1] for each in others))
 
 
-def _number_the_rows(cells: Sequence[str]) -> bool:
-    """Return whether the cells of a column without a title are different whole numbers, as pandas saves them."""
+def _is_index_column(cells: Sequence[str]) -> bool:
+    """Return whether a column without a heading is a pandas index: distinct whole numbers."""
     return all(map(str.isdecimal, cells)) and len(set(cells)) == len(cells)
 
 
@@ -144,8 +148,8 @@ def _is_like_a_number(cell: str, notation: TableNotation) -> bool:
     return notation.number(cell) is not None or bool(notation.doubt(cell))
 
 
-def _wrong(cells: Sequence[str], notation: TableNotation) -> str | None:
-    """Return the first cell that is no number; None if all are."""
+def _first_non_number(cells: Sequence[str], notation: TableNotation) -> str | None:
+    """Return the first cell that is not a number; None if all cells are numbers."""
     return next((cell for cell in cells if notation.number(cell) is None), None)
 
 

@@ -68,12 +68,12 @@ def pack(
     detector: DetectorOptions | None = None,
     examples: ExampleOptions | None = None,
 ) -> dict[str, Any]:
-    """Create a package, with deltas from earlier versions, and with stages if it is cut; return what is in it.
+    """Create a package, and return a description of its contents.
 
-    With examples it also has labels.
+    Optionally the package has deltas from earlier versions, stages from cuts, and labels learnt from examples.
 
     Raises:
-        ModelUnusable: A file is not a usable model or cannot be cut so, or a base belongs to another model.
+        ModelUnusable: A file is not a usable model or cannot be cut as requested, or a base belongs to another model.
         ModelMissing: A file or a base cannot be read, or the folder cannot be written.
     """
     if not is_id(described.name):
@@ -127,7 +127,7 @@ def pack(
 
 
 def _described(draft: Draft, out: Path, labels: Labels | None) -> dict[str, Any]:
-    """Return what is in a package, for programs."""
+    """Describe the contents of a package for `--json`."""
     return {
         "folder": str(out),
         "name": draft.name,
@@ -145,12 +145,12 @@ def _described(draft: Draft, out: Path, labels: Labels | None) -> dict[str, Any]
 
 
 def _other_version(folder: Path, draft: Draft) -> Draft | None:
-    """Return the version in a folder, if there is one and it is not this one."""
+    """Return the version already in a folder, if its name or version differs from the draft's."""
     try:
-        there = read_package(folder).draft
+        existing = read_package(folder).draft
     except ModelMissing:
         return None
-    return there if (there.name, there.version) != (draft.name, draft.version) else None
+    return existing if (existing.name, existing.version) != (draft.name, draft.version) else None
 
 
 def _described_files(variants: Iterable[Variant]) -> list[dict[str, Any]]:
@@ -165,14 +165,14 @@ def _print_created(draft: Draft, out: Path, onnx: bytes) -> None:
     for what, name, tensor in zip(
         ("input", "output"), names, (*draft.inputs, *draft.outputs), strict=False
     ):
-        known = _known(name, tensor.shape, onnx) if what == "input" else ""
+        known = _categories_text(name, tensor.shape, onnx) if what == "input" else ""
         print_line(f"{f'{what} {name}'.strip()}: {tensor.shape} {tensor.dtype}{known}")
     if draft.tensors is not None:
         for what, tensors in (("input", draft.tensors.inputs), ("output", draft.tensors.outputs)):
             for each in tensors:
                 shape = ["any" if at in each.open else str(n) for at, n in enumerate(each.shape)]
                 kind = "text" if each.dtype == "str" else each.dtype
-                known = _known(each.name, each.shape, onnx) if what == "input" else ""
+                known = _categories_text(each.name, each.shape, onnx) if what == "input" else ""
                 print_line(f"{what} {each.name}: ({', '.join(shape)}) {kind}{known}")
     described = draft.tensors or draft
     both = (*described.inputs, *described.outputs)
@@ -193,55 +193,58 @@ def _print_created(draft: Draft, out: Path, onnx: bytes) -> None:
     print_line(f"to publish it to the fleet: flockmq model publish {shlex.quote(str(out))}")
 
 
-def _known(name: str, shape: tuple[int, ...], onnx: bytes) -> str:
-    """Return which categories a model knows for an input; empty if that cannot be told."""
+def _categories_text(name: str, shape: tuple[int, ...], onnx: bytes) -> str:
+    """Return a text that lists the categories an ONNX model knows for an input; empty if they are unknown."""
     length = math.prod(shape[1:] or shape)
     if length > VALUES_MAX:
         return ""
     known = known_categories(onnx, {name: length})[name]
-    places = [f"value {at}: " if length > 1 else "" for at in range(1, length + 1)]
+    prefixes = [f"value {at}: " if length > 1 else "" for at in range(1, length + 1)]
     shown = [
-        f"{place}{listed(each.categories)}"
-        for place, each in zip(places, known, strict=True)
+        f"{prefix}{listed(each.categories)}"
+        for prefix, each in zip(prefixes, known, strict=True)
         if each.categories
     ]
     return f", such as {'; '.join(shown)}" if shown else ""
 
 
 def verify(package: str, target: Target | None) -> dict[str, Any]:
-    """Check a package's digests and sample, and that the fleet's version is the same and signed; return which it is.
+    """Check a package's digests and sample, and that the fleet has the same version, validly signed.
 
     Args:
-        package: The package, as the command names it.
-        target: A device of the fleet; None: check only the package.
+        package: The package's folder or name, as given on the command line.
+        target: A device of the fleet; if None, only the package is checked.
+
+    Returns:
+        The package's name and version, and the published version, for `--json`.
 
     Raises:
         ModelUnusable: A check failed.
         ModelMissing: A file is missing.
         NoDevice: No device answers.
     """
-    found = find_package(package)
-    for kind, path in found.paths.items():
-        data = found.read(kind)
+    loaded = find_package(package)
+    for kind, path in loaded.paths.items():
+        data = loaded.read(kind)
         with without_info_lines() as errors, waiting(f"testing {path}", errors):
-            trial = check_sample(found.draft, kind, data, str(path))
+            trial = check_sample(loaded.draft, kind, data, str(path))
         print_line(f"{kind}: digest correct, {trial}")
-    for delta in found.draft.deltas:
-        found.read_content(delta.content.sha256)
+    for delta in loaded.draft.deltas:
+        loaded.read_content(delta.content.sha256)
         print_line(
             f"delta from {delta.base[:12]}: digest correct, {delta.content.size_bytes:,} bytes"
         )
-    for stage in found.draft.stages:
-        part = manifest_of_stage(found.draft, stage)
+    for stage in loaded.draft.stages:
+        part = manifest_of_stage(loaded.draft, stage)
         for variant in stage.variants:
-            data = found.read_content(variant.content.sha256)
+            data = loaded.read_content(variant.content.sha256)
             with without_info_lines() as errors, waiting(f"testing stage {stage.name}", errors):
                 trial = check_sample(part, variant.kind, data, f"stage {stage.name}")
             print_line(f"stage {stage.name}, {variant.kind}: digest correct, {trial}")
-    if found.draft.labels is not None:
-        check_labels(found.draft, found.read_content(found.draft.labels.sha256))
-    published = None if target is None else _verify_published(found.draft, target)
-    return {"name": found.draft.name, "version": found.draft.version, "published": published}
+    if loaded.draft.labels is not None:
+        check_labels(loaded.draft, loaded.read_content(loaded.draft.labels.sha256))
+    published = None if target is None else _verify_published(loaded.draft, target)
+    return {"name": loaded.draft.name, "version": loaded.draft.version, "published": published}
 
 
 def _verify_published(draft: Draft, target: Target) -> dict[str, Any]:

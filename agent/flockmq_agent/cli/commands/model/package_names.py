@@ -1,4 +1,4 @@
-"""Finds the package that a command names."""
+"""Resolves a command's PACKAGE argument to a model package."""
 
 from __future__ import annotations
 

@@ -46,14 +46,14 @@ UNSIGNED: Final = "not signed, since there is no --identity; only devices with u
 
 
 class PublishSettings(NamedTuple):
-    """How a version is published."""
+    """The options of `flockmq model publish`."""
 
     days: float
-    """For how long devices may adopt it."""
+    """How long devices may adopt the version."""
     counter: int | None = None
-    """None: one above the current counter."""
+    """The publication's counter; if None, one above the current counter."""
     after: int | None = None
-    """Publish only if this is the current counter; None: whatever is current."""
+    """Publish only if this is the current counter (compare-and-set); None publishes unconditionally."""
     first: bool = False
     """Publish only if the fleet has no version yet."""
     upload: bool = True
@@ -61,10 +61,10 @@ class PublishSettings(NamedTuple):
     rollout: Mapping[str, float] = {}
     """Rollout settings that replace those of the package."""
     devices: int = 0
-    """Wait until this many devices run it."""
+    """Wait until this many devices run the version."""
     wait_s: float = 0.0
     sites: tuple[str, ...] = ()
-    """Publish to these sites, at the broker where they meet; empty: to the site of a device."""
+    """Publish to these sites through the backbone; if empty, to the connected device's site."""
 
 
 def publish(package: str, target: Target, settings: PublishSettings) -> Published:
@@ -76,23 +76,23 @@ def publish(package: str, target: Target, settings: PublishSettings) -> Publishe
         IdentityUnusable: The identity is not an operator's.
         NoDevice: No device answers, or none accepts the version.
     """
-    found = find_package(package)
-    for sha256 in found.files:
-        found.read_content(sha256)
+    loaded = find_package(package)
+    for sha256 in loaded.files:
+        loaded.read_content(sha256)
     if settings.sites:
-        return _publish_to_sites(found, target, settings)
-    fleet = asyncio.run(fetch_retained(target, topics_of(found.draft.name)))
-    topic = model_topic(site=fleet.site, name=found.draft.name)
+        return _publish_to_sites(loaded, target, settings)
+    fleet = asyncio.run(fetch_retained(target, topics_of(loaded.draft.name)))
+    topic = model_topic(site=fleet.site, name=loaded.draft.name)
     if settings.first and topic in fleet.retained:
-        print_line(f"nothing was published, since the fleet has a version of {found.draft.name}")
-        return Published(found.draft.name, fleet.site)
-    rollout = msgspec.structs.replace(found.draft.rollout, **settings.rollout)
-    draft = msgspec.structs.replace(found.draft, rollout=rollout)
+        print_line(f"nothing was published, since the fleet has a version of {loaded.draft.name}")
+        return Published(loaded.draft.name, fleet.site)
+    rollout = msgspec.structs.replace(loaded.draft.rollout, **settings.rollout)
+    draft = msgspec.structs.replace(loaded.draft, rollout=rollout)
     signed = _sign(draft, fleet, target, settings)
     uploaded_bytes = 0
     if settings.upload:
         try:
-            result = asyncio.run(upload(target, fleet, signed.payload, signed.manifest, found))
+            result = asyncio.run(upload(target, fleet, signed.payload, signed.manifest, loaded))
         except NoDevice as error:
             raise NoDevice(
                 f"nothing was published: {error}; if a device has the files already, use --no-upload"
@@ -107,7 +107,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> Publishe
             ):
                 # Another operator has published during the upload.
                 signed = _sign(draft, fleet, target, settings)
-    published = asyncio.run(publish_signed(signed, target, found.folder))
+    published = asyncio.run(publish_signed(signed, target, loaded.folder))
     print_line(published.describe(settings.days))
     published.uploaded_bytes = uploaded_bytes
     if settings.devices:
@@ -120,7 +120,7 @@ def publish(package: str, target: Target, settings: PublishSettings) -> Publishe
 
 
 def _publish_to_sites(package: Package, target: Target, settings: PublishSettings) -> Published:
-    """Publish at the broker where sites meet; return what the first site gets."""
+    """Publish to several sites through the backbone; return the result for the first site."""
     _check_options(settings)
     target = target.at_backbone()
     draft = package.draft
@@ -160,7 +160,7 @@ def rollback(name: str, version: str | None, target: Target, days: float) -> Pub
 
 
 def _check_options(settings: PublishSettings) -> None:
-    """Raise `ModelUnusable` if some settings are for a single site."""
+    """Raise `ModelUnusable` if options are given that work only on a single site."""
     given = {
         "--counter": settings.counter is not None,
         "--first": settings.first,

@@ -42,12 +42,12 @@ class PublishedModel(msgspec.Struct):
     counter: int = 0
     signed_by: str = ""
     expires_ms: int = 0
-    """Wall time, milliseconds since 1970."""
+    """Expiry of the manifest, in milliseconds since 1970."""
     files: dict[str, int] = {}
-    """By kind: size in bytes."""
+    """File size in bytes, by kind of file."""
     stages: tuple[str, ...] = ()
     problem: str = ""
-    """Why the manifest is invalid; nothing else is known then."""
+    """Why the manifest is invalid. If set, only `name` is known."""
 
 
 class DeviceModel(msgspec.Struct):
@@ -58,7 +58,7 @@ class DeviceModel(msgspec.Struct):
     running: str | None
     """The version that runs."""
     version: str
-    """The version that `state` and `reason` are about."""
+    """The version that `state` and `reason` refer to."""
     state: str
     reason: str
     refused: dict[str, int]
@@ -125,10 +125,10 @@ def status(
 
     Args:
         target: A device of the fleet.
-        name: Show only this model and its stages; None: all.
+        name: Show only this model and its stages; None shows all.
         devices: First wait until this many devices run the published version.
-        wait_s: For how long to wait.
-        as_json: Print JSON, with the published versions.
+        wait_s: Timeout for that wait.
+        as_json: Print JSON, including the published versions.
 
     Raises:
         NoDevice: No device answers.
@@ -170,8 +170,8 @@ def status(
 def _read_statuses(
     fleet: FleetSnapshot, names: set[str] | None, others: set[str]
 ) -> list[DeviceModel]:
-    """Return the valid statuses of these models, except those about the manifests `others`; None: of all models."""
-    found = []
+    """Return the valid statuses of the named models (None: all), except statuses of the manifests in `others`."""
+    statuses = []
     for topic, payload in sorted(fleet.retained.items()):
         try:
             each = decode("model-status", payload)
@@ -181,7 +181,7 @@ def _read_statuses(
             continue
         if names is None or each.name in names:
             running = each.running or (each.version if each.state == "active" else None)
-            found.append(
+            statuses.append(
                 DeviceModel(
                     parse(topic)["device"],
                     each.name,
@@ -192,11 +192,11 @@ def _read_statuses(
                     each.refused,
                 )
             )
-    return found
+    return statuses
 
 
 def _stages_of(name: str, fleet: FleetSnapshot, target: Target) -> list[str]:
-    """Return what the stages of a model are called in reports."""
+    """Return the names under which a model's stages appear in statuses."""
     for topic, payload in fleet.retained.items():
         if classify(topic).name == "model" and parse(topic)["name"] == name:
             with contextlib.suppress(SignatureInvalid, ManifestInvalid):
@@ -206,17 +206,17 @@ def _stages_of(name: str, fleet: FleetSnapshot, target: Target) -> list[str]:
 
 
 def _others_manifests(name: str | None, fleet: FleetSnapshot) -> set[str]:
-    """Return the digests of all other models' manifests: one of these models may be named like a stage of this one."""
-    found = set()
+    """Return the manifest digests of all other models, since another model may be named like a stage of this one."""
+    digests = set()
     for topic, payload in fleet.retained.items():
         if classify(topic).name == "model" and name not in {None, parse(topic)["name"]}:
             with contextlib.suppress(ManifestRefused):
-                found.add(manifest_digest(payload))
-    return found
+                digests.add(manifest_digest(payload))
+    return digests
 
 
 def _print_current(topic: str, payload: bytes, statuses: list[DeviceModel], target: Target) -> None:
-    """Print the published version if a device does not run it, or if it replaced one of this operator."""
+    """Print the published version if some device does not run it, or if it superseded this operator's version."""
     try:
         current, signer = read_signed_manifest(payload, topic, target.identity)
     except (SignatureInvalid, ManifestInvalid):

@@ -1,8 +1,8 @@
 """Waits until devices run the published version, for `--wait-for` of `flockmq model status` and `publish`.
 
-A device counts if its status is `active` with the manifest that is published now. Manifest and statuses are retained,
-so none is missed. If another version is published during the wait, the wait continues for that one. It ends early if a
-device has rejected the version and no device is still adopting it.
+A device is counted if its status is `active` with the currently published manifest. Manifest and statuses are retained,
+so none is missed. If another version is published meanwhile, the wait continues for the new version. The wait ends
+early if a device has rejected the version and no device is still adopting it.
 """
 
 from __future__ import annotations
@@ -33,9 +33,10 @@ __all__ = ["wait_for_version"]
 
 
 GIVE_UP_S: Final = 5.0
-"""Time for other devices to report that they are adopting the version. Guess."""
+"""Grace period after a rejection, for other devices to report that they are adopting the version. The value is an
+estimate, not measured."""
 ADOPTING: Final = {"missing": "fetching", "waiting": "waiting", "watched": "testing"}
-"""States of a device that may still run the version, and what it is doing."""
+"""The states from which a device may still come to run the version, each with its display text."""
 
 
 class _Rollout:
@@ -66,7 +67,7 @@ class _Rollout:
         return {device for device, status in self._current_statuses() if status.state == "active"}
 
     def check_manifest(self, digest: str) -> None:
-        """Raise `ModelUnusable` if the published manifest has another digest; an empty one matches any."""
+        """Raise `ModelUnusable` if the published manifest has another digest. An empty `digest` matches any."""
         if digest and digest != self.digest and self.manifest is not None:
             raise ModelUnusable(
                 f"devices run version {printable(self.manifest.version)} of {self.manifest.name}, which another "
@@ -79,7 +80,7 @@ class _Rollout:
         return bool(states - {"active"}) and not states & ADOPTING.keys()
 
     def describe(self, name: str, devices: int) -> tuple[str, float]:
-        """Describe the rollout, and return its share."""
+        """Return a progress text for the rollout, and the completed fraction."""
         running = len(self.running())
         doing = Counter(ADOPTING.get(status.state, "") for _, status in self._current_statuses())
         others = "".join(f", {count} {what}" for what, count in doing.items() if what)
@@ -111,14 +112,14 @@ async def wait_for_version(
         target: The device to connect to.
         name: Name of the model.
         devices: Number of devices to wait for.
-        wait_s: For how long to wait.
-        manifest: Digest of the manifest that must be published; empty: any.
+        wait_s: The timeout.
+        manifest: Digest that the published manifest must have; empty accepts any.
 
     Returns:
         The number of devices that run the version.
 
     Raises:
-        ModelUnusable: There were too few in time, or they run another version.
+        ModelUnusable: Too few devices run the version in time, or they run another version.
         NoDevice: No device answers, or the connection breaks.
     """
     rollout = _Rollout()

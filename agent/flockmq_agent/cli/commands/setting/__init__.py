@@ -1,1 +1,1 @@
-"""`flockmq setting`."""
+"""`flockmq setting`: changes and shows fleet-wide settings."""

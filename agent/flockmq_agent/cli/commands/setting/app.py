@@ -24,7 +24,7 @@ OnlyName = Annotated[str | None, typer.Argument(help="Show only this setting.")]
 def set_setting(
     name: Annotated[str, typer.Argument(help="Name of the setting: 1 to 32 of a-z, 0-9 and -.")],
     value: Annotated[
-        str, typer.Argument(help="Any JSON, such as 5, true or '\"slow\"'; null takes it back.")
+        str, typer.Argument(help="Any JSON, such as 5, true or '\"slow\"'; null unsets it.")
     ],
     connection: ConnectionOptions,
     after: Annotated[
@@ -34,19 +34,19 @@ def set_setting(
     site: Annotated[
         list[str] | None,
         typer.Option(
-            help="Set it in this site through the broker where sites meet, at --host; all: in every site. May be "
+            help="Set it in this site through the backbone broker at --host; all: in every site. May be "
             "repeated."
         ),
     ] = None,
     device: Annotated[
         str,
         typer.Option(
-            help="Set it for this device only, which then ignores the value for all; null brings that one back."
+            help="Set it for this device only, overriding the value for all devices; null removes the override."
         ),
     ] = "",
     json: Json = False,
 ) -> None:
-    """Set something for all devices, or for one. With --identity it is signed by that operator."""
+    """Change a setting for all devices, or for one. With --identity the change is signed by that operator."""
     from flockmq_agent.cli.commands.setting.settings import set_for_all
     from flockmq_agent.cli.output.text import print_result
     from flockmq_agent.fleet.settings.publishing import Change
@@ -67,7 +67,7 @@ def show(connection: ConnectionOptions, name: OnlyName = None, json: Json = Fals
 @setting_app.command()
 @connects_to_any_device
 def history(connection: ConnectionOptions, name: OnlyName = None, json: Json = False) -> None:
-    """Show who has set what, and when."""
+    """Show who changed which setting, and when."""
     from flockmq_agent.cli.commands.setting.settings import history as setting_history
 
     setting_history(connection.target(), name, as_json=json)

@@ -1,4 +1,4 @@
-"""`flockmq setting`: changes and shows what all devices read."""
+"""`flockmq setting`: changes and shows the settings that all devices read."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ __all__ = ["history", "set_for_all", "show"]
 
 
 def set_for_all(target: Target, change: Change, sites: tuple[str, ...]) -> list[SetSetting]:
-    """Set something in the site of a device, or in several sites.
+    """Publish a setting in the connected device's site, or in several sites through the backbone.
 
     Raises:
-        FlockmqError: It was not set.
+        FlockmqError: The setting was not published.
     """
     from flockmq_agent.fleet.settings import publishing  # noqa: PLC0415 - what signs takes 0.1 s to import
 
@@ -46,7 +46,7 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
 
     Raises:
         NoDevice: No device answers.
-        SettingUnusable: Nobody has set this one.
+        SettingUnusable: The named setting is not set.
     """
     known = _known(target)
     chosen = {each: known[each] for each in known if name in {None, each.rpartition("/")[2]}}
@@ -70,7 +70,7 @@ def show(target: Target, name: str | None, *, as_json: bool) -> None:
 
 
 def history(target: Target, name: str | None, *, as_json: bool) -> None:
-    """Print who has set what, newest last.
+    """Print who changed which setting, newest last.
 
     Raises:
         NoDevice: No device answers.

@@ -1,4 +1,4 @@
-"""The part of `flockmq status` about who waits for messages, and who has lost some."""
+"""The section of `flockmq status` on subscribers' backlogs, lost messages and session migration."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["render_backlogs"]
 
 
 def render_backlogs(log: LogStatistics, console: Console) -> None:
-    """Print what waits, what was lost, and which sessions can move; nothing if there is none of it."""
+    """Print backlogs, losses and the sessions that can migrate; nothing if there are none."""
     for each in log.waiting:
         title = "kept for" if each.kind == Kind.PAST else "waiting for"
         console.print(

@@ -1,7 +1,7 @@
 """`flockmq status`: fetches a device's report, and prints it.
 
 The device publishes the report, retained, on its own broker. Any program on the device can publish there too, and
-another version may write other fields, so missing fields count as empty.
+another release may write other fields, so missing fields are treated as empty.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ __all__ = ["fetch_report", "read_report", "status"]
 
 
 async def status(target: Target, *, as_json: bool, only_check: bool = False) -> int:
-    """Print a device's latest report, and return the exit status: 1 if it only checks, and there are problems.
+    """Print a device's latest report. Return the exit status: 1 if `only_check` is set and there are problems.
 
     Raises:
         NoDevice: No flockmq broker answers, or the report is another device's.
@@ -52,7 +52,7 @@ def read_report(target: Target, payload: bytes) -> DeviceReport:
     """Decode a report.
 
     Raises:
-        NoDevice: It is invalid, or another device's.
+        NoDevice: The report is invalid, or is another device's.
     """
     problem = f"the broker on {target} sent an invalid device report: {{}}; does another program publish there?"
     report = decoded(payload, DeviceReport, problem)

@@ -1,4 +1,4 @@
-"""`flockmq status --sites`: shows all sites that meet at the backbone, as their gateways describe them."""
+"""`flockmq status --sites`: shows all sites on the backbone, from the summaries that their gateways publish."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ if TYPE_CHECKING:
 __all__ = ["render", "sites"]
 
 WAIT_S: Final = 10.0
-"""The gateway answers within a second, or 4 s after it was started."""
+"""Timeout for the first summary. The gateway answers within a second, or 4 s after it was started."""
 QUIET_S: Final = 0.5
-"""The summaries of all sites arrive together; this long after the last one, all are there."""
+"""Idle time after which the list is considered complete. The summaries of all sites arrive together."""
 OLD_S: Final = 2.0
-"""The same while a site seems to be away: the device has shown what it knew last, and asks the gateway."""
+"""Replaces QUIET_S while a site appears lost: the device has sent its last known summary, and is asking the gateway."""
 
 
 async def sites(target: Target, *, as_json: bool) -> None:
     """Print the sites.
 
     Raises:
-        NoDevice: There is no connection to the device, or its site has no gateway that works.
+        NoDevice: The device cannot be reached, or its site has no working gateway.
     """
-    found = await _read(target)
-    if not found:
+    summaries = await _read(target)
+    if not summaries:
         raise NoDevice(
             f"the site of {target} knows no others: no gateway has answered within {WAIT_S:.0f} s; `flockmq status` "
             "on a device that has a [[bridge]] with sites = true shows why"
@@ -49,16 +49,16 @@ async def sites(target: Target, *, as_json: bool) -> None:
         print_json(
             {
                 name: {"away": summary.is_away(now_ms), **msgspec.to_builtins(summary)}
-                for name, summary in sorted(found.items())
+                for name, summary in sorted(summaries.items())
             }
         )
         return
-    render(found, console_for_tables(), now_ms)
+    render(summaries, console_for_tables(), now_ms)
 
 
 async def _read(target: Target) -> dict[str, Summary]:
     """Return the newest summary of each site."""
-    found: dict[str, Summary] = {}
+    summaries: dict[str, Summary] = {}
     async with connect(target) as client:
         await client.subscribe(ALL_SUMMARIES)
         loop = asyncio.get_running_loop()
@@ -67,17 +67,17 @@ async def _read(target: Target) -> dict[str, Summary]:
                 async for message in client.messages:
                     summary = decode_summary(message.payload)
                     if summary is not None:
-                        found[message.topic.split("/")[2]] = summary
+                        summaries[message.topic.split("/")[2]] = summary
                         now_ms = time.time_ns() // 1_000_000
-                        is_old = any(each.is_away(now_ms) for each in found.values())
+                        is_old = any(each.is_away(now_ms) for each in summaries.values())
                         limit.reschedule(loop.time() + (OLD_S if is_old else QUIET_S))
-    return found
+    return summaries
 
 
-def render(found: dict[str, Summary], console: Console, now_ms: int) -> None:
+def render(summaries: dict[str, Summary], console: Console, now_ms: int) -> None:
     """Print the sites as a table, and their problems below."""
     table = Table("site", "", "devices", "lost", "models", "objects", box=None, pad_edge=False)
-    for name, summary in sorted(found.items()):
+    for name, summary in sorted(summaries.items()):
         state = "[green]there[/green]"  # scripts of earlier releases wait for this word
         if summary.is_away(now_ms):
             since = time.strftime("%Y-%m-%d %H:%M", time.localtime(summary.at_ms / 1000))
@@ -96,6 +96,6 @@ def render(found: dict[str, Summary], console: Console, now_ms: int) -> None:
             str(summary.obstacles),
         )
     console.print(table)
-    for name, summary in sorted(found.items()):
+    for name, summary in sorted(summaries.items()):
         for problem in summary.problems:
             console.print(f"[yellow]{escaped(name)}: {escaped(problem)}[/yellow]")

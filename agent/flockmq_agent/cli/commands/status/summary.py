@@ -1,4 +1,4 @@
-"""What `flockmq status` prints: whether everything is fine, then a device's links, peers, sensor and models."""
+"""Renders the output of `flockmq status`: overall health, then a device's links, peers, sensors and models."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ if TYPE_CHECKING:
 __all__ = ["render", "render_problems"]
 
 SOURCES: Final = {"configured": "configuration", "seed": "asking a seed", "mdns": "mDNS"}
-"""How a device learned of another, in words."""
+"""Display text for each source from which a device can discover another."""
 ROUTINE: Final = frozenset({
     "announced", "commits", "digests_resynced", "duplicates", "grafts", "incarnation_raised", "log_bundles",
     "log_bytes", "optimised", "prunes", "rebuilt", "reconciled", "reconciliations", "restamped", "resumed",
     "retained_asserted", "superseded", "syncs", "tags_waiting", "unicast_acked", "unicast_duplicates",
     "unicast_relayed", "unicast_sent", "values_requested", "values_sent", "wants",
 })  # fmt: skip
-"""Counters of the mesh's normal work, which only `--json` and the metrics have."""
+"""Counters of the mesh's normal operation. They appear only in `--json` and in the metrics."""
 
 
 def render_problems(report: DeviceReport, console: Console) -> None:
-    """Print who answers, whether everything is fine, and each problem with its cause and remedy."""
+    """Print the device's name, whether everything is fine, and each problem with its cause and remedy."""
     problems = report_problems(report)
     console.print(f"{escaped(report.device)} reports:", answer(problems))
     for each in problems:
@@ -94,7 +94,7 @@ def render(report: DeviceReport, console: Console) -> None:
 
 
 def _render_counters(report: DeviceReport, console: Console) -> None:
-    """Print the counters that are not zero, and tell a user something."""
+    """Print the non-zero counters, except the routine ones."""
     counted = [
         f"{escaped(name)} {n}"
         for name, n in sorted(report.counters.items())
@@ -258,7 +258,7 @@ def _render_agent(report: DeviceReport, console: Console) -> None:
         if report.edge_tpu:
             console.print(f"no Edge TPU in use: {escaped(report.edge_tpu)}")
     if report.together is not None:
-        _render_together(report.together, console)
+        _render_offloading(report.together, console)
 
 
 def _render_hourly(hourly: HourlyStatus, console: Console) -> None:
@@ -277,7 +277,8 @@ def _render_models(report: DeviceReport, console: Console) -> None:
         console.print(f"model {escaped(name)}: version {version}, {state}{reason}")
         if model.errors:
             errors = [
-                f"{error:g} by version {escaped(made)}" for made, error in model.errors.items()
+                f"{error:g} by version {escaped(model_version)}"
+                for model_version, error in model.errors.items()
             ]
             console.print(f"mean error of its forecasts: {', '.join(errors)}")
         if model.refused:
@@ -322,8 +323,8 @@ def _render_sensor(title: str, sensor: SensorState, console: Console) -> None:
         console.print(f"[yellow]its last problem:[/yellow] {escaped(sensor.last_problem)}")
 
 
-def _render_together(together: TogetherStatus, console: Console) -> None:
-    """Print which devices infer for each other, and why not."""
+def _render_offloading(together: TogetherStatus, console: Console) -> None:
+    """Print the state of inference offloading: which devices work for each other, or why they do not."""
     for name, served in together.serves.items():
         if served.why_not:
             console.print(f"{escaped(name)} is not offered to others: {escaped(served.why_not)}")
@@ -334,16 +335,16 @@ def _render_together(together: TogetherStatus, console: Console) -> None:
             )
     for device, answers in together.helped.items():
         console.print(f"helps {escaped(device)}: {count_of(answers, 'answer')}")
-    for device, helper in together.helpers.items():
-        if helper.answered:
-            console.print(f"helped by {escaped(device)}: {count_of(helper.answered, 'answer')}")
-        if helper.left_alone_s:
+    for device, worker in together.helpers.items():
+        if worker.answered:
+            console.print(f"helped by {escaped(device)}: {count_of(worker.answered, 'answer')}")
+        if worker.left_alone_s:
             console.print(
-                f"[yellow]does not ask {escaped(device)} for {helper.left_alone_s} s:[/yellow] {escaped(helper.reason)}"
+                f"[yellow]does not ask {escaped(device)} for {worker.left_alone_s} s:[/yellow] {escaped(worker.reason)}"
             )
-    for name, wanted in together.asks.items():
-        if wanted.why_not:
-            console.print(f"nobody helps with {escaped(name)}: {escaped(wanted.why_not)}")
+    for name, offloaded in together.asks.items():
+        if offloaded.why_not:
+            console.print(f"nobody helps with {escaped(name)}: {escaped(offloaded.why_not)}")
     if together.privacy_left is not None:
         console.print(f"privacy budget left for today: {together.privacy_left:g}")
 

@@ -28,7 +28,7 @@ __all__ = ["WorldView", "read_world", "render", "world"]
 
 JUNCTION_FIELDS: Final = frozenset({*JunctionReading.__struct_fields__, "age_ms"})
 VALUES_CHARACTERS_MAX: Final = 200
-"""Characters of a reading or result that are shown; `--json` shows all of it."""
+"""Maximum characters shown of a reading or result; `--json` shows everything."""
 
 
 async def world(target: Target, *, as_json: bool) -> None:
@@ -53,7 +53,7 @@ def read_world(target: Target, payload: bytes) -> WorldView:
     """Decode a device's world.
 
     Raises:
-        NoDevice: It is invalid.
+        NoDevice: The payload is invalid.
     """
     problem = f"{WORLD_TOPIC} on {target} is not a device's world: {{}}; does another program publish there?"
     return decoded(payload, WorldView, problem)
@@ -64,8 +64,8 @@ def render(view: WorldView, console: Console) -> None:
     console.print(f"world of [bold]{escaped(view.device)}[/bold], site {escaped(view.site)}")
     devices = Table("device", "", "cpu", "memory", "models", box=None, pad_edge=False)
     for name, device in view.devices.items():
-        gone = escaped(device.state) or "lost"
-        state = "[green]up[/green]" if device.alive else f"[red]{gone}[/red]"
+        down_state = escaped(device.state) or "lost"
+        state = "[green]up[/green]" if device.alive else f"[red]{down_state}[/red]"
         running = (f"{model} {each.running or each.state}" for model, each in device.models.items())
         devices.add_row(
             escaped(name),
@@ -104,7 +104,7 @@ def render(view: WorldView, console: Console) -> None:
 
 
 def _render_values(view: WorldView, console: Console) -> None:
-    """Print what sensors have measured, and what models have made of it."""
+    """Print the sensor readings and the inference results."""
     readings = Table("reading", "of", "age", "values", box=None, pad_edge=False)
     results = Table("result", "of", "age", "values", box=None, pad_edge=False)
 
@@ -115,8 +115,8 @@ def _render_values(view: WorldView, console: Console) -> None:
     for name, device in view.devices.items():
         for about, reading in device.measurements.items():
             add(readings, about, name, reading.age_ms, reading.values)
-        for about, counted in device.readings.items():
-            add(readings, about, name, _age_ms(counted), _shown(counted))
+        for about, junction_reading in device.readings.items():
+            add(readings, about, name, _age_ms(junction_reading), _shown(junction_reading))
         for model, result in device.inferences.items():
             values = result.outputs if len(result.outputs) > 1 else result.forecast
             add(results, f"{model} {result.version}", name, result.age_ms, values)
@@ -125,14 +125,14 @@ def _render_values(view: WorldView, console: Console) -> None:
             console.print(table)
 
 
-def _shown(counted: dict[str, Any]) -> dict[str, Any]:
-    """Return what people want to see of a junction's reading: what it counts, and fields of its own."""
-    own = {key: value for key, value in counted.items() if key not in JUNCTION_FIELDS}
-    return {"vehicles": counted.get("vehicles"), "standing": counted.get("standing"), **own}
+def _shown(reading: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of a junction's reading that are shown: its vehicle counts, and any custom fields."""
+    own = {key: value for key, value in reading.items() if key not in JUNCTION_FIELDS}
+    return {"vehicles": reading.get("vehicles"), "standing": reading.get("standing"), **own}
 
 
-def _age_ms(counted: dict[str, Any]) -> float:
-    age_ms = counted.get("age_ms")
+def _age_ms(reading: dict[str, Any]) -> float:
+    age_ms = reading.get("age_ms")
     return age_ms if isinstance(age_ms, int | float) else 0.0
 
 

@@ -1,7 +1,7 @@
-"""The fields of a device's world (`flockmq_agent/world/current_values.py`) that `flockmq status --world` and `top` show.
+"""Lenient types for the fields of a world (`flockmq_agent/world/current_values.py`) that `status --world` and `top` show.
 
-Missing ones count as empty, and no value has a range, so the world of any release can be shown. The types of payloads
-would refuse all of it for one field.
+Missing fields are treated as empty, and ranges are not checked, so the world of any release can be shown. The strict
+payload types would reject the whole world because of a single field.
 """
 
 from typing import Any
@@ -29,14 +29,14 @@ class ReadingView(msgspec.Struct, frozen=True):
 
 
 class ResourcesView(msgspec.Struct, frozen=True):
-    """What a device uses."""
+    """A device's resource usage, software and sensor states."""
 
     cpu_percent: float | None = None
     rss_mb: float | None = None
     release: str = ""
     runtime: str = ""
     sensors: dict[str, str] = {}
-    """By name: the state."""
+    """The state of each sensor, by name."""
 
 
 class RunningView(msgspec.Struct, frozen=True):
@@ -44,11 +44,11 @@ class RunningView(msgspec.Struct, frozen=True):
 
     state: str = ""
     running: str | None = None
-    """The version."""
+    """The running version."""
 
 
 class InferenceView(msgspec.Struct, frozen=True):
-    """The latest decision of a model on a device."""
+    """The latest inference result of a model on a device."""
 
     version: str = ""
     forecast: tuple[float, ...] = ()
@@ -78,9 +78,9 @@ class DeviceView(msgspec.Struct, frozen=True):
     inferences: dict[str, InferenceView] = {}
     measurements: dict[str, ReadingView] = {}
     readings: dict[str, dict[str, Any]] = {}
-    """Those of junctions and cameras, with their `age_ms` among the fields."""
+    """Readings of junctions and cameras. Each has `age_ms` among its fields."""
     links: dict[str, LinkView] = {}
-    """By neighbour."""
+    """The device's links, by neighbour."""
 
 
 class AlertView(msgspec.Struct, frozen=True):
@@ -94,7 +94,7 @@ class AlertView(msgspec.Struct, frozen=True):
 
 
 class HourlyView(msgspec.Struct, frozen=True):
-    """What a device has counted in an hour."""
+    """An hourly count of a device."""
 
     device: str
     name: str

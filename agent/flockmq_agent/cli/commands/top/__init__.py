@@ -1,10 +1,10 @@
 """`flockmq status --watch`: a live view of the fleet, as one device sees it.
 
-follow       asks the device once a second
-picture      what is shown, from the device's reports
-topic_rates  how busy each topic is
-sheets       the tables: their columns, and how they are sorted and scrolled
-layout       arranges them on a terminal of any size
-terminal     takes the terminal over, and gives it back as it was
-top          shows the view, or prints it once
+follow       polls the device once a second
+picture      builds the displayed data from the device's reports
+topic_rates  measures the message rate of each topic
+sheets       the tables: columns, sorting and scrolling
+layout       arranges the tables on a terminal of any size
+terminal     switches the terminal to full-screen mode, and restores it
+top          runs the live view, or prints it once
 """

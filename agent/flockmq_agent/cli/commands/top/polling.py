@@ -1,4 +1,4 @@
-"""Asks a device once a second for its report and its world, and counts the messages that it delivers."""
+"""Polls a device's report and world once a second, and counts the messages that it delivers."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ if TYPE_CHECKING:
 __all__ = ["follow"]
 
 SILENCE_S: Final = 10.0
-"""A device publishes its report every second, unless it is very busy."""
+"""Timeout for the next report. A device publishes its report every second, unless it is very busy."""
 
 
 async def follow(target: Target, show: Callable[[Picture], bool], *, quiet: bool = False) -> None:
-    """Call `show` with a new picture about once a second, until it returns False.
+    """Call `show` with a new overview about once a second, until it returns False.
 
     Args:
         target: The device.
-        show: Gets the pictures.
-        quiet: Something else is on the terminal, so do not show there that connecting takes long.
+        show: Receives each overview.
+        quiet: Show no progress line while connecting, because the terminal is in use.
 
     Raises:
         NoDevice: No flockmq broker answers, or the connection breaks.
@@ -47,9 +47,9 @@ async def follow(target: Target, show: Callable[[Picture], bool], *, quiet: bool
         refused = await client.subscribe_all([STATUS_TOPIC, NODE_TOPIC], 1)
         if refused:
             raise NotAccepted(f"the broker on {target} refuses to subscribe to {refused}")
-        seen = _Arrivals(target)
-        client.passes = seen.count
-        seen.topics_problem = await client.subscribe_all(["#"], 0, live_only=True)
+        feed = _DeviceFeed(target)
+        client.passes = feed.count
+        feed.topics_problem = await client.subscribe_all(["#"], 0, live_only=True)
         clock = asyncio.get_running_loop().time
         try:
             async with asyncio.timeout(SILENCE_S) as limit:
@@ -57,13 +57,13 @@ async def follow(target: Target, show: Callable[[Picture], bool], *, quiet: bool
                     topic, payload = str(message.topic), bytes(message.payload)
                     if topic != WORLD_TOPIC:
                         limit.reschedule(clock() + SILENCE_S)
-                        seen.on_report(payload)
-                        if seen.asks_for_world():  # subscribing again brings the present one
+                        feed.on_report(payload)
+                        if feed.asks_for_world():  # subscribing again fetches the current world
                             await client.subscribe(WORLD_TOPIC, 1)
                             continue
                     else:
-                        seen.on_world(payload)
-                    if not show(seen.picture()):
+                        feed.on_world(payload)
+                    if not show(feed.overview()):
                         return
         except TimeoutError:
             raise NoDevice(
@@ -72,27 +72,27 @@ async def follow(target: Target, show: Callable[[Picture], bool], *, quiet: bool
             ) from None
 
 
-class _Arrivals:
-    """What has arrived from a device."""
+class _DeviceFeed:
+    """The latest report, world and message counts received from a device."""
 
     def __init__(self, target: Target) -> None:
         self._target = target
         self.topics_problem = ""
-        """Why topics are not counted."""
+        """Why topics are not counted; empty if they are."""
         self._rates = TopicRates(time.monotonic())
         self._topics = self._rates.busiest(time.monotonic())
         self._report: DeviceReport | None = None
         self._delivered: deque[tuple[float, int]] = deque(maxlen=INTERVALS)
-        """The device's uptime in seconds, and how many messages it had delivered."""
+        """Recent samples of the device's uptime in seconds and its total of delivered messages."""
         self._world: WorldView | None = None
         self._world_s = 0.0
-        """When the world arrived."""
+        """Monotonic time at which the last world arrived."""
         self._passed_ms = 1_000.0
-        """Between the last two worlds."""
+        """Interval between the last two worlds."""
         self._is_asking = False
 
     def count(self, message: MQTTMessage) -> bool:
-        """Count a message; return whether it is a report, or the world that was asked for."""
+        """Count a message. Return whether to queue it: only reports and a requested world are queued."""
         topic = message.topic
         if not message.retain:
             self._rates.count(topic, len(message.payload))
@@ -108,7 +108,7 @@ class _Arrivals:
         self._topics = self._rates.busiest(time.monotonic())
 
     def asks_for_world(self) -> bool:
-        """Return whether to ask for the world now. A device that is slow to answer is not asked again meanwhile."""
+        """Return whether to request the world now. At most one request is outstanding."""
         if self._is_asking or self._report is None or self._report.site is None:
             return False
         self._is_asking = True
@@ -122,9 +122,9 @@ class _Arrivals:
             self._passed_ms = (now_s - self._world_s) * 1_000
         self._world, self._world_s = read_world(self._target, payload), now_s
 
-    def picture(self) -> Picture:
-        """Return the present picture."""
-        assert self._report is not None  # the world is asked for after it
+    def overview(self) -> Picture:
+        """Return the current overview."""
+        assert self._report is not None  # the world is requested only after a report
         (first_s, first), (last_s, last) = self._delivered[0], self._delivered[-1]
         return draw(
             self._report,

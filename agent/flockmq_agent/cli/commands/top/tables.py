@@ -1,4 +1,4 @@
-"""The tables of `flockmq status --watch`: their columns, and how the user has sorted and scrolled them."""
+"""The sortable, scrollable tables of `flockmq status --watch`, and their columns."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 __all__ = ["Sheet", "fill", "sheets"]
 
 STATES: Final = ("lost", "down", "unknown", "unheard", "stopped", "up")
-"""In the order in which they need attention."""
+"""States in sort order, the most urgent first."""
 STYLES: Final = {"lost": "bold red", "down": "bold red", "up": "green"}
 
 
@@ -28,14 +28,17 @@ class Column(NamedTuple):
 
     heading: str
     field: str
-    """Of the rows."""
+    """The row attribute that the column shows."""
     digits: int | None = None
-    """Digits after the decimal point; None: no number."""
+    """Digits after the decimal point; None if the column is not numeric."""
     grows: bool = False
-    """Whether the column takes the rest of the width. It is the last one, so that the others stay where they are."""
+    """Whether the column fills the remaining width. Only the last column does, so that the others do not move."""
 
     def rank(self, row: Any) -> Any:
-        """Return the key by which rows are sorted. What is shown as equal is equal, so that rows keep their places."""
+        """Return a row's sort key.
+
+        Values that are displayed as equal compare equal, so that rows do not jump around.
+        """
         value = getattr(row, self.field)
         if self.digits is not None:
             return 1.0 if value is None else -round(value, self.digits)
@@ -61,9 +64,9 @@ class Sheet:
     """A table that can be sorted and scrolled.
 
     Args:
-        columns: Its columns.
-        sorted_by: The column by which it is sorted at first.
-        named_by: The column that names the rows.
+        columns: The table's columns.
+        sorted_by: Index of the initial sort column.
+        named_by: Index of the column that identifies a row.
     """
 
     def __init__(self, columns: Sequence[Column], *, sorted_by: int, named_by: int = 0) -> None:
@@ -72,15 +75,15 @@ class Sheet:
         self._named_by = named_by
         self.rows: Sequence[Any] = ()
         self._first = 0
-        """The first row that is shown."""
+        """Index of the first visible row."""
 
     def sort(self, step: int) -> None:
-        """Sort by the next column, or the one before."""
+        """Move the sort column by `step`."""
         self.sorted_by = (self.sorted_by + step) % len(self.columns)
         self._first = 0
 
     def scroll(self, step: int) -> None:
-        """Scroll by some rows."""
+        """Scroll by `step` rows."""
         self._first = max(0, self._first + step)
 
     def table(
@@ -91,13 +94,13 @@ class Sheet:
         active: bool = False,
         overflow: OverflowMethod = "ellipsis",
     ) -> Table:
-        """Return the table.
+        """Render the visible rows.
 
         Args:
-            rows_max: As many rows as fit.
-            expand: Whether a column that grows takes the whole width.
-            active: Mark the heading of the column that the arrow keys change.
-            overflow: What to do with text that is too long.
+            rows_max: The number of rows that fit.
+            expand: Whether a growing column fills the remaining width.
+            active: Highlight the heading of the sort column, which the arrow keys change.
+            overflow: How to shorten text that is too long.
         """
         rows = sorted(self.rows, key=self.columns[self.sorted_by].rank)
         self._first = min(self._first, max(0, len(rows) - rows_max))
@@ -158,7 +161,9 @@ def sheets() -> tuple[Sheet, Sheet, Sheet]:
     )
 
 
-def fill(tables: Sequence[Sheet], picture: Picture) -> None:
-    """Put a picture into the tables."""
-    for table, rows in zip(tables, (picture.devices, picture.links, picture.topics), strict=True):
+def fill(tables: Sequence[Sheet], overview: Picture) -> None:
+    """Set the tables' rows from an overview."""
+    for table, rows in zip(
+        tables, (overview.devices, overview.links, overview.topics), strict=True
+    ):
         table.rows = rows

@@ -1,4 +1,4 @@
-"""Takes the terminal over for a live view, and gives it back as it was, however the program ends."""
+"""Full-screen terminal mode for a live view. The terminal is restored however the program ends."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ KEYS: Final = {
     b"\x1b[5~": "page up", b"\x1b[6~": "page down", b"\t": "tab",
 }  # fmt: skip
 KEY: Final = re.compile(rb"\x1b[\[O][0-9;]*[A-Za-z~]|.", re.DOTALL)
-"""A sequence that a special key sends, or a character."""
+"""Matches one key press: an escape sequence or a single character."""
 READ_BYTES: Final = 1_024
 
 
@@ -34,9 +34,9 @@ class Terminal:
     """The terminal of a live view.
 
     Args:
-        on_key: Gets the name or the character of each key.
-        on_resize: Is called when the size has changed, or the terminal was away.
-        on_end: Gets the exit status when a signal ends the program.
+        on_key: Called with the name or the character of each key.
+        on_resize: Called when the size has changed, or the program resumes after Ctrl-Z.
+        on_end: Called with the exit status when a signal ends the program.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class Terminal:
         on_resize: Callable[[], None],
         on_end: Callable[[int], None],
     ) -> None:
-        # COLUMNS and LINES would fix the size, although the window can change.
+        # COLUMNS and LINES would pin the size, although the window can be resized.
         fixed = {"COLUMNS", "LINES"}
         environment = {name: value for name, value in os.environ.items() if name not in fixed}
         self.console = Console(highlight=False, _environ=environment)
@@ -54,12 +54,12 @@ class Terminal:
         self._on_end = on_end
         self._is_open = False
         self._keyboard = sys.stdin.fileno() if sys.stdin.isatty() else None
-        """None: input comes from elsewhere, so there are no keys."""
-        self._before: list[int | list[bytes | int]] | None = None
-        """The keyboard's settings."""
+        """File descriptor of the keyboard; None if standard input is not a terminal."""
+        self._saved_settings: list[int | list[bytes | int]] | None = None
+        """The original terminal settings, to be restored."""
 
     def open(self) -> None:
-        """Take the terminal over, unless that has happened."""
+        """Enter full-screen mode. Idempotent."""
         if self._is_open:
             return
         self._is_open = True
@@ -69,32 +69,32 @@ class Terminal:
         loop.add_signal_handler(signal.SIGTSTP, self._pause)
         loop.add_signal_handler(signal.SIGWINCH, self._on_resize)
         if self._keyboard is not None:
-            self._before = termios.tcgetattr(self._keyboard)
+            self._saved_settings = termios.tcgetattr(self._keyboard)
             tty.setcbreak(self._keyboard)
             loop.add_reader(self._keyboard, self._read)
         self.console.set_alt_screen(True)
         self.console.show_cursor(show=False)
 
     def show(self, screen: RenderableType) -> None:
-        """Replace what is shown, in one write and without clearing it first, so that nothing flickers."""
+        """Redraw the screen in a single write and without clearing it first, to avoid flicker."""
         if self._is_open:
             self.console.update_screen(screen)
 
     def close(self) -> None:
-        """Give the terminal back, unless that has happened."""
+        """Restore the terminal. Idempotent."""
         if not self._is_open:
             return
         self._is_open = False
         with contextlib.suppress(OSError):  # the terminal was closed
             self.console.show_cursor(show=True)
             self.console.set_alt_screen(False)
-        if self._keyboard is not None and self._before is not None:
+        if self._keyboard is not None and self._saved_settings is not None:
             asyncio.get_running_loop().remove_reader(self._keyboard)
             with contextlib.suppress(termios.error):
-                termios.tcsetattr(self._keyboard, termios.TCSAFLUSH, self._before)
+                termios.tcsetattr(self._keyboard, termios.TCSAFLUSH, self._saved_settings)
 
     def _pause(self) -> None:
-        """Stop the process, as Ctrl-Z does, until the shell lets it continue."""
+        """Handle Ctrl-Z: restore the terminal, and suspend the process until the shell resumes it."""
         self.close()
         os.kill(os.getpid(), signal.SIGSTOP)
         self.open()

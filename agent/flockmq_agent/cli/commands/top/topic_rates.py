@@ -1,4 +1,4 @@
-"""Counts messages by topic, over the last seconds."""
+"""Measures message and byte rates per topic, over a sliding window."""
 
 from __future__ import annotations
 
@@ -10,15 +10,16 @@ import msgspec
 __all__ = ["TopicRates", "TopicRow"]
 
 INTERVALS: Final = 10
-"""Seconds over which rates are averaged: with fewer, topics with one message a second would keep changing places."""
+"""Length of the averaging window in seconds. In a shorter window, topics with one message a second would keep changing
+order."""
 TOPICS_MAX: Final = 10_000
-"""Topics counted in one interval: 10 MB at most, at 100 characters each."""
+"""Maximum topics counted in one interval: 10 MB at most, at 100 characters each."""
 ROWS_MAX: Final = 100
-"""The busiest topics that are shown."""
+"""Maximum number of topics shown."""
 
 
 class TopicRow(msgspec.Struct, frozen=True):
-    """How busy a topic is."""
+    """The message and byte rates of a topic."""
 
     topic: str
     messages_per_s: float
@@ -34,7 +35,7 @@ class TopicRates:
 
     def __init__(self, now_s: float) -> None:
         self._intervals: deque[tuple[float, dict[str, list[int]]]] = deque(maxlen=INTERVALS)
-        """When each began, with the number of messages and bytes by topic."""
+        """Each interval's start time, and its message and byte counts by topic."""
         self._intervals.append((now_s, {}))
 
     def count(self, topic: str, payload_bytes: int) -> None:
@@ -51,7 +52,7 @@ class TopicRates:
         """Return the busiest topics, and begin the next interval."""
         passed_s = max(
             now_s - self._intervals[0][0], 1.0
-        )  # in less, single messages look like many
+        )  # a shorter window would inflate single messages
         total: dict[str, list[int]] = {}
         for _, topics in self._intervals:
             for topic, (messages, size_bytes) in topics.items():

@@ -1,4 +1,4 @@
-"""What `flockmq status --watch` shows, made from a device's report and its world. `--json` prints it as it is."""
+"""The data model of `flockmq status --watch`, built from a device's report and world. `--json` prints it as is."""
 
 from __future__ import annotations
 
@@ -21,38 +21,40 @@ if TYPE_CHECKING:
 __all__ = ["DeviceRow", "LinkRow", "Picture", "draw"]
 
 BROKEN_MS: Final = 30_000
-"""For how long a link is shown as down if both of its devices answer: they may not need it any more."""
+"""How long a link is shown as down while both its devices are up. The limit exists because they may no longer need it.
+"""
 DECISION_MS_MAX: Final = 10_000
-"""Age of the latest decision from which on a device has none."""
+"""Inference results of this age or older are not used for a device's latency."""
 
 
 class DeviceRow(msgspec.Struct, frozen=True):
-    """A device."""
+    """A row of the devices table."""
 
     name: str
     state: str
-    """`up`, `lost`: it does not answer, `stopped`, or `unheard`: it was up before the connected device started."""
+    """`up`, `lost` (does not answer), `stopped`, or `unheard` (was up before the connected device started)."""
     cpu_percent: float | None = None
-    """Of one core. This and what follows is null if it is unknown or the device is not up."""
+    """CPU usage, in percent of one core. This and the following numbers are null if unknown, or if the device is not
+    up."""
     memory_mb: float | None = None
     decision_ms: float | None = None
-    """From a reading to the decision."""
+    """Latency from a reading to the inference result."""
     models: dict[str, str] = {}
-    """The version of each model that runs."""
+    """The running version of each model."""
     runtime: str = ""
-    """What its model runs on."""
+    """The device's inference runtime."""
     release: str = ""
 
 
 class LinkRow(msgspec.Struct, frozen=True):
-    """A link between two devices."""
+    """A row of the links table."""
 
     devices: Pair
     state: str
     """`up`, `down`, or `unknown` if neither device answers."""
     round_trip_ms: float | None = None
     queued: int | None = None
-    """Bundles that wait. This and the next one are null unless the link is the connected device's."""
+    """Number of queued bundles. This field and `dropped` are null unless the link is the connected device's."""
     dropped: int | None = None
 
 
@@ -66,23 +68,23 @@ class Latency(msgspec.Struct, frozen=True):
 
 
 class Picture(msgspec.Struct, frozen=True):
-    """The fleet at one moment, as one device sees it."""
+    """An overview of the fleet at one moment, as one device sees it."""
 
     device: str
     site: str | None
-    """Null: a broker without an agent, which knows no devices."""
+    """The device's site; null for a broker without an agent, which knows no devices."""
     uptime_s: float
     messages_per_s: int
-    """Delivered to this device."""
+    """Rate of messages delivered to this device."""
     latency_ms: Latency
     devices: tuple[DeviceRow, ...]
     links: tuple[LinkRow, ...]
     topics: tuple[TopicRow, ...]
-    """The busiest ones."""
+    """The busiest topics."""
     topics_problem: str = ""
-    """Why topics are not counted."""
+    """Why topics are not counted; empty if they are."""
     problems: tuple[Problem, ...] = ()
-    """What is wrong, the worst first."""
+    """The current problems, the worst first."""
 
 
 def draw(
@@ -94,14 +96,14 @@ def draw(
     passed_ms: float = 1_000,
     topics_problem: str = "",
 ) -> Picture:
-    """Return the picture of a moment.
+    """Build the overview of the fleet.
 
     Args:
         report: The device's report.
-        world: What it knows of others; None: nothing, as a device of release 0.1.0.
+        world: The device's world; None if it publishes none, like a device of release 0.1.0.
         topics: The busiest topics.
-        messages_per_s: How many messages it gets.
-        passed_ms: Time since the last picture. Latencies are those of this time.
+        messages_per_s: Rate of messages delivered to the device.
+        passed_ms: Time since the last overview. Latencies are computed over this interval.
         topics_problem: Why topics are not counted.
     """
     devices = {} if world is None else world.devices
@@ -154,7 +156,7 @@ def _rounded(value: float | None) -> float | None:
 
 
 def _link_rows(report: DeviceReport, devices: Mapping[str, DeviceView]) -> tuple[LinkRow, ...]:
-    """Return all links. The device knows its own before others hear of them."""
+    """Return all links. The device's own links come from its report, which is more recent than the world."""
     ends: list[tuple[str, str, LinkView]] = [
         (name, neighbour, link)
         for name, device in devices.items()

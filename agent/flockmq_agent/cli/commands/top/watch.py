@@ -1,6 +1,6 @@
-"""`flockmq status --watch`: shows the fleet live, or prints it once if the output is no terminal.
+"""`flockmq status --watch`: shows the fleet live, or prints it once if the output is not a terminal.
 
-If the device goes away, the last picture stays, with the reason, until it is back.
+If the connection to the device is lost, the last overview stays on screen, with the reason, until it is back.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 
 __all__ = ["top"]
 
-PICTURES: Final = 3
-"""Pictures until rates are known: two seconds."""
+WARM_UP_OVERVIEWS: Final = 3
+"""Overviews to collect before printing once, so that rates are measured over two seconds."""
 RETRY_S: Final = 1.0
-"""Between attempts to connect again."""
+"""Delay between attempts to reconnect."""
 PAGE_ROWS: Final = 10
 
 
@@ -48,20 +48,20 @@ async def top(target: Target, *, as_json: bool) -> int:
 
 
 async def _print_once(target: Target, *, as_json: bool) -> None:
-    pictures: list[Picture] = []
+    overviews: list[Picture] = []
 
-    def keep(picture: Picture) -> bool:
-        pictures.append(picture)
-        return len(pictures) < PICTURES
+    def keep(overview: Picture) -> bool:
+        overviews.append(overview)
+        return len(overviews) < WARM_UP_OVERVIEWS
 
     with waiting("measuring for two seconds"):
         await follow(target, keep, quiet=True)
     if as_json:
-        print_line(msgspec.json.encode(pictures[-1]).decode())
+        print_line(msgspec.json.encode(overviews[-1]).decode())
     else:
         tables = sheets()
-        fill(tables, pictures[-1])
-        console_for_tables().print(as_text(pictures[-1], tables))
+        fill(tables, overviews[-1])
+        console_for_tables().print(as_text(overviews[-1], tables))
 
 
 class LiveView:
@@ -71,20 +71,20 @@ class LiveView:
         self._target = target
         self._sheets = sheets()
         self._active = 0
-        """The table that the user has chosen."""
-        self._picture: Picture | None = None
+        """Index of the selected table."""
+        self._overview: Picture | None = None
         self._problem = ""
-        """Why the picture is old."""
+        """Why the overview is stale; empty if it is current."""
         self._status: int | None = None
         """The exit status, once the user or a signal has ended the program."""
         self._following: asyncio.Task[None] | None = None
         self._terminal = Terminal(self._on_key, self._draw, self._end)
 
     async def run(self) -> int:
-        """Run until the user or a signal ends it; return the exit status.
+        """Run until the user or a signal ends the view; return the exit status.
 
         Raises:
-            NoDevice: No device answers at first.
+            NoDevice: The first connection fails.
             NotAccepted: The broker does not show its report to this user.
         """
         self._following = asyncio.create_task(self._follow())
@@ -100,28 +100,28 @@ class LiveView:
     async def _follow(self) -> None:
         while True:
             try:
-                await follow(self._target, self._show, quiet=self._picture is not None)
+                await follow(self._target, self._show, quiet=self._overview is not None)
             except NoDevice as error:
-                if self._picture is None:
+                if self._overview is None:
                     raise
                 self._problem = str(error)
                 self._draw()
                 await asyncio.sleep(RETRY_S)
 
-    def _show(self, picture: Picture) -> bool:
-        self._picture, self._problem = picture, ""
-        fill(self._sheets, picture)
+    def _show(self, overview: Picture) -> bool:
+        self._overview, self._problem = overview, ""
+        fill(self._sheets, overview)
         self._terminal.open()
         self._draw()
         return True
 
     def _draw(self) -> None:
-        if self._picture is None:
+        if self._overview is None:
             return
         console = self._terminal.console
         self._terminal.show(
             on_screen(
-                self._picture,
+                self._overview,
                 self._sheets,
                 self._active,
                 console.size,
@@ -149,7 +149,7 @@ class LiveView:
         self._draw()
 
     def _end(self, status: int) -> None:
-        """Give the terminal back at once; disconnecting may take a while."""
+        """End the view. The terminal is restored first, since disconnecting may take a while."""
         self._status = status
         self._terminal.close()
         if self._following is not None:

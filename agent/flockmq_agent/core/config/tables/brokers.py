@@ -1,8 +1,8 @@
 """`[[hub]]` and `[[bridge]]` of device.toml: third-party brokers that this device connects to.
 
-A hub without a key could publish in any device's name, so that needs explicit consent. Keys and passwords are in
-separate files that only their owner may read; they are read when the device is created. The modules that connect to
-such brokers are imported only then, since most devices have none.
+A hub without a key could publish in any device's name, so omitting the key needs explicit consent. Keys and passwords
+are in separate files that only their owner may read; they are read when the device is created. The modules that connect
+to such brokers are imported only then, since most devices have none.
 """
 
 from __future__ import annotations
@@ -33,22 +33,23 @@ if TYPE_CHECKING:
 __all__ = ["BackboneAt", "BridgeConfig", "CrossingConfig", "HubConfig", "foreign_problem"]
 
 KEY_BYTES_MIN: Final = 16
-"""128 bits, if they are random."""
+"""Minimum size of a hub's key: 128 bits, if the bytes are random."""
 CROSSINGS_MAX: Final = 64
-"""Filters in one direction; each new topic is compared with all of them once. Guess."""
+"""Maximum filters per direction; each new topic is matched once against all of them. The value is an estimate, not
+measured."""
 
 
 class ForeignBrokerConfig(ConfigTable, frozen=True, kw_only=True):
     """Keys that `[[hub]]` and `[[bridge]]` have in common."""
 
     tls: bool | None = None
-    """Whether the connection is encrypted; default: if there is a ca_file or a certificate_file."""
+    """Whether the connection is encrypted; by default, if there is a ca_file or a certificate_file."""
     ca_file: str | None = None
     """PEM file with the authorities that may have signed the broker's certificate; default: those of the system."""
     certificate_file: str | None = None
     """PEM file with this device's certificate for that broker."""
     private_key_file: str | None = None
-    """The key of certificate_file; mode 0600."""
+    """File with the private key of certificate_file; mode 0600."""
 
     @property
     def encrypted(self) -> bool:
@@ -61,28 +62,28 @@ class ForeignBrokerConfig(ConfigTable, frozen=True, kw_only=True):
 
 
 class HubConfig(ForeignBrokerConfig, frozen=True):
-    """`[[hub]]`: a third-party broker through which devices communicate that cannot reach each other."""
+    """`[[hub]]`: a third-party broker that relays between devices that cannot reach each other directly."""
 
     host: str
     """Address or name of the broker; with TLS the name in its certificate."""
     port: FarPort = 0
-    """Default: 8883 with TLS, else 1883."""
+    """The broker's port; by default 8883 with TLS, otherwise 1883."""
     key_file: str | None = None
-    """Key that all devices at the hub share and the hub does not know; mode 0600."""
+    """File with the key that all devices at the hub share, and that the hub does not know; mode 0600."""
     integrity: Literal["tag", "none"] = "tag"
-    """`none`: nothing proves who wrote a frame, and there is no key_file."""
+    """`tag`: frames are authenticated with the key. `none`: they are not, and there is no key_file."""
     peers: tuple[Id, ...] = ()
     """Devices to link to; empty: every device at the hub that has the key."""
     username: str | None = None
     password_file: str | None = None
-    """Mode 0600."""
+    """File with the password; mode 0600."""
 
     def __post_init__(self) -> None:
         """Set the default port."""
         _set_default_port(self)
 
     def at(self) -> HubAt:
-        """Return the node's settings, with the secrets read from their files.
+        """Return the hub's settings for the node, with the secrets read from their files.
 
         Raises:
             SecretUnusable: A file cannot be used.
@@ -103,16 +104,16 @@ class CrossingConfig(ConfigTable, frozen=True):
     filter: str
     """MQTT topic filter."""
     qos: Annotated[int, Meta(ge=0, le=1)] = 1
-    """The highest QoS that messages keep."""
+    """The maximum QoS; messages of a higher QoS are downgraded."""
     retain: bool = False
-    """In `out`: whether the broker keeps the newest message on each topic for later subscribers, though the mesh does
-    not."""
+    """Only in `out`: whether messages are retained at the broker, even if they are not retained in the mesh."""
     keep: str | None = None
-    """In `out`: how long messages of any QoS wait for the broker, such as "7d"; default: only those of QoS 1 wait."""
+    """Only in `out`: how long messages of any QoS are queued for the broker, such as "7d". By default only QoS 1 is
+    queued."""
 
     @property
     def keep_s(self) -> float:
-        """`keep` in seconds; 0 without. Raises ValueError."""
+        """`keep` in seconds; 0 if it is not set. Raises ValueError."""
         return 0.0 if self.keep is None else parse_duration(self.keep)
 
 
@@ -120,13 +121,13 @@ Crossings: TypeAlias = Annotated[tuple[CrossingConfig, ...], Meta(max_length=CRO
 
 
 class BackboneAt(NamedTuple):
-    """The broker that sites share."""
+    """A gateway's connection settings for the backbone, the broker that joins sites."""
 
     name: str
-    """The same on all gateways of a site."""
+    """The bridge's name, which is the same on all gateways of a site."""
     address: BrokerAddress
     bytes_s_max: float
-    """How much this site tells others in a second."""
+    """Maximum bytes per second that this site exports."""
     by_certificate: bool = False
     """Whether the device logs in with its identity."""
 
@@ -135,44 +136,44 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
     """`[[bridge]]`: a third-party broker whose clients take part in the mesh."""
 
     name: Id
-    """The same at every device that is connected to the same broker; only one of them is active."""
+    """The bridge's name. Use the same name on all devices that connect to this broker; only one of them is active."""
     host: str
     """Address or name of the broker; with TLS the name in its certificate."""
     port: FarPort = 0
-    """Default: 8883 with TLS, else 1883."""
+    """The broker's port; by default 8883 with TLS, otherwise 1883."""
     inward: Crossings = ()
     """Messages from that broker into the mesh."""
     outward: Crossings = ()
     """Messages from the mesh to that broker."""
     username: str | None = None
     password_file: str | None = None
-    """Mode 0600."""
+    """File with the password; mode 0600."""
     sites: bool = False
-    """Whether other sites are reached through this broker; then `in` and `out` belong to another bridge."""
+    """Whether this broker is the backbone that joins sites. If so, `in` and `out` need a separate bridge."""
     mbit_s: Annotated[float, Meta(ge=0.01, le=1_000)] = 1.0
-    """How much this site sends to others, with `sites`. Beyond that, older readings are skipped."""
+    """With `sites`: the maximum rate at which this site sends to others. Above it, older readings are skipped."""
 
     def __post_init__(self) -> None:
-        """Set the default port. That of a backbone depends on the device's identity, too."""
+        """Set the default port, except for a backbone, whose port also depends on the device's identity."""
         if not self.sites:
             _set_default_port(self)
 
     def port_of(self, *, secured: bool) -> int:
-        """Return the broker's port, for a device that has an identity or none."""
+        """Return the broker's port. `secured` is whether the device has an identity."""
         return self.port or (
             8883 if self.encrypted or self.uses_identity(secured=secured) else 1883
         )
 
     def uses_identity(self, *, secured: bool) -> bool:
-        """Return whether a device with an identity uses that there."""
+        """Return whether the device authenticates to this broker with its fleet identity."""
         return self.sites and secured and self.tls is not False and not self.encrypted
 
     def at(self, site: str, state: Path | None = None) -> BridgeAt:
-        """Return the node's settings, with the secrets read from their files.
+        """Return the bridge's settings for the node, with the secrets read from their files.
 
         Args:
             site: The device's site.
-            state: The device's state folder; None: the bridge stores nothing.
+            state: The device's state folder; if None, the bridge stores nothing.
 
         Raises:
             SecretUnusable: A file cannot be used.
@@ -187,10 +188,11 @@ class BridgeConfig(ForeignBrokerConfig, frozen=True, rename={"inward": "in", "ou
         return BridgeAt(self.name, site, _address(self), inward, outward, memory)
 
     def backbone(self, trust: Trust | None) -> BackboneAt:
-        """Return the same for a broker that sites share.
+        """Return the settings for a backbone, with the secrets read from their files.
 
         Args:
-            trust: The device's identity, which it also uses there, unless this table names files or refuses TLS.
+            trust: The device's identity. It is used at the backbone too, unless this table names TLS files or sets
+                `tls`.
 
         Raises:
             SecretUnusable: A file cannot be used.
@@ -220,8 +222,8 @@ def _address(broker: HubConfig | BridgeConfig) -> BrokerAddress:
     passwords: list[bytes | None] = [None]
     tls = None
     if broker.password_file is not None:
-        found = read_passwords(Path(broker.password_file), f"password for {broker.host}")
-        passwords = [*sorted(found, key=len)]  # the one without trailing space first
+        candidates = read_passwords(Path(broker.password_file), f"password for {broker.host}")
+        passwords = [*sorted(candidates, key=len)]  # try the candidate without trailing space first
     if broker.encrypted:
         files = (broker.ca_file, broker.certificate_file, broker.private_key_file)
         tls = foreign_context(*(None if name is None else Path(name) for name in files))
@@ -232,7 +234,7 @@ def _address(broker: HubConfig | BridgeConfig) -> BrokerAddress:
 def foreign_problem(
     hubs: tuple[HubConfig, ...], bridges: tuple[BridgeConfig, ...], site: str
 ) -> str:
-    """Return what is wrong that types cannot express; empty if nothing is."""
+    """Check the rules for hubs and bridges that types cannot express. Return the first error, or an empty string."""
     if site in NO_SITES and any(bridge.sites for bridge in bridges):
         return f"site {site} cannot be joined with others, where that name means something else; choose another name"
     return _hub_problem(hubs) or _bridge_problem(bridges)
@@ -242,10 +244,10 @@ def _broker_problem(broker: HubConfig | BridgeConfig) -> str:
     if broker.password_file is not None and broker.username is None:
         return "has a password_file but no username; add one"
     if (broker.certificate_file is None) is not (broker.private_key_file is None):
-        there, absent = "certificate_file", "private_key_file"
+        present, absent = "certificate_file", "private_key_file"
         if broker.certificate_file is None:
-            there, absent = absent, there
-        return f"has a {there} but no {absent}; add it"
+            present, absent = absent, present
+        return f"has a {present} but no {absent}; add it"
     if broker.tls is False and (broker.ca_file or broker.certificate_file):
         return "has files for TLS but tls = false; remove one of them"
     return ""
@@ -291,6 +293,6 @@ def _hub_problem(hubs: tuple[HubConfig, ...]) -> str:
             return f'{where} has a key_file but integrity = "none"; remove one of them'
         if problem := _broker_problem(hub):
             return f"{where} {problem}"
-    places = [(hub.host, hub.port) for hub in hubs]
-    twice = [host for host, port in places if places.count((host, port)) > 1]
+    endpoints = [(hub.host, hub.port) for hub in hubs]
+    twice = [host for host, port in endpoints if endpoints.count((host, port)) > 1]
     return f"[[hub]] {twice[0]} is configured twice; remove one" if twice else ""

@@ -1,4 +1,4 @@
-"""`[[hourly]]` of device.toml: what is counted for each hour and published with noise."""
+"""`[[hourly]]` of device.toml: hourly counts that are published with noise, for differential privacy."""
 
 from __future__ import annotations
 
@@ -16,36 +16,37 @@ if TYPE_CHECKING:
 __all__ = ["HOURLY_MAX", "HourlyConfig", "hourly_problem"]
 
 HOURLY_MAX: Final = 100
-"""Each of them is a message per hour. Guess."""
+"""Maximum hourly counts; each costs one message per hour. The value is an estimate, not measured."""
 
 
 class HourlyConfig(ConfigTable, frozen=True):
-    """`[[hourly]]`: a number that is published once an hour, with noise that hides single people and vehicles."""
+    """`[[hourly]]`: a count that is published once an hour, with noise that hides individual people and vehicles."""
 
     name: Id
-    """It is published on `flock/v1/{site}/hourly/{device}/{name}`."""
+    """The count's name. It is published on `flock/v1/{site}/hourly/{device}/{name}`."""
     count: Annotated[str, Meta(max_length=256)]
-    """What this device's sensors count: a path as in [[rule]], such as `sensor/+/door/lines.entry.in`."""
+    """The value of this device's sensors to count: a path as in [[rule]], such as `sensor/+/door/lines.entry.in`."""
     each: bool = False
-    """Whether each reading says how many are new; default: what counts is by how much the number rises."""
+    """Whether each reading is an increment. By default readings are running totals, and their increase is counted."""
     epsilon: Annotated[float, Meta(gt=0, le=10)] = 1.0
-    """How much the counts of a day may tell about one person or vehicle; smaller is safer, and less accurate."""
+    """Privacy budget: how much a day's counts may reveal about one person or vehicle. Smaller is safer, and less
+    accurate."""
     times: Annotated[int, Meta(ge=1, le=1_000_000)] = 10
     """How often one person or vehicle may be counted in a day."""
 
     @property
     def scale(self) -> float:
-        """The usual size of the noise, as it is drawn."""
+        """The scale parameter of the noise distribution."""
         return self.times / self.epsilon
 
     @property
     def noise(self) -> float:
-        """The mean size of the noise, whose integers have probabilities in proportion to e^(-|integer| / scale)."""
+        """The mean absolute noise. An integer k is drawn with a probability proportional to e^(-|k| / scale)."""
         return 1 / math.sinh(1 / self.scale)
 
 
 def hourly_problem(hourly: Sequence[HourlyConfig], device: str) -> str:
-    """Return what is wrong that types cannot express; empty if nothing is."""
+    """Check the rules that types cannot express. Return the first error, or an empty string."""
     names = [each.name for each in hourly]
     for each in hourly:
         if names.count(each.name) > 1:

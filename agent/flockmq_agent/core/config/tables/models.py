@@ -1,4 +1,4 @@
-"""`[model]` and `[learn]` of device.toml: the model that a device runs, and what people teach it."""
+"""`[model]` and `[learn]` of device.toml: the model that a device runs, and learning labels from its users."""
 
 from typing import Annotated, Any, Final
 
@@ -18,32 +18,32 @@ class ModelConfig(ConfigTable, frozen=True):
     """`[model]`: the model that this device runs."""
 
     name: Id = "forecaster"
-    """The model to follow, on `flock/v1/{site}/model/{name}`."""
+    """The model whose versions this device tracks, on `flock/v1/{site}/model/{name}`."""
     features: Factory = "flockmq_agent.apps.traffic.forecast:make"
-    """`module:callable`; see flockmq_agent/core/interfaces/features.py."""
+    """Factory of the model's input features, as `module:callable`; see flockmq_agent/core/interfaces/features.py."""
     directory: str | None = None
-    """Folder with the versions that `flockmq model pack` has written; default: the models that ship."""
+    """Folder with the packages that `flockmq model pack` has written; default: the models that ship with flockmq."""
     unsigned: bool = False
-    """Accept manifests without a signature, from any device. Without [tls] there are no others."""
+    """Accept unsigned manifests from any device. Without [tls], all manifests are unsigned."""
     deadline_ms: Annotated[int, Meta(ge=1, le=3_600_000)] = DEADLINE_MS
-    """Readings that are older when the model could run are skipped."""
+    """Maximum age of a reading when the model is ready to run; older readings are skipped."""
     state_age_max_ms: Annotated[int, Meta(ge=1, le=2_678_400_000)] = STATE_AGE_MAX_MS
-    """Readings are skipped as well if the oldest value from another device is older. At most a month, since a door may
-    stay closed for so long."""
+    """Maximum age of the input values from other devices; if one is older, the reading is skipped. Up to a month is
+    allowed, since a door may stay closed that long."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
-    """Threads of the runtime. More than the cores minus one make everything slower."""
+    """Threads of the inference runtime. More than the number of cores minus one slow everything down."""
     edge_tpu: Annotated[str, Meta(pattern=EDGE_TPU_PATTERN)] = "auto"
     """Coral Edge TPU: `auto` uses one if present, `off` none; otherwise its name for libedgetpu."""
     edge_tpu_library: str = ""
-    """Path of libedgetpu; empty: where the linker finds it."""
+    """Path of libedgetpu; if empty, the linker's search path is used."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
     """Passed to the factory."""
 
 
 class LearnConfig(ConfigTable, frozen=True):
-    """`[learn]`: people teach this device what the features of its model show."""
+    """`[learn]`: lets users teach this device labels for its model's feature vectors."""
 
     share: bool = False
-    """Tell the other devices of the site the mean of the examples of each label."""
+    """Publish the mean of each label's examples to the other devices of the site."""
     output: Annotated[str, Meta(max_length=128)] = ""
     """The output with the features, if the model has several."""

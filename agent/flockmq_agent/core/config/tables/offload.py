@@ -1,4 +1,4 @@
-"""`[share]` and `[ask]` of device.toml: what this device infers for others, and what others infer for it."""
+"""`[share]` and `[ask]` of device.toml: running inference for other devices, and offloading it to them."""
 
 from __future__ import annotations
 
@@ -23,33 +23,34 @@ Penalty: TypeAlias = Annotated[float, Meta(ge=0, le=60_000)]
 
 
 class ShareConfig(ConfigTable, frozen=True):
-    """`[share]`: lends this device's processor and accelerator to others."""
+    """`[share]`: makes this device a remote worker, which offers its CPU and accelerator to other devices."""
 
     models: Annotated[tuple[Shared, ...], Meta(max_length=SERVED_MAX)] = ()
     """Models to run for others, or stages of them (`forecaster/encode`); default: the one in [model]."""
     waiting_max: Annotated[int, Meta(ge=0, le=64)] = 4
-    """Requests of others that may wait for each; further ones are told to ask elsewhere."""
+    """Maximum queued requests per model. Further requests are refused, so that they go to another device."""
     threads: Annotated[int, Meta(ge=1, le=8)] = 1
-    """Threads of the runtime."""
+    """Threads of the inference runtime."""
     edge_tpu: Literal["auto", "off"] = "auto"
     """Use a Coral Edge TPU for the first of these models. [model] cannot use the same one."""
     unsigned: bool = False
-    """As in [model], for devices without that table."""
+    """Like `unsigned` in [model], for devices without that table."""
 
 
 class PrivacyConfig(ConfigTable, frozen=True):
-    """`[ask.privacy]`: adds noise to what leaves this device for inference. Needs a model with 8-bit tensors."""
+    """`[ask.privacy]`: adds noise to offloaded tensors (differential privacy). Needs a model with 8-bit tensors."""
 
     epsilon: Annotated[float, Meta(gt=0, le=1_000)] = 1.0
-    """How much one request may tell about a hidden difference; smaller is safer, and less accurate."""
+    """Privacy budget per request: how much it may reveal about a hidden difference. Smaller is safer, and less
+    accurate."""
     epsilon_per_day: Annotated[float, Meta(gt=0, le=1e9)] = 1_000.0
-    """The sum for a day (UTC). When it is spent, this device infers alone."""
+    """Total privacy budget per day (UTC). Once it is spent, inference runs only locally."""
     hides: Annotated[float, Meta(gt=0, le=1e9)] = 25.0
-    """The difference that is hidden: steps of the 8-bit values, all together."""
+    """The size of the difference to hide (the sensitivity), in steps of the 8-bit values, summed over the tensor."""
 
     @property
     def problem(self) -> str:
-        """Why this lets nothing leave the device, on any day; empty if it does. Devices start nevertheless."""
+        """Why these settings prevent all offloading, on every day; empty if they do not. The device starts anyway."""
         if self.epsilon > self.epsilon_per_day:
             return "epsilon in [ask.privacy] is greater than epsilon_per_day, the sum for all requests of a day"
         if self.hides > NOISE_MAX * self.epsilon:
@@ -58,38 +59,38 @@ class PrivacyConfig(ConfigTable, frozen=True):
 
 
 class AskConfig(ConfigTable, frozen=True):
-    """`[ask]`: lets other devices run the model of [model], or help with it, and what sensors and programs ask for."""
+    """`[ask]`: offloads inference to other devices, for all or part of [model] and for sensors and programs."""
 
     deadline_ms: Annotated[int, Meta(ge=1, le=60_000)] = 100
-    """An answer comes within this time, from this device if from no other."""
+    """Deadline for an answer. If no remote worker answers in time, this device does."""
     stages: Annotated[tuple[Id, ...], Meta(max_length=8)] = ()
-    """Run the model in stages: these here, the others on devices that share them."""
+    """Run the model in stages: the listed stages run here, the others on devices that share them."""
     decide_at: Id | None = None
     """The device that needs the result: it runs the last stage, and publishes the decision."""
     voters: Annotated[int, Meta(ge=1, le=9)] = 1
-    """From 3: so many devices answer, this one included, and the majority counts."""
+    """With 3 or more: the number of devices that answer, including this one. The majority decides."""
     combine: Literal["vote", "median"] = "vote"
-    """Take one of the answers that agree, or the median of each value."""
+    """How the voters' answers are combined: `vote` takes one of those that agree, `median` the median of each value."""
     teacher: Id | None = None
-    """A larger model on other devices, which is asked where this one is least sure."""
+    """A larger model on other devices, which is consulted where the local model is least confident."""
     teacher_share: Annotated[float, Meta(gt=0, le=1)] = 0.2
-    """The largest share of inferences for which it is asked."""
+    """The maximum fraction of inferences for which the teacher is consulted."""
     gate: Id | None = None
     """A small model that this device runs to choose among `experts`."""
     experts: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
     """Models on other devices, in the order of the gate's output."""
     experts_at_once: Annotated[int, Meta(ge=1, le=8)] = 2
-    """How many of them are asked for one decision."""
+    """The number of experts consulted for one decision."""
     privacy: PrivacyConfig | None = None
-    """Without it tensors are sent as they are."""
+    """If absent, tensors are sent without noise."""
     battery_penalty_ms: Penalty = 50.0
-    """Counts against a device with an empty battery, and less up to half a charge."""
+    """Latency penalty in ranking a remote worker whose battery is empty. It falls to zero at half charge."""
     heat_penalty_ms: Penalty = 50.0
-    """Counts against a device at 85 degrees, and less from 70."""
+    """Latency penalty in ranking a remote worker at 85 °C. It rises from zero at 70 °C."""
 
 
 def sharing_problem(share: ShareConfig | None, ask: AskConfig | None, model: str | None) -> str:
-    """Return what is wrong that types cannot express; empty if nothing is.
+    """Check the rules that types cannot express. Return the first error, or an empty string.
 
     Args:
         share: `[share]`.
@@ -105,7 +106,7 @@ def sharing_problem(share: ShareConfig | None, ask: AskConfig | None, model: str
 
 
 def _name_problem(share: ShareConfig | None, ask: AskConfig | None, model: str | None) -> str:
-    """Refuse a model `a-b` beside the stage `a/b`: this device would report both under one name."""
+    """Reject a model `a-b` together with the stage `a/b`: both would report their status under the same name."""
     names = [] if model is None else [model]
     if share is not None:
         names += share.models

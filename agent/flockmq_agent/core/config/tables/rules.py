@@ -1,4 +1,4 @@
-"""`[[rule]]` of device.toml: a condition on values of the fleet, and what happens then."""
+"""`[[rule]]` of device.toml: a condition on values of the fleet, and the actions that it triggers."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 __all__ = ["CommandConfig", "RuleConfig", "rules_problem"]
 
 COMMANDS_MAX: Final = 8
-"""Of one rule. Guess."""
+"""Maximum messages that one rule publishes. The value is an estimate, not measured."""
 PLACEHOLDERS: Final = ("rule", "device", "name", "state", "value", "id")
-"""What `on` and `off` may contain in braces."""
+"""The placeholders that the payloads `on` and `off` may contain in braces."""
 _IN_TOPICS: Final = ("rule", "device", "name")
-"""Ids only, so a value can choose no topic."""
+"""The placeholders allowed in topics. All are ids, so that a value cannot determine the topic."""
 _RESERVED: Final = ("flock", "mesh", "local")
 
 Number: TypeAlias = Annotated[float, Meta(ge=-1e300, le=1e300)]
@@ -32,21 +32,21 @@ class CommandConfig(ConfigTable, frozen=True):
     """A message that a rule publishes with QoS 1."""
 
     topic: Annotated[str, Meta(max_length=256)]
-    """May contain `{rule}`, `{device}` and `{name}`, but not in the first level."""
+    """The topic. It may contain `{rule}`, `{device}` and `{name}`, but not in the first level."""
     on: Scalar | None = None
-    """The payload when the condition becomes true; default: none is sent. May contain `{value}`, `{state}` and `{id}`
-    as well."""
+    """The payload to send when the condition becomes true; by default nothing is sent. It may contain the topic's
+    placeholders, and `{value}`, `{state}` and `{id}`."""
     off: Scalar | None = None
-    """The payload when it is no longer true."""
+    """The payload to send when the condition becomes false again."""
     retain: bool = False
-    """Whether receivers that were away get the newest message when they are back."""
+    """Whether the message is retained, so that receivers that were offline get the newest one."""
 
 
 class RuleConfig(ConfigTable, frozen=True):
-    """`[[rule]]`: one condition on values of any device, with its actions. Copy it to a second device for safety."""
+    """`[[rule]]`: a condition on values of any device, with its actions. Copy it to a second device for redundancy."""
 
     name: Id
-    """Its alerts are on `flock/v1/{site}/alert/{name}/#`."""
+    """The rule's name. Its alerts are published on `flock/v1/{site}/alert/{name}/#`."""
     when: Annotated[str, Meta(max_length=256)]
     """Path of the values: the topic below `flock/v1/{site}/`, then a field. `+` stands for any device or name."""
     above: Number | None = None
@@ -56,23 +56,24 @@ class RuleConfig(ConfigTable, frozen=True):
     equals: Scalar | None = None
     """True for exactly this text, number or boolean."""
     silent_s: Annotated[float, Meta(ge=1, le=1e6)] | None = None
-    """True if a value that was there has not arrived for so long."""
+    """True if a value that arrived earlier has not been updated for this long."""
     until: Number | None = None
-    """With `above` or `below`: stays true until the value has passed this one; default: the same limit."""
+    """Hysteresis for `above` or `below`: the condition stays true until the value passes this threshold. Default: the
+    same threshold."""
     for_s: Seconds = 0.0
-    """How long it must be true before the alert."""
+    """How long the condition must hold before the alert is raised."""
     publish: Annotated[tuple[CommandConfig, ...], Meta(max_length=COMMANDS_MAX)] = ()
-    """Messages for other programs and devices."""
+    """Messages to publish for other programs and devices."""
     webhook: str = ""
-    """Address that gets each alert as JSON by POST, at least once. Redirects are not followed."""
+    """URL to which each alert is sent as JSON by POST, at least once. Redirects are not followed."""
     ca_file: str | None = None
     """PEM file with the authorities that may have signed the webhook's certificate; default: those of the system."""
     pause_s: Annotated[float, Meta(ge=1, le=1e6)] = 10.0
-    """Least time between two alerts about the same reading."""
+    """Minimum time between two alerts about the same reading."""
 
 
 def rules_problem(rules: Sequence[RuleConfig]) -> str:
-    """Return what is wrong that types cannot express; empty if nothing is."""
+    """Check the rules that types cannot express. Return the first error, or an empty string."""
     names = [rule.name for rule in rules]
     for rule in rules:
         if names.count(rule.name) > 1:
@@ -122,7 +123,7 @@ def _webhook_problem(rule: RuleConfig) -> str:
             address = urlsplit(webhook)
             is_usable = address.scheme in {"http", "https"} and bool(address.hostname)
             is_usable = is_usable and address.port != 0 and webhook.isprintable()
-        except ValueError:  # a port that is none
+        except ValueError:  # invalid port
             is_usable = False
         if not is_usable or " " in webhook:
             return 'webhook is no address; write something like "http://192.0.2.7:9000/gas"'

@@ -24,7 +24,7 @@ __all__ = [
 FACTORY_PATTERN: Final = r"^[A-Za-z_][\w.]*:[A-Za-z_]\w*\Z"
 SENSOR_NAME_PATTERN: Final = r"^[a-z0-9-]{0,15}\Z"
 SENSOR_NAME_WORDS: Final = "1 to 15 characters of a-z, 0-9 and -"
-"""The same for people."""
+"""SENSOR_NAME_PATTERN in words, for error messages."""
 
 Factory: TypeAlias = Annotated[str, Meta(pattern=FACTORY_PATTERN)]
 
@@ -33,17 +33,18 @@ class SensorConfig(ConfigTable, frozen=True):
     """`[sensor]`, or one `[[sensor]]`: a source of observations."""
 
     factory: Factory = "flockmq_agent.apps.traffic.sensor:make"
-    """`module:callable`; see flockmq_agent/core/interfaces/sensor.py."""
+    """The sensor's factory, as `module:callable`; see flockmq_agent/core/interfaces/sensor.py."""
     options: dict[str, Any] = msgspec.field(default_factory=dict)
     """Passed to the factory."""
     name: Annotated[str, Meta(pattern=SENSOR_NAME_PATTERN)] = ""
-    """Begins the names of its readings and obstacles. `[sensor]` needs none."""
+    """Prefix of the names of the sensor's readings and obstacles. Optional for a single `[sensor]`."""
     keep: str | None = None
-    """How long its readings must not get lost on their way, such as "7d"; default: they are fresh, or dropped."""
+    """How long readings are stored for reliable delivery, such as "7d". By default they are best-effort, and may be
+    dropped."""
 
     @property
     def keep_s(self) -> float:
-        """`keep` in seconds; 0 without. Raises ValueError."""
+        """`keep` in seconds; 0 if it is not set. Raises ValueError."""
         return 0.0 if self.keep is None else parse_duration(self.keep)
 
 
@@ -53,7 +54,7 @@ SensorsConfig: TypeAlias = (
 
 
 def sensor_problem(sensors: SensorsConfig) -> str:
-    """Return what is wrong that types cannot express; empty if nothing is."""
+    """Check the rules that types cannot express. Return the first error, or an empty string."""
     for sensor in sensors if isinstance(sensors, tuple) else filter(None, [sensors]):
         try:
             _ = sensor.keep_s

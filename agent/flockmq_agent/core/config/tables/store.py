@@ -13,7 +13,7 @@ from flockmq_broker.topics.topic_names import TopicError, check_topic_filter
 __all__ = ["StoreConfig", "store_problem"]
 
 KEEP_TOPICS_MAX = 256
-"""As many filters as anybody writes by hand. Guess."""
+"""Maximum filters in `keep_topics`: as many as anybody writes by hand. The value is an estimate, not measured."""
 
 
 class StoreConfig(ConfigTable, frozen=True):
@@ -22,22 +22,23 @@ class StoreConfig(ConfigTable, frozen=True):
     durability: Literal["power", "process"] = "power"
     """What an acknowledged publish survives: a power cut, or only the end of the process."""
     relay_log: Literal["memory", "disk"] = "memory"
-    """Where other devices' bundles are kept for those that missed them. On disk they survive a restart."""
+    """Where other devices' bundles are stored for devices that missed them. On disk they survive a restart."""
     keep: str | int | float | None = None
-    """How long messages are kept for those who subscribe later, such as "24h"; default: not at all."""
+    """How long messages are stored for late subscribers, such as "24h"; default: not at all."""
     keep_topics: Annotated[tuple[str, ...], Meta(max_length=KEEP_TOPICS_MAX)] | None = None
-    """Filters of the topics that are kept; default: all."""
+    """Filters of the topics that `keep` applies to; default: all topics."""
     log_mb: Annotated[int, Meta(ge=16, le=100_000)] = 1000
-    """Room on the disk for messages that wait or are kept. Beyond it, the reader with the most loses its oldest."""
+    """Disk quota for queued and stored messages. Above it, the reader with the largest backlog loses its oldest
+    messages."""
 
     @property
     def keep_s(self) -> float:
-        """`keep` in seconds; 0 without it. Raises ValueError."""
+        """`keep` in seconds; 0 if it is not set. Raises ValueError."""
         return 0.0 if self.keep is None else parse_duration(str(self.keep))
 
 
 def store_problem(store: StoreConfig) -> str:
-    """Return what is wrong with the table; empty if nothing is."""
+    """Check `[store]`. Return the first error, or an empty string."""
     try:
         keeps = store.keep_s > 0
     except ValueError as error:

@@ -1,9 +1,9 @@
-"""What a site tells others that have asked; no I/O.
+"""Site exporter: sends this site's messages to the remote sites that subscribe to them. This module does no I/O.
 
-An asker gets the current state, then all changes. It gets the current state again whenever it changes `since` in what
-it wants, and after each new connection to the backbone, so neither the broker nor the other gateway has to remember
-anything. What is wanted counts for VALID_MS; the asker repeats it. An asker is a gateway of another site, such as
-`south/till-1`: while that site is split, several ask.
+A remote subscriber is a gateway of another site, such as `south/till-1`; a split site has several. A subscriber
+receives the current state, then all changes. It receives the full state again whenever `since` changes in its
+subscription interest, and after each new connection to the backbone, so neither the broker nor the other gateway has to
+remember anything. An interest expires after INTEREST_LIFETIME_MS unless the subscriber refreshes it.
 """
 
 from __future__ import annotations
@@ -24,30 +24,32 @@ if TYPE_CHECKING:
 __all__ = ["ASKERS_MAX", "VALID_MS", "Telling"]
 
 VALID_MS: Final = 600_000
-"""How long a site remembers what another one wants. It is repeated three times as often."""
+"""Lifetime of a remote subscription interest. Subscribers refresh it three times within this period."""
 ASKERS_MAX: Final = 1_000
-"""Gateways that may ask one site: three times the 300 shops of the largest fleet that was planned for."""
+"""Maximum number of remote gateways that subscribe to one site: three times the 300 shops of the largest planned fleet.
+"""
 GATEWAYS_MAX: Final = 8
-"""Gateways of one site that may ask at the same time: two are usual, and another site must not use up ASKERS_MAX."""
+"""Maximum number of subscribing gateways from one remote site. Two are usual, and a single site must not use up
+REMOTE_SUBSCRIBERS_MAX."""
 MATCHERS_MAX: Final = 256
-"""Different filters that are told apart. If others want more, they get everything: to compare each topic with the
-filters of a thousand sites would take too long."""
+"""Maximum number of distinct filters that are matched. Beyond it, all topics are exported, because matching each topic
+against the filters of a thousand sites would take too long."""
 STATE_PAUSE_MS: Final = 500
-"""Shortest time between two looks at the whole state of the site, however often others ask."""
+"""Minimum interval between two scans of the site's full state, however often it is requested."""
 
 
-class _Asker(NamedTuple):
-    wanted: Wanted
+class _RemoteSubscriber(NamedTuple):
+    interest: Wanted
     until_ns: int
 
 
 class Telling:
-    """What one site tells the others.
+    """Exports this site's messages to remote subscribers.
 
     Args:
-        site: This site.
+        site: This site's name.
         current: Returns the current messages of the site that match a filter, deletions included.
-        bytes_s_max: How much to send in a second, over a few seconds.
+        bytes_s_max: Rate limit in bytes per second (a token bucket), averaged over a few seconds.
     """
 
     def __init__(
@@ -57,115 +59,123 @@ class Telling:
         bytes_s_max: float,
     ) -> None:
         self.invalid = 0
-        """Wishes that were no valid ones."""
+        """Number of malformed subscription interests received."""
         self._prefix = f"{PREFIX}{site}/"
         self._current = current
         self._bytes_s_max = bytes_s_max
-        self._room_bytes = bytes_s_max
+        self._token_bytes = bytes_s_max
         self._filled_ns = 0
-        self._askers: dict[str, _Asker] = {}
-        self._wishes: Counter[str] = Counter()
-        """How many askers want each filter."""
+        self._subscribers: dict[str, _RemoteSubscriber] = {}
+        self._filter_counts: Counter[str] = Counter()
+        """Number of subscribers for each filter."""
         self._matchers: dict[str, Callable[[str], object]] = {}
-        """By filter."""
-        self._owed: dict[str, Callable[[str], object]] = {}
-        """Filters whose current state somebody waits for."""
+        """The topic matcher of each filter."""
+        self._pending_state: dict[str, Callable[[str], object]] = {}
+        """The filters whose current state has yet to be sent, with their matchers."""
         self._state_ns = 0
         self._outbox = Outbox()
-        self._is_wanted: dict[str, bool] = {}
-        """By topic, until the askers change."""
+        self._is_exported: dict[str, bool] = {}
+        """Cache of whether each topic is exported; cleared when the set of filters changes."""
 
     @property
     def askers(self) -> list[str]:
-        """The gateways that want something, with their sites."""
-        return sorted(self._askers)
+        """The remote subscribers, each as `site/gateway`."""
+        return sorted(self._subscribers)
 
     @property
     def skipped(self) -> int:
-        """Messages that were left out, since there was more than may be sent."""
+        """Number of messages dropped because the export rate was exceeded."""
         return self._outbox.skipped
 
     def restart(self) -> None:
-        """Forget everything: the backbone repeats what is wanted on a new connection."""
-        for known in (self._askers, self._wishes, self._matchers, self._owed, self._is_wanted):
+        """Drop all state. The backbone resends the retained interests on a new connection."""
+        for known in (
+            self._subscribers,
+            self._filter_counts,
+            self._matchers,
+            self._pending_state,
+            self._is_exported,
+        ):
             known.clear()
         self._outbox.clear()
 
     def repeat(self) -> None:
-        """Tell the current state again, after a time without telling anything."""
+        """Resend the full state, after a period in which nothing was exported."""
         self._outbox.clear()
-        self._owed.update(self._matchers)
+        self._pending_state.update(self._matchers)
 
-    def on_wanted(self, asker: str, payload: bytes, now_ns: int) -> None:
-        """Handle what a gateway of another site wants; an empty payload means nothing any more."""
-        site, _, gateway = asker.partition("/")
-        wanted = decode_wanted(payload) if payload and is_id(site) and is_id(gateway) else None
-        if wanted is None or not all(each.startswith(self._prefix) for each in wanted.filters):
-            self._forget(asker)
+    def on_wanted(self, subscriber: str, payload: bytes, now_ns: int) -> None:
+        """Handle a remote gateway's subscription interest. An empty payload withdraws the interest."""
+        site, _, gateway = subscriber.partition("/")
+        interest = decode_wanted(payload) if payload and is_id(site) and is_id(gateway) else None
+        if interest is None or not all(each.startswith(self._prefix) for each in interest.filters):
+            self._forget(subscriber)
             self.invalid += bool(payload)
             return
-        before = self._askers.get(asker)
+        before = self._subscribers.get(subscriber)
         if before is None:
-            same_site = [each for each in self._askers if each.startswith(f"{site}/")]
+            same_site = [each for each in self._subscribers if each.startswith(f"{site}/")]
             if len(same_site) >= GATEWAYS_MAX:
-                self._forget(min(same_site, key=lambda each: self._askers[each].until_ns))
-            elif len(self._askers) >= ASKERS_MAX:
+                self._forget(min(same_site, key=lambda each: self._subscribers[each].until_ns))
+            elif len(self._subscribers) >= ASKERS_MAX:
                 return
-        if before is None or before.wanted != wanted:
-            self._forget(asker)
-            self._wishes.update(wanted.filters)
-            for each in wanted.filters:
+        if before is None or before.interest != interest:
+            self._forget(subscriber)
+            self._filter_counts.update(interest.filters)
+            for each in interest.filters:
                 if each not in self._matchers:
                     self._matchers[each] = topic_matcher(each)
-                    self._is_wanted.clear()
-                self._owed[each] = self._matchers[each]
-        self._askers[asker] = _Asker(wanted, now_ns + VALID_MS * MS)
+                    self._is_exported.clear()
+                self._pending_state[each] = self._matchers[each]
+        self._subscribers[subscriber] = _RemoteSubscriber(interest, now_ns + VALID_MS * MS)
 
-    def _forget(self, asker: str) -> None:
-        before = self._askers.pop(asker, None)
-        for each in () if before is None else before.wanted.filters:
-            self._wishes[each] -= 1
-            if not self._wishes[each]:
-                del self._wishes[each], self._matchers[each]
-                self._owed.pop(each, None)
-                self._is_wanted.clear()
+    def _forget(self, subscriber: str) -> None:
+        before = self._subscribers.pop(subscriber, None)
+        for each in () if before is None else before.interest.filters:
+            self._filter_counts[each] -= 1
+            if not self._filter_counts[each]:
+                del self._filter_counts[each], self._matchers[each]
+                self._pending_state.pop(each, None)
+                self._is_exported.clear()
 
     def on_message(self, topic: str, payload: bytes, now_ns: int, clock: int = 0) -> None:
-        """Queue a message of this site, if another one wants it. The clock is that of a retained value."""
-        if not self._askers:
+        """Queue a local message if a remote site subscribes to it. `clock` is set for retained values."""
+        if not self._subscribers:
             return
-        is_wanted = self._is_wanted.get(topic)
-        if is_wanted is None:
-            if len(self._is_wanted) >= RETAINED_ENTRIES_MAX:
-                self._is_wanted.clear()
-            is_wanted = self._is_wanted[topic] = self._may_leave(topic)
-        if is_wanted:
+        is_exported = self._is_exported.get(topic)
+        if is_exported is None:
+            if len(self._is_exported) >= RETAINED_ENTRIES_MAX:
+                self._is_exported.clear()
+            is_exported = self._is_exported[topic] = self._should_export(topic)
+        if is_exported:
             self._outbox.put(Message(topic, payload, clock), now_ns)
 
-    def take(self, now_ns: int, room_bytes: float) -> list[Message]:
+    def take(self, now_ns: int, capacity_bytes: float) -> list[Message]:
         """Return what to publish at the backbone now."""
         passed_s = max(0, now_ns - self._filled_ns) / 1e9
         self._filled_ns = now_ns
-        self._room_bytes = min(self._bytes_s_max, self._room_bytes + passed_s * self._bytes_s_max)
-        if self._owed and now_ns >= self._state_ns:
+        self._token_bytes = min(self._bytes_s_max, self._token_bytes + passed_s * self._bytes_s_max)
+        if self._pending_state and now_ns >= self._state_ns:
             self._state_ns = now_ns + STATE_PAUSE_MS * MS
-            owed, self._owed = self._owed, {}
+            pending, self._pending_state = self._pending_state, {}
             for topic, payload, clock in self._current(f"{self._prefix}#"):
-                # What waits is as new or newer: the world learns of a message after this.
-                if _matches(topic, owed) and not self._outbox.holds(topic):
+                # A queued message is at least as new, because the world is updated after the gateway.
+                if _matches(topic, pending) and not self._outbox.holds(topic):
                     self.on_message(topic, payload, now_ns, clock)
         if not self._outbox:
             return []
-        messages = self._outbox.take(now_ns, min(self._room_bytes, room_bytes))
-        self._room_bytes -= sum(message.size_bytes for message in messages)
+        messages = self._outbox.take(now_ns, min(self._token_bytes, capacity_bytes))
+        self._token_bytes -= sum(message.size_bytes for message in messages)
         return messages
 
     def expire(self, now_ns: int) -> None:
-        """Forget askers that have not repeated what they want."""
-        for asker in [name for name, each in self._askers.items() if each.until_ns <= now_ns]:
-            self._forget(asker)
+        """Remove the subscribers that have not refreshed their interest in time."""
+        for subscriber in [
+            name for name, each in self._subscribers.items() if each.until_ns <= now_ns
+        ]:
+            self._forget(subscriber)
 
-    def _may_leave(self, topic: str) -> bool:
+    def _should_export(self, topic: str) -> bool:
         if not topic.startswith(self._prefix) or classify(topic).name in STAYS_IN_SITE:
             return False
         return _matches(topic, self._matchers)

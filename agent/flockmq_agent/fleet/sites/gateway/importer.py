@@ -1,8 +1,11 @@
-"""What the devices of a site want to know of other sites, and get; no I/O.
+"""Site importer: subscribes to remote sites on behalf of local devices, and fans the messages out to them.
 
-The wishes of all devices are joined: each asked site learns them once, and sends everything once. The answers go to
-those devices that want them. The newest state of each topic is kept for devices that ask later, and for one that was
-out of reach. Readings are passed on once: the next one replaces a lost one, and who counts them must not get any twice.
+The subscription interests of all local devices are merged, so a remote site receives each interest once and sends each
+message once. An incoming message is queued for every device whose filters match. The last value of each topic is cached
+for devices that subscribe later or were unreachable. Readings are delivered at most once: the next reading replaces a
+lost one, and a consumer that counts readings must not see duplicates.
+
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -33,48 +36,48 @@ __all__ = ["Asking", "Hand", "Wishes"]
 
 REPEAT_MS: Final = VALID_MS // 3
 RETRY_MS: Final = 1_000
-"""Pause before a device that could not be reached gets everything again."""
+"""Delay before the full state is resent to a device that was unreachable."""
 HANDED_BYTES_S: Final = 2_500_000
-"""What all devices together get in a second, so that other sites cannot fill the network of this one: 20 Mbit/s."""
-HAND_BYTES_MAX: Final = 60 * 1024
-"""What a device gets at once: one part of a call, which urgent messages can overtake."""
+"""Total delivery rate to all local devices (20 Mbit/s), so that remote sites cannot saturate this site's network."""
+DELIVERY_BYTES_MAX: Final = 60 * 1024
+"""Maximum size of one delivery to a device: a single part of a call, so urgent messages can overtake it."""
 
 
 class Hand(NamedTuple):
-    """Messages for a device that wants them. Call `Asking.handed` afterwards."""
+    """Gateway command: deliver messages to a local device, then call `SiteImporter.on_delivery_result`."""
 
     device: str
     messages: list[Message]
 
 
 class Wishes(NamedTuple):
-    """What has to change at the backbone."""
+    """The changes to make at the backbone after the local subscription interests have changed."""
 
     subscribe: list[str]
     unsubscribe: list[str]
     publish: list[Message]
-    """Retained: what this site wants of others."""
+    """Retained messages that announce this site's subscription interests to remote sites."""
 
 
-class _Device:
-    """A device that wants something."""
+class _LocalSubscriber:
+    """A local device that subscribes to remote sites."""
 
     def __init__(self) -> None:
         self.wanted = Wanted(())
         self.matchers: list[Callable[[str], object]] = []
         self.outbox = Outbox()
         self.is_busy = False
-        """Whether it has not confirmed the last messages."""
+        """Whether a delivery to the device is still unconfirmed."""
         self.not_before_ns = 0
 
 
 class Asking:
-    """What one site wants of the others.
+    """Imports the messages of remote sites that this site's devices subscribe to.
 
     Args:
-        site: This site.
-        device: This gateway.
-        boot: Differs after each start of this gateway.
+        site: This site's name.
+        device: This gateway's device id.
+        boot: A token that is unique to each start of this gateway.
     """
 
     def __init__(self, site: str, device: str, boot: str) -> None:
@@ -82,22 +85,22 @@ class Asking:
         self._device = device
         self._boot = boot
         self._serial = 0
-        self._devices: dict[str, _Device] = {}
+        self._devices: dict[str, _LocalSubscriber] = {}
         self._filters: tuple[str, ...] = ()
-        """What the devices want."""
+        """The union of all local devices' topic filters."""
         self._subscribed: set[str] = set()
-        self._wanted: dict[str, Wanted] = {}
-        """By site, as it was published."""
+        self._published: dict[str, Wanted] = {}
+        """The interest last published to each remote site."""
         self._repeat_ns = 0
-        self._latest = Latest()
-        self._room_bytes = float(HANDED_BYTES_S)
+        self._cache = Latest()
+        self._token_bytes = float(HANDED_BYTES_S)
         self._filled_ns = 0
-        self._receivers: dict[str, list[_Device]] = {}
-        """By topic, until the wishes change."""
+        self._receivers: dict[str, list[_LocalSubscriber]] = {}
+        """Cache of the matching devices for each topic; cleared when the interests change."""
 
     @property
     def is_idle(self) -> bool:
-        """Whether no device wants anything."""
+        """Whether no local device subscribes to a remote site."""
         return not self._devices
 
     @property
@@ -106,53 +109,58 @@ class Asking:
         return sorted(self._subscribed)
 
     def restart(self, asked: Iterable[str] = ()) -> None:
-        """Forget what the backbone knows, except which sites this gateway has asked: the connection is new."""
+        """Reset the backbone state for a new connection.
+
+        `asked` names the remote sites that still hold an interest of this gateway, so that it can be withdrawn.
+        """
         self._filters = ()
         self._subscribed.clear()
-        self._wanted = dict.fromkeys(asked, Wanted(()))
+        self._published = dict.fromkeys(asked, Wanted(()))
         self._repeat_ns = 0
 
     def withdraw(self) -> list[Message]:
-        """Return what tells all asked sites that this gateway wants nothing any more."""
-        asked, self._wanted = self._wanted, {}
+        """Return the messages that withdraw this gateway's interests from all remote sites."""
+        asked, self._published = self._published, {}
         return [self._message(site, b"") for site in asked]
 
-    def update(self, wants: Mapping[str, Wanted], now_ns: int) -> Wishes:
-        """Take in what each device wants now, and return what follows from that for the backbone."""
-        for name in self._devices.keys() - wants.keys():
+    def update(self, interests: Mapping[str, Wanted], now_ns: int) -> Wishes:
+        """Replace the interests of all local devices, and return the resulting changes at the backbone."""
+        for name in self._devices.keys() - interests.keys():
             del self._devices[name]
-        for name, wanted in wants.items():
+        for name, wanted in interests.items():
             known = self._devices.get(name)
             if known is None or known.wanted != wanted:
-                self._change(name, wanted, now_ns)
+                self._set_interest(name, wanted, now_ns)
         every = (each for device in self._devices.values() for each in device.wanted.filters)
         filters = tuple(dict.fromkeys(every))
         before = needed = self._subscribed
         if filters != self._filters:
             needed = without_overlaps(each for each in filters if each != ALL_SUMMARIES)
-            needed |= {ALL_SUMMARIES}.intersection(filters)  # a summary may arrive twice
+            needed |= {ALL_SUMMARIES}.intersection(filters)  # duplicate summaries are harmless
             self._filters, self._subscribed = filters, needed
             self._receivers.clear()
-            self._latest.keep_only(list(filters))
+            self._cache.keep_only(list(filters))
         return Wishes(
-            sorted(needed - before), list(before - needed), self._changed_wishes(filters, now_ns)
+            sorted(needed - before),
+            list(before - needed),
+            self._interests_to_publish(filters, now_ns),
         )
 
-    def _change(self, name: str, wanted: Wanted, now_ns: int) -> None:
-        device = self._devices.setdefault(name, _Device())
+    def _set_interest(self, name: str, wanted: Wanted, now_ns: int) -> None:
+        device = self._devices.setdefault(name, _LocalSubscriber())
         device.wanted = wanted
         device.matchers = [topic_matcher(each) for each in wanted.filters]
         self._receivers.clear()
-        self._fill(device, now_ns)
+        self._queue_full_state(device, now_ns)
 
-    def _fill(self, device: _Device, now_ns: int) -> None:
-        """Queue the whole state for a device. It knows what it has got before."""
+    def _queue_full_state(self, device: _LocalSubscriber, now_ns: int) -> None:
+        """Queue the full cached state for a device. The device discards values that it already has."""
         for topic_filter in device.wanted.filters:
-            for message in self._latest.matching(topic_filter, now_ns):
+            for message in self._cache.matching(topic_filter, now_ns):
                 device.outbox.put(message, now_ns)
 
-    def _changed_wishes(self, filters: tuple[str, ...], now_ns: int) -> list[Message]:
-        """Return what to tell the asked sites: what has changed, or everything when it is time to repeat it."""
+    def _interests_to_publish(self, filters: tuple[str, ...], now_ns: int) -> list[Message]:
+        """Return the interests to publish: the changed ones, or all of them when the periodic refresh is due."""
         by_site: dict[str, list[str]] = {}
         for each in filters:
             site = asked_site(each, self._site)
@@ -163,17 +171,19 @@ class Asking:
         if repeats:
             self._repeat_ns = now_ns + REPEAT_MS * MS
         messages = []
-        for site in self._wanted.keys() - by_site.keys():
-            del self._wanted[site]
+        for site in self._published.keys() - by_site.keys():
+            del self._published[site]
             messages.append(self._message(site, b""))
         for site, wanted in by_site.items():
-            known = self._wanted.get(site)
+            known = self._published.get(site)
             chosen = tuple(sorted(wanted))
-            if len(chosen) > FILTERS_MAX:  # the broker picks what this site has subscribed to
+            if (
+                len(chosen) > FILTERS_MAX
+            ):  # request everything; the broker applies our subscriptions
                 chosen = (f"{PREFIX}{site}/#",)
             if known is None or known.filters != chosen:
                 self._serial += 1
-                known = self._wanted[site] = Wanted(chosen, f"{self._boot}-{self._serial}")
+                known = self._published[site] = Wanted(chosen, f"{self._boot}-{self._serial}")
             elif not repeats:
                 continue
             messages.append(self._message(site, msgspec.json.encode(known)))
@@ -183,7 +193,7 @@ class Asking:
         return Message(wanted_by_topic(site, self._site, self._device), payload)
 
     def on_message(self, message: Message, now_ns: int) -> None:
-        """Take in a message of another site, and queue it for the devices that want it."""
+        """Cache a message from a remote site, and queue it for the devices whose filters match."""
         receivers = self._receivers.get(message.topic)
         if receivers is None:
             if len(self._receivers) >= RETAINED_ENTRIES_MAX:
@@ -193,28 +203,28 @@ class Asking:
                 for device in self._devices.values()
                 if any(matches(message.topic) for matches in device.matchers)
             ]
-        if receivers and self._latest.put(message, now_ns):
+        if receivers and self._cache.put(message, now_ns):
             for device in receivers:
                 device.outbox.put(message, now_ns)
 
     def take(self, now_ns: int) -> list[Hand]:
-        """Return what to pass to devices now."""
-        hands = []
-        filled = self._room_bytes + (now_ns - self._filled_ns) / 1e9 * HANDED_BYTES_S
-        self._room_bytes, self._filled_ns = min(HANDED_BYTES_S, filled), now_ns
+        """Return the deliveries to start now, within the rate limit (a token bucket)."""
+        deliveries = []
+        filled = self._token_bytes + (now_ns - self._filled_ns) / 1e9 * HANDED_BYTES_S
+        self._token_bytes, self._filled_ns = min(HANDED_BYTES_S, filled), now_ns
         for name, device in list(self._devices.items()):
             if device.is_busy or not device.outbox or now_ns < device.not_before_ns:
                 continue
-            messages = device.outbox.take(now_ns, min(HAND_BYTES_MAX, self._room_bytes))
+            messages = device.outbox.take(now_ns, min(DELIVERY_BYTES_MAX, self._token_bytes))
             if messages:
                 device.is_busy = True
-                self._room_bytes -= sum(message.size_bytes for message in messages)
-                self._devices[name] = self._devices.pop(name)  # the others come first next time
-                hands.append(Hand(name, messages))
-        return hands
+                self._token_bytes -= sum(message.size_bytes for message in messages)
+                self._devices[name] = self._devices.pop(name)  # round robin: move to the back
+                deliveries.append(Hand(name, messages))
+        return deliveries
 
     def handed(self, name: str, now_ns: int, *, arrived: bool) -> None:
-        """Continue with a device, which has confirmed the last messages or could not be reached."""
+        """Record the result of a delivery. After a failure, the device is resent the full state."""
         device = self._devices.get(name)
         if device is None:
             return
@@ -222,4 +232,4 @@ class Asking:
         if not arrived:
             device.not_before_ns = now_ns + RETRY_MS * MS
             device.outbox.clear()
-            self._fill(device, now_ns)
+            self._queue_full_state(device, now_ns)

@@ -1,4 +1,4 @@
-"""What a gateway reads of its own mesh: `SiteView` for a running device, and the summary of its site."""
+"""Implements the gateway's `SiteView` on a running device, and builds the site's summary."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 __all__ = ["MeshView", "summarise"]
 TEXT_MAX: Final = 200
-"""Characters of a problem, as other sites accept them."""
+"""Maximum length of a problem text that remote sites accept in a summary."""
 
 
 class MeshView:
-    """The mesh of one device.
+    """The `SiteView` of a running device.
 
     Args:
         here: This device.
@@ -40,7 +40,7 @@ class MeshView:
         self._revoked = revoked
         self._here = here
         self._world = world
-        self._wanted_prefix = wanted_topic(site=here.site, device="x")[:-1]
+        self._interest_prefix = wanted_topic(site=here.site, device="x")[:-1]
         self._problems = ProblemList()
 
     def current(self, topic_filter: str) -> Iterator[Message]:
@@ -58,12 +58,12 @@ class MeshView:
         """See `SiteView.wanted`."""
         found = {}
         states: dict[str, str] | None = None
-        for topic, payload, _ in self._here.node.retained_entries(f"{self._wanted_prefix}+"):
+        for topic, payload, _ in self._here.node.retained_entries(f"{self._interest_prefix}+"):
             wanted = decode_wanted(payload) if payload else None
             if wanted is None or not wanted.filters:
                 continue
             states = states or self._world.snapshot().states(time.monotonic_ns())
-            device = topic.removeprefix(self._wanted_prefix)
+            device = topic.removeprefix(self._interest_prefix)
             if states.get(device) == "up":
                 found[device] = wanted
         return found
@@ -83,13 +83,13 @@ class MeshView:
 
 
 def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> Summary:
-    """Return the summary of the site that `world` shows.
+    """Build the summary of a site from a snapshot of its world.
 
     Args:
-        world: What this device knows.
+        world: This device's snapshot.
         now_ns: The monotonic time.
         at_ms: The fleet's time.
-        known: Remembers problems from one summary to the next, since some only count if they last.
+        known: Tracks problems between summaries, because some are reported only if they persist.
     """
     states = world.states(now_ns)
     missing = sorted(name for name, state in states.items() if state == "lost")
@@ -101,9 +101,9 @@ def summarise(world: Snapshot, now_ns: int, at_ms: int, known: ProblemList) -> S
     problems = [
         f"{each.device}: {each.what}"[:TEXT_MAX]
         for each in found
-        if each.kind not in {"device", "devices"}  # they are in `missing`
+        if each.kind not in {"device", "devices"}  # lost devices are listed in `missing`
     ]
-    # Others refuse a summary with an absurd total, and would know nothing of this site.
+    # Drop totals that are out of range: remote sites would reject the whole summary.
     counts = {name: total for name, total in world.counts.items() if abs(total) <= COUNTER_MAX}
     return Summary(
         by=world.device,

@@ -1,10 +1,10 @@
-"""Brings model versions from the backbone into a site, as an operator's program does at a device.
+"""Imports model versions from the backbone into a site, with the gateway acting as the uploader.
 
-An operator puts a version's files at the backbone, and a signed manifest for each site. The gateway offers the manifest
-to a device that follows the model, fetches only the files that this one lacks, and hands them over. Then it publishes
-the manifest in the mesh, where the usual trial, canaries and rollback apply.
+An operator stores a version's files at the backbone, with a signed manifest for each site. The gateway offers the
+manifest to a device that tracks the model, fetches only the files that this device lacks, and uploads them. Then the
+gateway publishes the manifest in the mesh, where the usual trial, canaries and rollback apply.
 
-On failure, for example while no device of the site follows the model, it tries again after RETRY_S.
+A failed import, for example while no device of the site tracks the model, is retried after RETRY_S.
 """
 
 from __future__ import annotations
@@ -45,32 +45,32 @@ logger = get_logger(__name__)
 
 RETRY_S: Final = 60.0
 INDEX_DIGITS_MAX: Final = 6
-"""Python refuses to read numbers with thousands of digits."""
+"""Maximum digits of a chunk index in a topic. Python refuses to parse numbers with thousands of digits."""
 FILE_S_MAX: Final = 600.0
-"""How long a file may take: 64 MiB at 1 Mbit/s."""
+"""Timeout for fetching one file: 64 MiB at 1 Mbit/s."""
 
 
 class Rollout:
-    """The versions that enter one site.
+    """Imports model versions into one site.
 
     Args:
         node: The gateway's node.
-        listen: Subscribes at the backbone, or unsubscribes.
+        listen: Subscribes to a filter at the backbone (True), or unsubscribes (False).
     """
 
     def __init__(self, node: Node, listen: Callable[[str, bool], None]) -> None:
         self._node = node
         self._listen = listen
         self._access: NodeAccess | None = None
-        """Made with the first version."""
+        """Created when the first version is imported."""
         self._chunks: dict[str, dict[int, bytes]] = {}
-        """Of the files that are being fetched, by digest; empty ones have not arrived."""
+        """The chunks of each file being fetched, by digest and index. An empty chunk has not arrived yet."""
         self._arrived = asyncio.Event()
         self._fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """By digest: a version that was replaced may still wait for a file that its successor needs, too."""
+        """A lock for each digest: a superseded version may still be waiting for a file that its successor needs too."""
 
     def on_chunk(self, message: Message) -> None:
-        """Take in a part of a file."""
+        """Store a chunk of a file that is being fetched."""
         sha256, _, index = message.topic.removeprefix(FILES_PREFIX).partition("/")
         chunks = self._chunks.get(sha256)
         if chunks is None or not index.isdecimal() or len(index) > INDEX_DIGITS_MAX:
@@ -80,12 +80,12 @@ class Rollout:
             self._arrived.set()
 
     async def adopt(self, message: Message) -> None:
-        """Let the site run a version, once its files are there."""
+        """Upload a version's files to a device, then publish its manifest in the mesh. Retry until done."""
         topic, payload, _ = message
         try:
             manifest = read_manifest(manifest_in(read_envelope(payload)))
         except (SignatureInvalid, ManifestInvalid) as error:
-            logger.warning("%s: a version from the backbone: %s", self._node.device, error)
+            logger.warning("%s: invalid manifest from the backbone: %s", self._node.device, error)
             return
         problem = ""
         while True:
@@ -94,7 +94,7 @@ class Rollout:
             except (AgentError, FlockmqError) as error:
                 if str(error) != problem:
                     problem = str(error)
-                    text = "%s: version %s of %s does not enter yet: %s"
+                    text = "%s: version %s of %s cannot be imported yet: %s"
                     logger.info(text, self._node.device, manifest.version, manifest.name, error)
                 await asyncio.sleep(RETRY_S)
             else:
@@ -107,15 +107,15 @@ class Rollout:
         current = Signer(None, fleet.retained).current(topic)
         if current is not None and current.version.counter >= manifest.counter:
             return
-        files = _Files(self, manifest)
+        files = _BackboneFiles(self, manifest)
         await upload(self._access, fleet, payload, manifest, files)
         self._node.publish_nowait(topic, payload)
 
     async def fetch(self, content: Content) -> bytes:
-        """Return a file from the backbone.
+        """Fetch a file from the backbone.
 
         Raises:
-            ModelMissing: It is not there, or is damaged.
+            ModelMissing: The file is missing or corrupt.
         """
         async with self._fetching.setdefault(content.sha256, asyncio.Lock()):
             return await self._fetch(content)
@@ -131,9 +131,9 @@ class Rollout:
                     async with asyncio.timeout(RETRY_S):
                         await self._arrived.wait()
         except TimeoutError:
-            found = sum(map(bool, chunks.values()))
+            received = sum(map(bool, chunks.values()))
             raise ModelMissing(
-                f"the backbone has {found} of {content.count} parts of a file; publish the version again"
+                f"the backbone has {received} of {content.count} parts of a file; publish the version again"
             ) from None
         finally:
             self._listen(topic_filter, False)  # noqa: FBT003 - a callback
@@ -144,15 +144,15 @@ class Rollout:
         return data
 
 
-class _Files:
-    """The files of one version, for a thread of `upload`."""
+class _BackboneFiles:
+    """Blocking access to a version's files at the backbone, for the worker thread of `upload`."""
 
     def __init__(self, rollout: Rollout, manifest: Manifest) -> None:
-        self._rollout = rollout
+        self._importer = rollout
         self._contents = {content.sha256: content for content in manifest.contents}
         self._loop = asyncio.get_running_loop()
 
     def read_content(self, sha256: str) -> bytes:
         """Return the bytes of a file. Raises ModelMissing."""
-        fetching = self._rollout.fetch(self._contents[sha256])
+        fetching = self._importer.fetch(self._contents[sha256])
         return asyncio.run_coroutine_threadsafe(fetching, self._loop).result()

@@ -1,7 +1,8 @@
-"""Messages that wait for a connection or a device; no I/O.
+"""A conflating priority queue for the messages to one connection or device. This module does no I/O.
 
-All are sent in order while the receiver keeps up. If it does not, only the newest message of each topic waits, urgent
-topics go first, and readings that are too old are dropped. So the wait is bounded by the number of topics.
+While the receiver keeps up, all messages are sent in order. When it falls behind, only the newest message of each topic
+is kept, urgent topics are sent first, and expired readings are dropped. So the backlog is bounded by the number of
+topics.
 """
 
 from __future__ import annotations
@@ -16,11 +17,12 @@ __all__ = ["MESSAGE_OVERHEAD_BYTES", "Message", "Outbox"]
 MESSAGE_OVERHEAD_BYTES: Final = 40
 """Headers of MQTT, TLS and TCP for a message, without its topic."""
 WAITING_BYTES_MAX: Final = 8 * 1024 * 1024
-"""As much as a bridge keeps for its broker. Beyond that, the oldest message of the least urgent topics goes."""
+"""Size limit of the queue, the same as a bridge's. Beyond it, the oldest message of the least urgent topics is dropped.
+"""
 
 
 class Message(NamedTuple):
-    """A message of a site."""
+    """A message that is exchanged between sites."""
 
     topic: str
     payload: bytes
@@ -29,43 +31,43 @@ class Message(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """What it costs to send."""
+        """The message's size on the wire, including protocol overhead."""
         return len(self.topic) + len(self.payload) + MESSAGE_OVERHEAD_BYTES
 
     @property
     def qos(self) -> int:
-        """The QoS at which it crosses: readings may get lost."""
+        """The QoS with which the message is delivered: 0 for readings, which may be lost, and at most 1."""
         return min(1, place(self.topic, self.payload, 1, True).qos)  # noqa: FBT003 - as `place` is called everywhere
 
     @property
     def may_get_lost(self) -> bool:
-        """Whether the next message on the topic soon replaces it, as with readings."""
+        """Whether the message may be lost, because the next one on its topic soon replaces it, as with readings."""
         placed = place(self.topic, self.payload, 1, True)  # noqa: FBT003 - as `place` is called everywhere
         return not (placed.qos or placed.retained)
 
 
-class _Waiting(NamedTuple):
+class _Queued(NamedTuple):
     message: Message
     expires_ns: int
-    """0: it does not."""
+    """Expiry time; 0 if the message never expires."""
 
 
 class Outbox:
-    """What waits for one receiver."""
+    """The queue of messages for one receiver."""
 
     def __init__(self) -> None:
         self.skipped = 0
-        """Messages that were replaced by newer ones or expired while they waited."""
-        self._lanes: dict[Priority, dict[str, list[_Waiting]]] = {lane: {} for lane in Priority}
+        """Number of queued messages that were replaced by newer ones, dropped or expired."""
+        self._lanes: dict[Priority, dict[str, list[_Queued]]] = {lane: {} for lane in Priority}
         self._bytes = 0
         self._is_behind = False
 
     def __bool__(self) -> bool:
-        """Return whether messages wait."""
+        """Return whether any message is queued."""
         return any(self._lanes.values())
 
     def holds(self, topic: str) -> bool:
-        """Return whether a message on this topic waits."""
+        """Return whether a message on this topic is queued."""
         return any(topic in lane for lane in self._lanes.values())
 
     def put(self, message: Message, now_ns: int) -> None:
@@ -75,14 +77,14 @@ class Outbox:
         expires_ns = now_ns + placed.lifetime_ms * MS if placed.lifetime_ms else 0
         waiting = lane.setdefault(message.topic, [])
         if self._is_behind and waiting:
-            self._forget(waiting)
-        waiting.append(_Waiting(message, expires_ns))
+            self._discard(waiting)
+        waiting.append(_Queued(message, expires_ns))
         self._bytes += message.size_bytes
         if self._bytes > WAITING_BYTES_MAX:
             self._drop_one()
 
     def take(self, now_ns: int, bytes_max: float) -> list[Message]:
-        """Return what to send now: messages until they have `bytes_max`, the last one may exceed that."""
+        """Dequeue messages, most urgent first, until `bytes_max` is reached. The last topic may exceed it."""
         taken: list[Message] = []
         for lane in self._lanes.values():
             while lane and bytes_max > 0:
@@ -103,11 +105,11 @@ class Outbox:
             lane.clear()
         self._bytes, self._is_behind = 0, False
 
-    def _forget(self, waiting: list[_Waiting]) -> None:
+    def _discard(self, waiting: list[_Queued]) -> None:
         self.skipped += len(waiting)
         self._bytes -= sum(each.message.size_bytes for each in waiting)
         waiting.clear()
 
     def _drop_one(self) -> None:
         lane = next(lane for lane in reversed(self._lanes.values()) if lane)
-        self._forget(lane.pop(next(iter(lane))))
+        self._discard(lane.pop(next(iter(lane))))

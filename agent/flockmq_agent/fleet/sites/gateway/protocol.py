@@ -1,22 +1,23 @@
-"""What a gateway between its site and the backbone decides; no I/O.
+"""The state machine of a gateway between a site and the backbone. This module does no I/O.
 
-Of a site's gateways one is active (`flockmq_broker/bridge/election/claims.py`). It subscribes at the backbone, and
-after the broker has answered it takes part: it writes the site's summary, tells other sites what they want
-(`exporter.py`), and asks them for its own site (`importer.py`). After each new connection it starts from nothing, so it
-does not matter what the broker or the other gateway has forgotten.
+One of a site's gateways is active (`flockmq_broker/bridge/election/claims.py`). It subscribes at the backbone, and
+starts exchanging messages once the broker has answered: it publishes the site's summary, exports what remote sites
+subscribe to (`exporter.py`), and imports what local devices subscribe to (`importer.py`). All state is rebuilt on each
+new connection, so it does not matter what the broker or the previous gateway has lost.
 
-Revocations are the only thing that each site tells all others by itself: who was revoked through any device is out
-everywhere.
+Revocations are the only messages that a site sends to all other sites without a subscription interest, so a member that
+is revoked through any device is locked out everywhere.
 
-Two meshes may have chosen the same site name. A gateway that finds a summary by a device that its mesh does not know
-stays out and reports that, until no such summary has come for AWAY_MS. If both take part already, the one with the
-smaller id remains.
+Duplicate site names. Two meshes may have chosen the same site name. A gateway that sees its site's summary written by a
+device unknown to its mesh stops exchanging messages and reports the conflict, until no such summary has arrived for
+AWAY_MS. If both gateways are already exchanging messages, the one with the smaller id continues.
 
-While a mesh is split, each part has an active gateway, which asks for the devices there. Only the one with the smaller
-id writes the summary, with what the other one tells it on the topic `part`. A gateway withdraws its wishes when it
-hands over. Those of one that died are withdrawn by its successor, once they have not been repeated for VALID_MS. Each
-part tells those who ask what it knows, and they keep the newest values (`state_cache.py`). After the split the
-remaining gateway tells everything again: the other one may have had no connection.
+Network splits. While a mesh is split, each partition has an active gateway, which imports for the devices of that
+partition. Only the gateway with the smaller id publishes the summary, merged with the partial summary that the other
+gateway sends on the topic `part`. A gateway withdraws its subscription interests when it hands over. If it dies
+instead, its successor withdraws them once they have not been refreshed for INTEREST_LIFETIME_MS. Each partition exports
+the values that it has, and remote subscribers keep the newest (`state_cache.py`). When the split ends, the remaining
+gateway resends the full state, because the other gateway may have had no connection.
 """
 
 from __future__ import annotations
@@ -64,31 +65,34 @@ __all__ = [
 
 SUMMARY_EVERY_MS: Final = 60_000
 SUMMARY_PAUSE_MS: Final = 10_000
-"""Shortest time between two summaries, however often devices come and go."""
+"""Minimum interval between two summaries, however often devices join and leave."""
 SIGNED: Final = ("model", "setting", "device-setting", "certificate", "fleet-key")
-"""Classes of messages with a signature that devices check. Only these enter a site from the backbone, and revocations,
-which all sites share."""
+"""Topic classes whose messages carry a signature that devices verify. Only these, and the revocations that all sites
+share, are admitted from the backbone into a mesh."""
 TOPIC_CHARACTERS_MAX: Final = 256
-"""Topics of sites are shorter; the broker could fill the memory with longer ones."""
+"""Maximum length of a topic from the backbone. Valid topics are shorter; longer ones would let the broker exhaust this
+device's memory."""
 JOIN_MS: Final = 2_000
-"""After a split: time for the other gateway to hand over, and for retained values to reach this one. Guess."""
-TOLD_MAX: Final = 64
-"""Texts with revocations that are recognised: usually all sites have the same one. Another one is told twice. Guess."""
-LOOK_MS: Final = 1_000
-"""How often the wishes of the own devices are looked at, besides when one changes."""
+"""Delay after a split has ended, for the other gateway to hand over and for retained values to reach this gateway. The
+value is an estimate, not measured."""
+KNOWN_REVOCATIONS_MAX: Final = 64
+"""Number of revocation payloads remembered for deduplication. Usually all sites have the same payload; a forgotten one
+is merely published twice. The value is an estimate, not measured."""
+POLL_MS: Final = 1_000
+"""Interval for polling the local devices' subscription interests. A change also triggers a check."""
 
 
 class SiteView(Protocol):
-    """What a gateway reads of its own mesh."""
+    """A gateway's read-only view of its own mesh."""
 
     def current(self, topic_filter: str) -> Iterable[Message]:
         """Return all current messages that match a filter, deletions included. Retained ones have their clocks."""
 
     def wanted(self) -> Mapping[str, Wanted]:
-        """Return what each living device wants of other sites."""
+        """Return the subscription interest of each device that is up."""
 
     def summary(self) -> Summary:
-        """Return what the site looks like now."""
+        """Return the current summary of the site."""
 
     def knows(self, device: str) -> bool:
         """Return whether the mesh has a device of this name, alive or not."""
@@ -98,38 +102,38 @@ class SiteView(Protocol):
 
 
 class Subscribe(NamedTuple):
-    """Subscribe at the backbone."""
+    """Gateway command: subscribe at the backbone."""
 
     filters: list[str]
     needed: bool = False
-    """Whether the gateway is of no use if the broker refuses that."""
+    """Whether the subscription is required: the gateway cannot work if the broker refuses it."""
 
 
 class Unsubscribe(NamedTuple):
-    """Unsubscribe at the backbone."""
+    """Gateway command: unsubscribe at the backbone."""
 
     filters: list[str]
 
 
 class Publish(NamedTuple):
-    """Publish at the backbone."""
+    """Gateway command: publish at the backbone."""
 
     message: Message
     retained: bool = False
 
 
 class Synchronise(NamedTuple):
-    """Call `Gateway.synchronised` once the broker has handled everything that was sent before."""
+    """Gateway command: call `Gateway.synchronised` once the broker has handled all earlier packets."""
 
 
 class Claim(NamedTuple):
-    """Publish a claim in the mesh."""
+    """Gateway command: publish this gateway's claim to the active role in the mesh."""
 
     payload: bytes
 
 
 class Enter(NamedTuple):
-    """Publish this in the mesh if an operator or the fleet's authority has signed it."""
+    """Gateway command: publish a message in the mesh if an operator or the fleet's authority signed it."""
 
     message: Message
 
@@ -138,14 +142,14 @@ Command: TypeAlias = Subscribe | Unsubscribe | Publish | Synchronise | Claim | E
 
 
 class Gateway:
-    """One gateway of a site.
+    """One gateway of a site. Call its event handlers, then execute the commands that `take` returns.
 
     Args:
         device: This device's id.
-        site: Its site.
+        site: The name of the device's site.
         view: The site's mesh.
-        boot: Differs after each start of the device.
-        bytes_s_max: How much to tell other sites in a second.
+        boot: A token that is unique to each start of the device.
+        bytes_s_max: Rate limit for exports, in bytes per second.
         now_ns: The monotonic time.
     """
 
@@ -169,21 +173,21 @@ class Gateway:
         self._view = view
         self._is_connected = False
         self._ticked_ns = now_ns
-        self._takes_part = False
+        self._is_synchronised = False
         """Whether this gateway is active, and the broker has answered."""
-        self._namesake_until_ns = 0
+        self._duplicate_until_ns = 0
         self._silent_until_ns = 0
-        """Until then another part of the split mesh writes the summary."""
-        self._part: tuple[Summary, int] | None = None
-        """What the other part of the split mesh knows, and until when that counts."""
+        """Until this time, the gateway of another partition publishes the summary."""
+        self._other_partition: tuple[Summary, int] | None = None
+        """The summary of the other partition of a split mesh, and its expiry time."""
         self._summary: Summary | None = None
-        """The last one that was written on this connection."""
+        """The last summary published on this connection."""
         self._summary_ns = 0
-        self._look_ns = 0
-        self._joined_ns: int | None = None
-        """When to tell everything again, as a split may have ended."""
+        self._poll_ns = 0
+        self._resend_ns: int | None = None
+        """When to resend the full state, because a split may have ended."""
         self._commands: list[Command] = []
-        self._own = [
+        self._own_filters = [
             summary_topic(site),
             f"flock/v1/{site}/part",
             *(f"flock/v1/{site}/{kind}/#" for kind in SIGNED),
@@ -191,69 +195,71 @@ class Gateway:
             f"flock/v1/{site}/wanted-by/+/+",
             f"flock/v1/+/wanted-by/{site}/+",
         ]
-        """Filters for what concerns the own site."""
-        self._told: deque[bytes] = deque(maxlen=TOLD_MAX)
-        """Digests of the revocations that are at the backbone."""
-        self._asked: dict[tuple[str, str], int] = {}
-        """Until when the broker's wishes of this site count, by the asked site and the gateway that asks."""
+        """Filters for the backbone topics that concern this site."""
+        self._known_revocations: deque[bytes] = deque(maxlen=KNOWN_REVOCATIONS_MAX)
+        """Digests of the revocation payloads known to be at the backbone."""
+        self._own_interests: dict[tuple[str, str], int] = {}
+        """Expiry times of this site's interests at the backbone, by remote site and subscribing gateway."""
         self._revocation_prefix = f"flock/v1/{site}/revocation/"
         self._wanted_prefix = wanted_topic(site=site, device="x")[:-1]
 
     @property
     def takes_part(self) -> bool:
-        """Whether this gateway is the one that exchanges messages now."""
-        return self._takes_part and not self.namesake
+        """Whether this gateway currently exchanges messages: it is active, and its site name is unique."""
+        return self._is_synchronised and not self.namesake
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody wants anything, here or there."""
+        """Whether there are neither local nor remote subscribers."""
         return self.asking.is_idle and not self.telling.askers
 
     # Connection and role.
 
     def connected(self, now_ns: int) -> None:
-        """Take note of a new connection to the backbone."""
+        """Handle a new connection to the backbone."""
         self._is_connected = True
         self.tick(now_ns)
 
     def is_behind(self, now_ns: int) -> bool:
-        """Return whether this device did not run for so long that another gateway may have taken over.
+        """Return whether this device has stalled for so long that another gateway may have taken over.
 
-        What the broker has sent meanwhile is old then, so close the connection.
+        The caller must then close the connection, because the messages buffered in it are stale.
         """
         return now_ns - self._ticked_ns > CLAIM_MS * MS
 
     def disconnected(self, now_ns: int) -> None:
-        """Take note that the connection has ended."""
-        self._is_connected = self._takes_part = False
+        """Handle the end of the connection."""
+        self._is_connected = self._is_synchronised = False
         self._commands.clear()
         self.tick(now_ns)
 
     def on_claim(self, device: str, payload: bytes, now_ns: int) -> None:
         """Handle a claim of another gateway."""
         if self.takes_part and device != self._device and device not in self.claims.others(now_ns):
-            self._joined_ns = now_ns + JOIN_MS * MS  # it has started, or a split has ended
+            self._resend_ns = (
+                now_ns + JOIN_MS * MS
+            )  # that gateway has started, or a split has ended
         self.claims.on_claim(device, payload, now_ns)
         self._update_role(now_ns)
 
     def tick(self, now_ns: int) -> None:
-        """Do what is due. Call it ten times a second."""
+        """Run the timers. Call this ten times a second."""
         self._ticked_ns = now_ns
         self._update_role(now_ns)
         if self.claims.is_due(now_ns):
             self._commands.append(Claim(self.claims.claim(connected=self._is_connected)))
-        if self.namesake and (now_ns >= self._namesake_until_ns or self._is_ours(self.namesake)):
+        if self.namesake and (now_ns >= self._duplicate_until_ns or self._is_ours(self.namesake)):
             self.namesake = ""
             self.telling.repeat()
             self._start(now_ns)
-        if self._joined_ns is not None and now_ns >= self._joined_ns:
-            self._joined_ns = self._part = None
+        if self._resend_ns is not None and now_ns >= self._resend_ns:
+            self._resend_ns = self._other_partition = None
             self.telling.repeat()
-        if self.takes_part and now_ns >= self._look_ns:
-            self._look_ns = now_ns + LOOK_MS * MS
+        if self.takes_part and now_ns >= self._poll_ns:
+            self._poll_ns = now_ns + POLL_MS * MS
             self.telling.expire(now_ns)
-            self._expire_wishes(now_ns)
-            self.update_wishes(now_ns)
+            self._expire_interests(now_ns)
+            self.update_interests(now_ns)
             self._write_summary(now_ns)
 
     def _is_ours(self, device: str) -> bool:
@@ -265,42 +271,44 @@ class Gateway:
             return
         if self.claims.active:
             self.telling.restart()
-            self._told.clear()
-            self._asked.clear()
-            self._commands += [Subscribe(self._own, needed=True), Synchronise()]
+            self._known_revocations.clear()
+            self._own_interests.clear()
+            self._commands += [Subscribe(self._own_filters, needed=True), Synchronise()]
         elif self._is_connected:
-            self._takes_part = False
-            self._commands.append(Unsubscribe([*self._own, *self.asking.subscribed]))
+            self._is_synchronised = False
+            self._commands.append(Unsubscribe([*self._own_filters, *self.asking.subscribed]))
             self._commands += self._withdraw()
 
     def synchronised(self, now_ns: int) -> None:
-        """Take part from now on: the broker has sent what it knows of this site."""
-        if self.claims.active and self._is_connected and not self._takes_part:
-            self._takes_part = True
+        """Start exchanging messages: the broker has sent all retained values that concern this site."""
+        if self.claims.active and self._is_connected and not self._is_synchronised:
+            self._is_synchronised = True
             self._start(now_ns)
 
     def _start(self, now_ns: int) -> None:
-        """Ask and write everything anew."""
-        self.asking.restart(site for site, gateway in self._asked if gateway == self._device)
+        """Start afresh: publish the revocations, and schedule the interests and the summary."""
+        self.asking.restart(
+            site for site, gateway in self._own_interests if gateway == self._device
+        )
         for topic, payload, _ in self._view.current(f"{self._revocation_prefix}+"):
-            self._tell_revocations(topic, payload)
-        self._summary, self._summary_ns, self._look_ns = None, 0, now_ns
+            self._publish_revocations(topic, payload)
+        self._summary, self._summary_ns, self._poll_ns = None, 0, now_ns
         self._silent_until_ns = 0
 
     # Messages.
 
     def on_backbone(self, message: Message, now_ns: int) -> None:
-        """Handle a message of the backbone."""
+        """Handle a message from the backbone."""
         topic, payload, _ = message
         if len(topic) > TOPIC_CHARACTERS_MAX:
             return
         site, _, rest = topic.removeprefix("flock/v1/").partition("/")
         if rest.startswith("wanted-by/"):
-            asker = rest.removeprefix("wanted-by/")
+            subscriber = rest.removeprefix("wanted-by/")
             if site == self._site:
-                self.telling.on_wanted(asker, payload, now_ns)
+                self.telling.on_wanted(subscriber, payload, now_ns)
             else:
-                self._on_own_wish(site, asker.partition("/")[2], payload, now_ns)
+                self._on_own_interest(site, subscriber.partition("/")[2], payload, now_ns)
             return
         if rest.startswith("revocation/"):
             self._on_revocations(Message(f"flock/v1/{self._site}/{rest}", payload))
@@ -311,86 +319,87 @@ class Gateway:
         elif site == self._site:
             if payload and rest.partition("/")[0] in SIGNED and self.claims.active:
                 self._commands.append(Enter(message))
-            return  # nothing else that concerns this site is believed
+            return  # no other message about this site is trusted
         if classify(topic).retained:
             message = Message(topic, *read_clock(payload))
         self.asking.on_message(message, now_ns)
 
     def _on_revocations(self, message: Message) -> None:
-        """Take in who was revoked, whichever site says so: the fleet's authority has signed it."""
-        self._told.append(sha256(message.payload).digest())
+        """Admit a revocation list from any site. The fleet authority's signature makes it trustworthy."""
+        self._known_revocations.append(sha256(message.payload).digest())
         if message.payload and self.claims.active:
             self._commands.append(Enter(message))
 
-    def _tell_revocations(self, topic: str, payload: bytes) -> None:
-        """Tell all sites who was revoked, unless one of them has said the same."""
+    def _publish_revocations(self, topic: str, payload: bytes) -> None:
+        """Publish a revocation list to all sites, unless the backbone already has the same payload."""
         digest = sha256(payload).digest()
-        if payload and digest not in self._told:
-            self._told.append(digest)
+        if payload and digest not in self._known_revocations:
+            self._known_revocations.append(digest)
             self._commands.append(Publish(Message(topic, payload), retained=True))
 
-    def _on_own_wish(self, site: str, gateway: str, payload: bytes, now_ns: int) -> None:
-        """Remember which gateway of this site asks another one."""
-        self._asked.pop((site, gateway), None)
-        if payload and is_id(site) and is_id(gateway) and len(self._asked) < ASKERS_MAX:
-            self._asked[site, gateway] = now_ns + VALID_MS * MS
+    def _on_own_interest(self, site: str, gateway: str, payload: bytes, now_ns: int) -> None:
+        """Track an interest that a gateway of this site has published to a remote site."""
+        self._own_interests.pop((site, gateway), None)
+        if payload and is_id(site) and is_id(gateway) and len(self._own_interests) < ASKERS_MAX:
+            self._own_interests[site, gateway] = now_ns + VALID_MS * MS
 
     def _on_own_summary(self, payload: bytes, now_ns: int) -> None:
-        """Find out who else speaks for this site."""
+        """Handle this site's summary from another gateway: detect a duplicate site name or a split mesh."""
         summary = decode_summary(payload)
         if summary is None or summary.by == self._device:
             return
-        if self._view.is_revoked(summary.by):  # the broker may not know that yet
-            self._summary = None  # replace it
+        if self._view.is_revoked(summary.by):  # the broker may not know of the revocation yet
+            self._summary = None  # overwrite that summary
             return
-        if not self._takes_part and summary.is_away(self._view.summary().at_ms):
-            return  # retained from a gateway that has gone; if only its clock is slow, more will come
+        if not self._is_synchronised and summary.is_away(self._view.summary().at_ms):
+            # A stale retained summary of a former gateway. If that gateway merely has a slow clock, it will send more.
+            return
         if not self._view.knows(summary.by):
             if not self.takes_part or summary.by < self._device:
                 self.namesake = summary.by
-                self._namesake_until_ns = now_ns + AWAY_MS * MS
-        elif self._takes_part and summary.by < self._device:
+                self._duplicate_until_ns = now_ns + AWAY_MS * MS
+        elif self._is_synchronised and summary.by < self._device:
             if now_ns >= self._silent_until_ns:
-                self._summary = None  # tell it soon what this part knows
+                self._summary = None  # send this partition's summary soon
             self._silent_until_ns = now_ns + AWAY_MS * MS
 
     def _on_part(self, payload: bytes, now_ns: int) -> None:
-        """Remember what the other part of the split mesh knows."""
+        """Store the partial summary from the other partition of a split mesh."""
         part = decode_summary(payload)
         if part is None or part.by == self._device or not self._view.knows(part.by):
             return
-        if part.by not in self.claims.others(now_ns):  # else it is about to hand over
-            self._part = part, now_ns + AWAY_MS * MS
+        if part.by not in self.claims.others(now_ns):  # a reachable gateway is about to hand over
+            self._other_partition = part, now_ns + AWAY_MS * MS
 
     def on_mesh(self, topic: str, payload: bytes, now_ns: int, clock: int = 0) -> None:
-        """Handle a message of the own site; a retained one has a clock."""
+        """Handle a message from this site's mesh. `clock` is the hybrid clock of a retained value, else 0."""
         if self.takes_part:
             if topic.startswith(self._revocation_prefix):
-                self._tell_revocations(topic, payload)
+                self._publish_revocations(topic, payload)
             self.telling.on_message(topic, payload, now_ns, clock)
             if topic.startswith(self._wanted_prefix):
-                self._look_ns = now_ns
+                self._poll_ns = now_ns
 
-    def update_wishes(self, now_ns: int) -> None:
-        """Ask for what the own devices want now."""
+    def update_interests(self, now_ns: int) -> None:
+        """Bring the backbone subscriptions and published interests in line with those of the local devices."""
         if not self.takes_part:
             return
-        wishes = self.asking.update(self._view.wanted(), now_ns)
-        if wishes.subscribe:
-            self._commands.append(Subscribe(wishes.subscribe))
-        if wishes.unsubscribe:
-            self._commands.append(Unsubscribe(wishes.unsubscribe))
-        self._commands += [Publish(message, retained=True) for message in wishes.publish]
+        changes = self.asking.update(self._view.wanted(), now_ns)
+        if changes.subscribe:
+            self._commands.append(Subscribe(changes.subscribe))
+        if changes.unsubscribe:
+            self._commands.append(Unsubscribe(changes.unsubscribe))
+        self._commands += [Publish(message, retained=True) for message in changes.publish]
 
     def _withdraw(self) -> list[Command]:
-        """Return what to publish when another gateway takes over."""
+        """Return the commands that withdraw this gateway's interests when another gateway takes over."""
         return [Publish(message, retained=True) for message in self.asking.withdraw()]
 
-    def _expire_wishes(self, now_ns: int) -> None:
-        """Withdraw what gateways of this site wanted that have gone."""
-        for (site, gateway), until_ns in list(self._asked.items()):
+    def _expire_interests(self, now_ns: int) -> None:
+        """Withdraw the interests that other gateways of this site have stopped refreshing."""
+        for (site, gateway), until_ns in list(self._own_interests.items()):
             if until_ns <= now_ns and gateway != self._device:
-                del self._asked[site, gateway]
+                del self._own_interests[site, gateway]
                 message = Message(wanted_by_topic(site, self._site, gateway), b"")
                 self._commands.append(Publish(message, retained=True))
 
@@ -400,12 +409,16 @@ class Gateway:
         if self._summary is not None and passed_ms < SUMMARY_PAUSE_MS:
             return
         summary = self._view.summary()
-        if self._part is not None and not is_silent and now_ns < self._part[1]:
-            summary = summary.with_part(self._part[0])
+        if (
+            self._other_partition is not None
+            and not is_silent
+            and now_ns < self._other_partition[1]
+        ):
+            summary = summary.with_part(self._other_partition[0])
         if (
             self._summary is None
             or passed_ms >= SUMMARY_EVERY_MS
-            or _essence(summary) != _essence(self._summary)
+            or _significant_fields(summary) != _significant_fields(self._summary)
         ):
             self._summary, self._summary_ns = summary, now_ns
             topic = f"flock/v1/{self._site}/part" if is_silent else summary_topic(self._site)
@@ -414,22 +427,22 @@ class Gateway:
 
     # Output.
 
-    def take(self, now_ns: int, room_bytes: float) -> list[Command]:
-        """Return what to do now.
+    def take(self, now_ns: int, capacity_bytes: float) -> list[Command]:
+        """Return the commands to execute now.
 
         Args:
             now_ns: The monotonic time.
-            room_bytes: How much the connection takes at the moment.
+            capacity_bytes: How many bytes the connection can accept at the moment.
         """
         commands, self._commands = self._commands, []
         if self.takes_part:
-            commands += map(_with_clock, self.telling.take(now_ns, room_bytes))
+            commands += map(_with_clock, self.telling.take(now_ns, capacity_bytes))
             commands += self.asking.take(now_ns)
         return commands
 
     def leave(self) -> list[Command]:
-        """Let another gateway take over."""
-        self._is_connected = self._takes_part = False
+        """Resign the active role. Return the commands that let another gateway take over."""
+        self._is_connected = self._is_synchronised = False
         self._commands.clear()
         return [*self._withdraw(), Claim(self.claims.resign())]
 
@@ -439,6 +452,6 @@ def _with_clock(message: Message) -> Publish:
     return Publish(Message(topic, mark_clock(payload, clock)) if clock else message)
 
 
-def _essence(summary: Summary) -> object:
-    """Return the part of a summary whose changes are published soon."""
+def _significant_fields(summary: Summary) -> object:
+    """Return the fields of a summary whose change triggers an early publish."""
     return summary.devices, summary.missing, summary.models, summary.counters, summary.problems

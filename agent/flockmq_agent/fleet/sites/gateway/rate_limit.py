@@ -1,6 +1,7 @@
-"""How fast a gateway takes in what the broker sends, so that a broker or other sites cannot keep its site busy; no I/O.
+"""Ingress rate limit of a gateway, so that the broker or remote sites cannot overload its site.
 
-Beyond that it reads nothing until the next tick. The broker then waits, and skips messages if it must.
+When the byte or CPU budget of a tick is used up, the gateway stops reading until the next tick. The broker then buffers
+messages, and drops them if it must. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -12,20 +13,20 @@ from flockmq_broker.mesh.limits import MS
 __all__ = ["Pace"]
 
 BYTES_MAX: Final = 256 * 1024
-"""In a tick of 0.1 s: 20 Mbit/s, which is what twenty sites may send."""
+"""Byte budget for a tick of 0.1 s: 20 Mbit/s, as much as twenty sites may send."""
 BUSY_MS_MAX: Final = 25
-"""Processor time in a tick: a quarter of a core. Some messages are signed, and take a millisecond to check."""
+"""CPU time budget for a tick: a quarter of a core. Verifying a signed message takes a millisecond."""
 
 
 class Pace:
-    """What was taken in since the last tick."""
+    """Tracks the bytes and CPU time spent on incoming messages since the last tick."""
 
     def __init__(self) -> None:
         self._bytes = self._busy_ns = 0
 
     @property
     def is_full(self) -> bool:
-        """Whether to read nothing until the next tick."""
+        """Whether a budget is used up, so that reading must pause until the next tick."""
         return self._bytes >= BYTES_MAX or self._busy_ns >= BUSY_MS_MAX * MS
 
     def count(self, size_bytes: int, busy_ns: int) -> None:
@@ -34,5 +35,5 @@ class Pace:
         self._busy_ns += busy_ns
 
     def tick(self) -> None:
-        """Start again."""
+        """Reset both budgets."""
         self._bytes = self._busy_ns = 0

@@ -1,8 +1,9 @@
-"""The newest state of each topic of other sites, as long as it is valid; no I/O.
+"""Last-value cache for the topics of remote sites. This module does no I/O.
 
-Values are ordered as in their mesh, retained ones by rank and clock, and obstacles by version. So an older one does not
-replace a newer one, for example while a site is split, and both parts tell what they know. The deletion of a retained
-value is a message, too, and so is the end of an obstacle: a device may still have it. Readings are no state.
+Values are ordered as in their own mesh: retained values by rank and clock, obstacles by version. So an older value
+never replaces a newer one, for example while a site is split and both partitions export their state. Deletions of
+retained values and ended obstacles are cached as tombstones, because a device may still have the old value. A value is
+served until its lifetime ends. Readings are not state, and are not cached.
 """
 
 from __future__ import annotations
@@ -22,25 +23,26 @@ if TYPE_CHECKING:
 __all__ = ["Latest"]
 
 BYTES_MAX: Final = 16 * 1024 * 1024
-"""A site of 50 devices has 200 KB. Beyond that, and beyond as many topics as a mesh retains, the oldest go."""
+"""Size limit of the cache; a site of 50 devices needs 200 KB. Beyond this size, or beyond the number of topics that a
+mesh retains, the oldest entries are evicted."""
 
 
-class _Held(NamedTuple):
+class _Entry(NamedTuple):
     payload: bytes
     expires_ns: int
-    """0: it does not."""
+    """Expiry time; 0 if the value never expires."""
     clock: int
     order: tuple[int, int]
-    """Greater ones are newer."""
-    is_there: bool
-    """Whether it is neither a deletion nor an obstacle that has gone."""
+    """Sort key of the value; greater means newer."""
+    is_live: bool
+    """False for a tombstone: a deletion, or an obstacle that has gone."""
 
     def is_valid(self, now_ns: int) -> bool:
         return not self.expires_ns or self.expires_ns > now_ns
 
 
 class _Event(msgspec.Struct):
-    """What counts here of an obstacle."""
+    """The fields of an obstacle event that the cache needs."""
 
     version: int = 0
     state: str = ""
@@ -50,65 +52,65 @@ _event: Final = msgspec.json.Decoder(_Event).decode
 
 
 class Latest:
-    """The newest state of each topic."""
+    """The newest value of each topic of remote sites."""
 
     def __init__(self) -> None:
-        self._held: dict[str, _Held] = {}
+        self._entries: dict[str, _Entry] = {}
         self._bytes = 0
         self._matchers: list[Callable[[str], object]] | None = None
-        """What is remembered; None: everything."""
+        """Matchers for the topics to cache; None caches all topics."""
 
     def put(self, message: Message, now_ns: int) -> bool:
-        """Remember a state. Return False if it is known, not wanted any more, or older than the one that is known."""
+        """Cache a message. Return False if it is a duplicate, out of date, or no longer subscribed to."""
         topic, payload, clock = message
         placed = place(topic, payload, 1, True)  # noqa: FBT003 - as `place` is called everywhere
         if not (placed.retained or placed.qos):
             return True
-        before, (order, is_there) = self._held.get(topic), _read(message, placed)
+        before, (order, is_live) = self._entries.get(topic), _read(message, placed)
         if before is None:
             if self._matchers is not None and not any(m(topic) for m in self._matchers):
-                return False  # nobody would correct it later
+                return False  # without a subscription the entry would go stale
         else:
             if not payload and clock:
-                order = before.order[0], clock  # a deletion has the rank of what it deletes
+                order = before.order[0], clock  # a deletion has the rank of the deleted value
             if before.is_valid(now_ns) and (0, 0) < order <= before.order:
                 return False
             self._bytes -= len(topic) + len(before.payload)
-            del self._held[topic]  # the new one comes last
+            del self._entries[topic]  # reinsert at the end of the eviction order
         expires_ns = now_ns + placed.lifetime_ms * MS if placed.lifetime_ms else 0
-        self._held[topic] = _Held(payload, expires_ns, clock, order, is_there)
+        self._entries[topic] = _Entry(payload, expires_ns, clock, order, is_live)
         self._bytes += len(topic) + len(payload)
-        while self._bytes > BYTES_MAX or len(self._held) > RETAINED_ENTRIES_MAX:
-            oldest = next(iter(self._held))
-            self._bytes -= len(oldest) + len(self._held.pop(oldest).payload)
+        while self._bytes > BYTES_MAX or len(self._entries) > RETAINED_ENTRIES_MAX:
+            oldest = next(iter(self._entries))
+            self._bytes -= len(oldest) + len(self._entries.pop(oldest).payload)
         return before is None or before.payload != payload
 
     def matching(self, topic_filter: str, now_ns: int) -> Iterator[Message]:
-        """Yield the valid messages that match a filter."""
+        """Yield the unexpired messages that match a filter, tombstones included."""
         matches = topic_matcher(topic_filter)
-        for topic, held in self._held.items():
-            if matches(topic) and held.is_valid(now_ns):
-                yield Message(topic, held.payload, held.clock)
+        for topic, entry in self._entries.items():
+            if matches(topic) and entry.is_valid(now_ns):
+                yield Message(topic, entry.payload, entry.clock)
 
     def current(self, topic_filter: str, now_ns: int) -> Iterator[Message]:
-        """Yield what is there now: the same without deletions, and without obstacles that have gone."""
+        """Yield the unexpired messages that match a filter, without tombstones."""
         for message in self.matching(topic_filter, now_ns):
-            if self._held[message.topic].is_there:
+            if self._entries[message.topic].is_live:
                 yield message
 
     def keep_only(self, filters: list[str]) -> None:
-        """Forget all messages that match none of the filters, and remember only others from now on."""
+        """Restrict the cache to topics that match one of the filters, and drop all other entries."""
         self._matchers = matchers = [topic_matcher(each) for each in filters]
-        for topic in [topic for topic in self._held if not any(m(topic) for m in matchers)]:
-            self._bytes -= len(topic) + len(self._held.pop(topic).payload)
+        for topic in [topic for topic in self._entries if not any(m(topic) for m in matchers)]:
+            self._bytes -= len(topic) + len(self._entries.pop(topic).payload)
 
 
 def _read(message: Message, placed: Placement) -> tuple[tuple[int, int], bool]:
-    """Return what orders the values of a topic, and whether this one is there.
+    """Return the sort key of a value, and whether the value is live rather than a tombstone.
 
-    The order is (0, 0) if nothing orders them: the last one counts.
+    The key is (0, 0) for unordered values, of which the last to arrive wins.
     """
-    if placed.route is Route.FLOOD:  # only obstacles are, and their events have versions
+    if placed.route is Route.FLOOD:  # only obstacles are flooded; their events have versions
         try:
             event = _event(message.payload)
         except (ValueError, RecursionError):

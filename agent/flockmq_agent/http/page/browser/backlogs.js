@@ -1,4 +1,4 @@
-// Who waits for messages of the device that serves this page, and who has lost some.
+// Panel of delivery backlogs on the serving device: consumers with waiting messages, and consumers that have lost some.
 
 import { bytes, count, h, moment, show, write } from "./dom.js";
 import { Polled } from "./polled.js";

@@ -1,10 +1,10 @@
-// Drawing surfaces: sharp on every screen, in the colours of the theme, and redrawn only when something has changed.
+// Canvas helper: scales for high-DPI screens, uses the theme's colours, and redraws only on change.
 
 const COLOURS = ["panel", "line", "strong", "text", "soft", "good", "bad", "note", "accent"];
 const calm = matchMedia("(prefers-reduced-motion: reduce)");
 
 /**
- * Draws on a canvas. `draw(context, width, height, colours, now)` returns true while it moves.
+ * Draws on a canvas. `draw(context, width, height, colours, now)` returns true while an animation is running.
  */
 export class Surface {
   constructor(canvas, draw) {
@@ -28,7 +28,7 @@ export class Surface {
     this.draw();
   }
 
-  /** Draw with the next frame of the screen. */
+  /** Schedule a redraw for the next animation frame. */
   draw() {
     if (this.due) return;
     this.due = true;
@@ -52,7 +52,7 @@ export class Surface {
     return this.context.measureText(text).width;
   }
 
-  /** Write text that stays readable on lines. */
+  /** Write text with a halo, so that it stays readable over lines. */
   write(text, x, y, { size = 12, weight = 400, colour = this.colours.text, align = "center", halo = true } = {}) {
     const { context } = this;
     context.font = `${weight} ${size}px ${this.font}`;
@@ -68,10 +68,10 @@ export class Surface {
   }
 }
 
-/** Whether things may move. */
+/** Return whether animations are allowed, i.e. the user has not asked for reduced motion. */
 export const moves = () => !calm.matches;
 
-/** Return the next larger number that people like on a scale. */
+/** Round a value up to the next round number for an axis. */
 export function nice(value, steps = [1, 2, 5, 10]) {
   const power = 10 ** Math.floor(Math.log10(Math.max(value, 1e-3)));
   return steps.map((step) => step * power).find((step) => step >= value * 0.999) ?? value;

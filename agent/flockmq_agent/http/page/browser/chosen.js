@@ -1,4 +1,4 @@
-// The readings that the user wants to see first. This browser remembers them.
+// Panel of the readings that the user has pinned. The selection is kept in the browser's local storage.
 
 import { ago, h, show, write } from "./dom.js";
 import { ask } from "./feed.js";
@@ -8,7 +8,7 @@ import { nameOf, textOf } from "./readings.js";
 
 const EVERY_MS = 2000;
 const CHARTS_MS = 60_000; // a new point comes each minute
-const MOST = 24; // as many as the device returns at once
+const MOST = 24; // the server's limit per query (CHOSEN_MAX)
 const KEY = `flockmq readings ${new URLSearchParams(location.search).get("site") ?? ""}`;
 
 export class Chosen extends Polled {
@@ -22,7 +22,7 @@ export class Chosen extends Polled {
     try {
       this.paths = JSON.parse(localStorage.getItem(KEY)).filter((path) => typeof path === "string").slice(-MOST);
     } catch {
-      this.paths = []; // the browser keeps nothing, or something else
+      this.paths = []; // storage is unavailable, empty or malformed
     }
   }
 
@@ -34,13 +34,13 @@ export class Chosen extends Polled {
     return this.paths.includes(path);
   }
 
-  /** Add a reading, or remove it. */
+  /** Pin or unpin a reading. */
   toggle(path) {
     this.paths = this.has(path) ? this.paths.filter((one) => one !== path) : [...this.paths, path].slice(-MOST);
     try {
       localStorage.setItem(KEY, JSON.stringify(this.paths));
     } catch {
-      // it is shown until the page is closed
+      // without storage, the selection lasts until the page is closed
     }
     this.charted = 0;
     this.refresh();
@@ -52,7 +52,7 @@ export class Chosen extends Polled {
   }
 
   async draw({ rows, units }) {
-    write(this.about, ""); // an error from before
+    write(this.about, ""); // clear an earlier error
     this.known = new Map(rows.map(([path, now, age]) => [path, [now, age, units[path]]]));
     show(this.list, this.paths, (path) => path, (path) => this.make(path), (item, path) => {
       const [now, age, unit] = this.known.get(path) ?? [];

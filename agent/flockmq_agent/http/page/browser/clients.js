@@ -29,5 +29,5 @@ export class Clients extends Polled {
   }
 }
 
-/** Return the topics that the device has named, and how many others there are. */
+/** Join the topics that the device has listed, and add the number of further ones. */
 const listed = ([first, all]) => [...first, all > first.length && `${whole(all - first.length)} more`].filter(Boolean).join(", ");

@@ -1,4 +1,4 @@
-// Builds the page's elements. Text is always set as text: nothing that a device or a message says is ever parsed as HTML.
+// DOM and formatting helpers. Text is always set as text, so no data from a device or message is parsed as HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -15,7 +15,7 @@ export function h(tag, props = {}, ...children) {
   return element;
 }
 
-/** Return one of the symbols in index.html, with words for those who cannot see it. */
+/** Return one of the SVG icons in index.html, with `words` as its label for screen readers. */
 export function sign(name, words = "") {
   const svg = document.createElementNS(SVG, "svg");
   const use = document.createElementNS(SVG, "use");
@@ -31,13 +31,13 @@ export function sign(name, words = "") {
   return svg;
 }
 
-/** Set an element's text if it has changed, so that nothing is drawn or read out again without need. */
+/** Set an element's text only if it has changed, to avoid needless repaints and screen reader announcements. */
 export function write(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
 /**
- * Make the children of `parent` show `items`, and keep the elements of those that were there.
+ * Render `items` as the children of `parent`, reusing existing elements by key.
  *
  * `make(item)` returns a new element, and `update(element, item)` fills it.
  */
@@ -63,8 +63,8 @@ export function show(parent, items, key, make, update) {
 }
 
 /**
- * Make an element have certain children, but keep those that are alike and change only their texts and attributes. So
- * focus, selection and scroll position stay. A button stays as long as its text does, since its handler does, too.
+ * Patch an element's children in place, changing only texts and attributes where possible. This preserves focus,
+ * selection and scroll position. A button is replaced when its text changes, because its handler then changes too.
  */
 export function fill(element, ...children) {
   const wanted = children.filter((child) => child != null && child !== false);
@@ -88,7 +88,7 @@ export function fill(element, ...children) {
 /** Return "1 device" or "5 devices". */
 export const count = (number, one, several = `${one}s`) => `${whole(number)} ${number === 1 ? one : several}`;
 
-// Numbers and times are written as the browser's language has them.
+// Numbers and times are formatted in the browser's locale.
 const NUMBER = new Intl.NumberFormat();
 const VALUE = new Intl.NumberFormat(undefined, { maximumSignificantDigits: 7 });
 const POINT = new Intl.NumberFormat().formatToParts(0.5).find(({ type }) => type === "decimal").value;
@@ -96,17 +96,17 @@ const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
 const DAY = new Intl.DateTimeFormat(undefined, { day: "numeric", month: "short" });
 const fixed = (number, digits) => number.toFixed(digits).replace(".", POINT); // Intl takes ten times as long
 
-/** Return a measured value with all digits that matter. */
+/** Format a measured value with all significant digits. */
 export const value = (number) => (Number.isInteger(number) ? NUMBER : VALUE).format(number);
 
-/** Return a mean, or an end of a scale, with the digits that matter beside the range of all values. */
+/** Format a mean or an axis limit, with a precision that suits the range of all values. */
 export function rounded(number, range) {
   if (!(range > 0)) return value(number);
-  const digits = Math.min(Math.max(2 - Math.floor(Math.log10(range)), 0), 100); // toFixed takes no more
+  const digits = Math.min(Math.max(2 - Math.floor(Math.log10(range)), 0), 100); // the limit of toFixed
   return value(Number(number.toFixed(digits)));
 }
 
-/** Return a time of today, or the date before an earlier one. */
+/** Format a time, with its date unless it is today. */
 export function moment(ms) {
   const date = new Date(ms);
   const isToday = date.toDateString() === new Date().toDateString();
@@ -138,7 +138,7 @@ export function bytes(number) {
   return number < 1048576 ? `${fixed(number / 1024, 1)} KiB` : `${fixed(number / 1048576, 1)} MiB`;
 }
 
-/** Return names as in a sentence, with a number for those that do not fit. */
+/** Join names for a sentence, and abbreviate a long list with "and N more". */
 export function names(list, most = 4) {
   const shown = list.slice(0, list.length > most ? most - 1 : most);
   if (shown.length < list.length) shown.push(`${list.length - shown.length} more`);

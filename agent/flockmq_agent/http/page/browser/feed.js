@@ -1,17 +1,17 @@
-// Connects to the device. The live feed is open only while somebody can see the page.
+// The connection to the device: API requests and the live feed, which is open only while the page is visible.
 
 const CHECK_MS = 1000;
-const CHECKS = { connecting: 15, live: 5 }; // without a frame until the connection counts as lost: the device sends one every second
-const SLEPT_MS = 30_000; // between two checks: the computer was asleep, and its connections are gone
+const CHECKS = { connecting: 15, live: 5 }; // checks without a frame until the connection is considered lost; the device sends a frame every second
+const SLEPT_MS = 30_000; // a longer gap between two checks means that the computer slept and lost its connections
 const RETRY_MS = [500, 1000, 2000, 4000, 8000];
-const ANSWER_MS = 20_000; // a check of a password may take some seconds
+const ANSWER_MS = 20_000; // request timeout; checking a password may take some seconds
 
-const SITE = new URLSearchParams(location.search).get("site"); // another site, or null
+const SITE = new URLSearchParams(location.search).get("site"); // a remote site, or null
 const ABOUT = SITE ? `?${new URLSearchParams({ site: SITE })}` : "";
 
-/** Send a request to the device, and return its answer; throws an Error with the reason for people. */
+/** Send a request to the device and return its answer. On failure, throw an Error with a readable reason. */
 export async function ask(path, question = {}, answerMs = ANSWER_MS) {
-  const url = new URL(`page/${path}${ABOUT}`, location.href); // a relative one fails after http://anna:secret@...
+  const url = new URL(`page/${path}${ABOUT}`, location.href); // a relative URL fails if the page's URL has credentials
   let answer;
   try {
     const signal = AbortSignal.timeout(answerMs);
@@ -27,17 +27,17 @@ export async function ask(path, question = {}, answerMs = ANSWER_MS) {
 }
 
 /**
- * Keeps the live feed open.
+ * Keep the live feed open, reconnecting with back-off.
  *
- * `onFrame(frame)` gets what has changed, `onState(state, words)` whether the page is up to date: "live", "wait" or
- * "lost", and `onEnter(reader)` who reads and may do what.
+ * `onFrame(frame)` gets each change, `onState(state, words)` the connection state ("live", "wait" or "lost"), and
+ * `onEnter(reader)` the user's identity and rights.
  */
 export function follow({ onEnter, onFrame, onState }) {
   let socket = null;
   let attempts = 0;
   let timer = 0;
   let checking = 0;
-  let checked = 0; // when, by the clock that also runs while the computer sleeps
+  let checked = 0; // time of the last check, by the wall clock, which also runs while the computer sleeps
   let checksLeft = 0;
 
   async function open() {
@@ -82,7 +82,7 @@ export function follow({ onEnter, onFrame, onState }) {
     old?.close?.();
   }
 
-  /** Count checks instead of time: a browser that is too busy to read frames makes no checks either. */
+  /** Detect a dead connection. Count checks, not time: a browser too busy to read frames runs no checks either. */
   function check() {
     const slept = Date.now() - checked > SLEPT_MS;
     checked = Date.now();

@@ -1,4 +1,4 @@
-// What the device knows of the fleet, and what follows from it.
+// The page's model of the fleet: the state from the live feed, and views derived from it.
 
 import { count, moment } from "./dom.js";
 
@@ -6,11 +6,11 @@ const SECTIONS = ["states", "since", "resources", "links", "obstacles", "models"
 const EVENTS_MAX = 300;
 const SECONDS_MAX = 300;
 
-const BROKEN_MS = 30_000; // for how long a link is shown as broken if both of its devices answer: they may not need it
+const BROKEN_MS = 30_000; // how long a link between two live devices is shown as broken; they may no longer need it
 
 export const STATES = { up: "up", lost: "lost", stopped: "stopped", unheard: "not heard yet" };
 
-/** The fleet as the device sees it; `apply` takes the frames of the live feed. */
+/** The fleet as the device sees it. `apply` updates it with the frames of the live feed. */
 export class Fleet {
   constructor() {
     this.reader = { device: "", site: "", acts: false, drills: [] };
@@ -24,12 +24,12 @@ export class Fleet {
     this.seconds = [];
     this.figures = { links: {}, problems: [], rate: 0 };
     this.more = 0; // obstacles that the device left out
-    this.earlier = 0; // events that it has forgotten
-    this.silent = null; // since when another site was not heard, by the device's monotonic time; 0: never
+    this.earlier = 0; // number of older events that are no longer kept
+    this.silent = null; // since when a remote site has been silent, by the device's monotonic time; 0: never heard
     this.offset = 0; // from the device's monotonic time to this browser's clock
   }
 
-  /** Apply a frame, and return the names of what has changed. */
+  /** Apply a frame, and return the names of the sections that have changed. */
   apply(frame) {
     if (frame.full) this.clear();
     this.offset = Date.now() - frame.now;
@@ -69,8 +69,8 @@ export class Fleet {
   }
 
   /**
-   * Links by their two devices: `[a, b, state, rtt, dropped]`, where the state is up, down, unknown, or stopped with one
-   * of the devices. How many bundles were dropped is known of this device's links only.
+   * Return all links as `[a, b, state, rtt, dropped]`. The state is up, down, unknown, or stopped if one of the
+   * devices is stopped. The number of dropped bundles is known only for this device's links.
    */
   pairs() {
     if (this.links_) return this.links_;
@@ -80,7 +80,7 @@ export class Fleet {
       const known = found.get(pair(a, b));
       found.set(pair(a, b), [a, b, isUp && known?.[2] !== "down" ? "up" : "down", rtt ?? known?.[3] ?? null]);
     }
-    const self = this.reader.device; // it knows its own links before it tells others
+    const self = this.reader.device; // its own link states are newer than the published ones
     for (const link of found.values()) if (link.includes(self)) link[2] = "down";
     for (const [other, [rtt, , dropped]] of Object.entries(this.figures.links)) {
       found.set(pair(self, other), [...[self, other].sort(), "up", rtt, dropped]);
@@ -89,19 +89,19 @@ export class Fleet {
       const ends = [this.states.get(link[0]), this.states.get(link[1])];
       const silent = ends.filter((state) => state !== "up").length;
       if (ends.includes("stopped")) link[2] = "stopped";
-      else if (silent === 2 && link[2] === "up") link[2] = "unknown"; // the last that was heard of it
+      else if (silent === 2 && link[2] === "up") link[2] = "unknown"; // both ends are silent, so "up" is stale
       else if (silent) link[2] = "down";
       else if (link[2] === "down" && Date.now() - (this.broken.get(key) ?? 0) > BROKEN_MS) found.delete(key);
     }
     return (this.links_ = [...found.values()]);
   }
 
-  /** Whether there is one device only, and so nothing to say of a mesh. */
+  /** Whether the fleet has only one device, so that there is no mesh to show. */
   get isAlone() {
     return this.states.size === 1;
   }
 
-  /** What is known of each device, those with a problem first. */
+  /** Return a summary of each device, those with a problem first. */
   devices() {
     const found = new Map();
     for (const [name, state] of this.states) {
@@ -129,7 +129,7 @@ export class Fleet {
     return [...found.values()].sort((a, b) => order[a.state] - order[b.state] || (a.name < b.name ? -1 : 1));
   }
 
-  /** Each published model with its rollout. */
+  /** Return each published model with the state of its rollout. */
   rollouts() {
     const found = new Map();
     for (const [name, version] of this.models) found.set(name, { name, version, devices: [] });
@@ -145,7 +145,7 @@ export class Fleet {
     return [...found.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
   }
 
-  /** What to say first: `{level, title, text, others}`. The device has found the problems; the worst is the first. */
+  /** Return the headline: `{level, title, text, others}`. The device sends its problems sorted, worst first. */
   verdict() {
     const devices = this.devices();
     const { other } = this.reader;
@@ -165,7 +165,7 @@ export class Fleet {
     return { level: "good", title, text: up < expected ? `${up} of ${count(expected, "device")} have been heard so far.` : `All ${count(up, "device")} are up.` };
   }
 
-  /** What to say of a site that is not heard. */
+  /** Return the text for a remote site that is silent. */
   silence(known) {
     const since = this.silent ? `Not heard since ${moment(this.silent + this.offset)}.` : "It was never heard here.";
     const old = known ? "What you see is from before." : "";
@@ -173,7 +173,7 @@ export class Fleet {
   }
 }
 
-/** Return a problem as the page shows it. */
+/** Format a problem for display. */
 function inWords({ device, what, level = "bad", why, do: remedy, for_s: seconds = 0 }) {
   const since = seconds >= 1 && `since ${moment(Date.now() - 1000 * seconds)}`;
   const sentences = [why, remedy, since].filter(Boolean).map((text) => `${text[0].toUpperCase()}${text.slice(1)}.`);

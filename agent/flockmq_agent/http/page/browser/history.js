@@ -7,7 +7,7 @@ const SVG = "http://www.w3.org/2000/svg";
 const SPANS = [[60, "Hour"], [1440, "Day"], [10080, "Week"], [43200, "Month"]];
 const POINTS = 240;
 const EVERY_MS = 60_000;
-export const CHARTS = { minutes: 1440, points: 24 }; // what small charts show
+export const CHARTS = { minutes: 1440, points: 24 }; // range and resolution of the small charts
 
 /** Return a chart of points `[minutes ago, minimum, mean, maximum]`. */
 export function draw(points, minutes) {
@@ -21,7 +21,7 @@ export function draw(points, minutes) {
   const y = (one) => (high > low ? 4 + 92 * (1 - (one - low) / (high - low)) : 50).toFixed(1);
   for (const found of parts(points, width)) {
     const [first] = found;
-    const part = found.length > 1 ? found : [first, [first[0] - width / 100, ...first.slice(1)]]; // or nobody would see it
+    const part = found.length > 1 ? found : [first, [first[0] - width / 100, ...first.slice(1)]]; // widen a single point, or it would be invisible
     const x = ([ago]) => (width - ago).toFixed(1);
     const line = (of) => part.map((point) => `${x(point)} ${y(of(point))}`);
     const band = [...line(([, least]) => least), ...line(([, , , most]) => most).reverse()];
@@ -42,10 +42,10 @@ function scale(points) {
   return low === high ? rounded(low, 0) : `${rounded(low, high - low)} to ${rounded(high, high - low)}`;
 }
 
-/** Return how many minutes a chart covers: all that were asked for, or as far back as there are values. */
+/** Return how many minutes a chart covers: the requested range, or less if the values begin later. */
 const reach = (points, minutes) => Math.min(minutes, Math.max(10, points[0]?.[0] ?? minutes));
 
-/** Divide points where some are missing, so that no line hides a gap. */
+/** Split the points into segments at gaps, so that no line hides a gap. */
 function parts(points, minutes) {
   const gaps = points.slice(1).map(([ago], at) => points[at][0] - ago).sort((a, b) => a - b);
   const longest = Math.max(3 * (gaps[gaps.length >> 1] ?? 0), minutes / 50);
@@ -65,7 +65,7 @@ function add(svg, tag, attributes) {
   svg.append(element);
 }
 
-/** A large chart of one value, with a choice of times. Arrow keys and the pointer show single points. */
+/** A large chart of one value, with a choice of time ranges. Arrow keys and the pointer select single points. */
 export class History {
   constructor(path, unit = "") {
     this.path = path;

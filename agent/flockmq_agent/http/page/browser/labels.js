@@ -1,4 +1,4 @@
-// What people have taught this device's model. Hidden unless device.toml has [learn].
+// Panel of the labels that users have taught this device's model. Hidden unless device.toml has [learn].
 
 import { count, h, names, show, write } from "./dom.js";
 import { ask } from "./feed.js";
@@ -19,7 +19,7 @@ export class Labels extends Polled {
     });
   }
 
-  /** Show what a reader may do. */
+  /** Show the controls that the user may use. */
   enter({ learns, acts, other }) {
     this.section.hidden = !learns || Boolean(other);
     this.acts = acts;

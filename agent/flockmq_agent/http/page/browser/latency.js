@@ -3,7 +3,7 @@
 import { Surface, nice } from "./canvas.js";
 import { duration, h, write } from "./dom.js";
 
-const SPANS = [[15, [10, 5]], [30, [20, 10]], [60, [45, 30, 15]], [120, [90, 60, 30]], [300, [240, 180, 120, 60]]]; // seconds, and those with a label
+const SPANS = [[15, [10, 5]], [30, [20, 10]], [60, [45, 30, 15]], [120, [90, 60, 30]], [300, [240, 180, 120, 60]]]; // time spans in seconds, each with its labelled ticks
 const LINES = [
   { at: 1, name: "Inference", colour: "accent", dash: [], style: "full" },
   { at: 2, name: "slowest 1 %", colour: "accent", style: "band" },
@@ -46,7 +46,7 @@ export class Latency {
     this.surface.draw();
   }
 
-  /** Write the values of now, or of the second below the pointer, into the legend. */
+  /** Write the current values, or those of the second under the pointer, into the legend. */
   describe() {
     const second = this.chosen() ?? this.seconds.at(-1);
     LINES.forEach(({ at }, line) => write(this.values[line], duration(second?.[at])));
@@ -109,7 +109,7 @@ export class Latency {
       context.setLineDash([]);
       return;
     }
-    for (const second of points.toReversed()) context.lineTo(...place(second[0], second[1])); // back along the usual ones
+    for (const second of points.toReversed()) context.lineTo(...place(second[0], second[1])); // back along the medians
     context.globalAlpha = 0.18;
     context.fillStyle = colours[colour];
     context.fill();

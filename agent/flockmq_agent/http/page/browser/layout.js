@@ -1,19 +1,19 @@
-// Finds places for devices such that linked ones are near each other and lines seldom cross.
+// Force-directed graph layout: places linked devices near each other, so that lines seldom cross.
 //
-// Springs and repulsion (Fruchterman and Reingold 1991), from a circle in the order of a walk along the links. The same
-// fleet gets the same places in every browser. Takes 20 ms for 100 devices.
+// Springs and repulsion (Fruchterman and Reingold 1991), starting from a circle in the order of a walk along the links.
+// The same fleet gets the same positions in every browser. Takes 20 ms for 100 devices.
 
 const STEPS = 250;
-const WORK_MAX = 4e6; // pairs of devices that are compared: larger fleets get fewer steps
+const WORK_MAX = 4e6; // budget of pairwise comparisons: larger fleets get fewer steps
 
-/** Return the place of each device, with coordinates from 0 to 1. */
+/** Return the position of each device, with coordinates from 0 to 1. */
 export function arrange(devices, links) {
   const [largest = [], ...others] = groups(devices, links);
   const order = [largest, ...others].flat();
   const total = order.length;
   const index = new Map(order.map((name, at) => [name, at]));
   const edges = links.map(([a, b]) => [index.get(a), index.get(b)]).filter(([a, b]) => a != null && b != null);
-  // Devices without a way to the others stay beside them, or they would push them into a corner.
+  // Tie disconnected groups to the largest one, or repulsion would push them into a corner.
   others.forEach(([first], at) => edges.push([index.get(first), Math.floor((at * largest.length) / others.length)]));
   const x = order.map((_, at) => Math.cos(((at + 0.25) / total) * 2 * Math.PI));
   const y = order.map((_, at) => Math.sin(((at + 0.25) / total) * 2 * Math.PI));
@@ -53,7 +53,7 @@ export function arrange(devices, links) {
   return spread(order, x, y);
 }
 
-/** Fill the square with the longest side from left to right, but keep the shape of a fleet that is almost a line. */
+/** Fit the layout to the unit square with its longest side horizontal, but keep the shape of an almost linear fleet. */
 function spread(order, x, y) {
   const total = order.length;
   const [meanX, meanY] = [x, y].map((all) => all.reduce((sum, one) => sum + one, 0) / total);
@@ -75,7 +75,7 @@ function spread(order, x, y) {
   ]]));
 }
 
-/** Return the groups of devices that are linked, the largest first. Each device follows a linked one, where possible. */
+/** Return the connected components, largest first. Where possible, each device follows one that it is linked to. */
 function groups(devices, links) {
   const beside = new Map(devices.map((name) => [name, []]));
   for (const [a, b] of links) {

@@ -1,4 +1,4 @@
-// Connects the live feed with the parts of the page.
+// Entry point of the page: connects the live feed to the panels.
 
 import { Backlogs } from "./backlogs.js";
 import { Chosen } from "./chosen.js";
@@ -18,7 +18,7 @@ import { Sheet } from "./sheet.js";
 import { Sites } from "./sites.js";
 import { Topics } from "./topics.js";
 
-const REVEAL_MS = 3000; // panels that wait longer for their content are shown without (guess)
+const REVEAL_MS = 3000; // panels are shown after this time even without content; an estimate
 
 const at = (id) => document.getElementById(id);
 const fleet = new Fleet();
@@ -39,7 +39,7 @@ const topics = new Topics(at("topics"), (message) => sheet.showPublish(message))
 const showDevice = (name) => sheet.showDevice(name);
 const verdict = new Verdict(at("verdict"));
 
-/** The parts of the page, each with what is shown there at once. Figures change with each second, not to flicker. */
+/** The panels, each with the sections that trigger its redraw. Figures are redrawn once a second, to avoid flicker. */
 const DEVICE = ["states", "links", "running", "seconds"];
 const parts = [
   [{ update: ({ isAlone }) => document.body.classList.toggle("alone", isAlone) }, ["states"]],
@@ -56,7 +56,7 @@ const parts = [
 
 let changed = new Set();
 
-/** Count the obstacles, and make room for their panel once there is one. */
+/** Count the obstacles, and show their panel once there is an obstacle. */
 function showObstacles(now) {
   verdict.countObstacles(now);
   if (now.obstacles.size) at("obstacles").hidden = false;
@@ -74,7 +74,7 @@ function onFrame(frame) {
   document.body.classList.toggle("old", fleet.silent != null);
 }
 
-/** Say which site is shown, if it is another one, and what cannot be done from here. */
+/** For a remote site, show its name and explain which actions are unavailable. */
 function showOther({ other, site, device }) {
   const [heading, text, back] = at("other").children;
   at("other").hidden = !other;
@@ -98,7 +98,7 @@ function onEnter(reader) {
   if (!reader.acts) at("actions").append(h("span", { class: "soft", text: "read only", title: reader.reader }));
 }
 
-/** Show the panels together when they have their first content, so that none pushes another away. */
+/** Reveal all panels together once they have their first content, to avoid layout shifts. */
 async function reveal(asked) {
   await Promise.race([Promise.all(asked), new Promise((done) => setTimeout(done, REVEAL_MS))]);
   requestAnimationFrame(() => requestAnimationFrame(() => document.body.classList.remove("loading"))); // after `draw`
@@ -116,7 +116,7 @@ function onState(state, words) {
   const asked = [readings, chosen, sites].map((part) => part.pause(isPaused));
   asked.push(...[clients, backlogs, pictures, rules].map((part) => part.pause(isPaused || isElsewhere)), labels.pause(isPaused || at("labels").hidden));
   if (!isPaused) reveal(asked);
-  if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // or the last verdict would stay
+  if (isPaused) document.title = `${state === "lost" ? "⚠ No connection · " : ""}${fleet.reader.site || "flockmq"}`; // otherwise the title would keep the last verdict
   if (state === "lost") {
     verdict.say("bad", `No connection to ${fleet.reader.device || "the device"}`, `${words} What you see is from ${moment(Date.now())}; trying again.`);
   }

@@ -6,10 +6,10 @@ import { STATES } from "./fleet.js";
 import { arrange } from "./layout.js";
 
 const GLIDE_MS = 500;
-const LABELS_MAX = 30; // with more devices only those with a problem, and the one below the pointer, have a name
-const TIMES_MAX = 14; // links that show their round trip
+const LABELS_MAX = 30; // with more devices, only those with a problem and the one under the pointer are labelled
+const TIMES_MAX = 14; // maximum number of links that show their round-trip time
 
-/** The drawing of the mesh; `onChoose(name)` is called for a device that somebody clicks. */
+/** The drawing of the mesh. `onChoose(name)` is called when the user clicks a device. */
 export class Mesh {
   constructor(section, onChoose) {
     this.canvas = section.querySelector("canvas");
@@ -102,7 +102,7 @@ export class Mesh {
     return isMoving;
   }
 
-  /** Move the devices towards their places, and return whether they are still on their way. */
+  /** Animate the devices towards their positions, and return whether they are still moving. */
   place(width, height, size, now) {
     const [side, top] = [Math.min(70, width / 6), size + 16];
     let isMoving = false;
@@ -110,7 +110,7 @@ export class Mesh {
       const passed = moves() ? Math.min(1, (now - node.since) / GLIDE_MS) : 1;
       const eased = 1 - (1 - Math.max(0, passed)) ** 3;
       node.at = node.to.map((to, axis) => node.from[axis] + (to - node.from[axis]) * eased);
-      const [x, y] = height > width ? [node.at[1], node.at[0]] : node.at; // the longest side of both
+      const [x, y] = height > width ? [node.at[1], node.at[0]] : node.at; // align the layout's longest side with that of the canvas
       node.x = side + x * (width - 2 * side);
       node.y = top + y * (height - 2 * top - 14);
       isMoving ||= passed < 1;

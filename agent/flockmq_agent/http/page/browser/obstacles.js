@@ -1,4 +1,4 @@
-// Draws what the devices see: on a map if they know coordinates, else around each device, by direction and distance.
+// Draws obstacles: on a map if they have coordinates, otherwise around each device, by direction and distance.
 
 import { Surface, nice } from "./canvas.js";
 import { count, names, whole } from "./dom.js";
@@ -7,7 +7,7 @@ const DEGREES = {
   north: 0, n: 0, ahead: 0, front: 0, centre: 0, center: 0, middle: 0, ne: 45, east: 90, e: 90, right: 90, se: 135,
   south: 180, s: 180, behind: 180, back: 180, sw: 225, west: 270, w: 270, left: 270, nw: 315,
 };
-const CELL = 64; // pixels that one device gets at least
+const CELL = 64; // minimum cell size of a device, in pixels
 const LABEL = 20;
 
 export class Obstacles {
@@ -16,9 +16,9 @@ export class Obstacles {
     this.about = section.querySelector(".about");
     this.surface = new Surface(this.canvas, (...drawing) => this.draw(...drawing));
     this.around = [];
-    this.known = new Set(); // devices that have seen something, which keep their place
+    this.known = new Set(); // devices that have seen an obstacle; they keep their cell
     this.placed = [];
-    this.discs = []; // what the pointer can be over: `[x, y, words]`
+    this.discs = []; // hover targets: `[x, y, words]`
     this.canvas.addEventListener("pointermove", ({ offsetX, offsetY }) => {
       const near = this.discs.find(([x, y, , reach]) => Math.hypot(x - offsetX, y - offsetY) < reach);
       this.canvas.title = near?.[2] ?? "";
@@ -79,7 +79,7 @@ export class Obstacles {
     else grid(around, [middle, width - middle], height, (box, [device, all]) => this.drawAround(context, box, device, all, colours));
   }
 
-  /** Draw a disc for each device, as large as the number of its obstacles. */
+  /** Draw a disc for each device, sized by the number of its obstacles. */
   drawMany(context, [left, width], height, colours) {
     const total = this.around.length;
     const columns = Math.ceil(Math.sqrt((total * width) / height));
@@ -145,7 +145,7 @@ export class Obstacles {
     this.surface.write(`${frame || "map"}, squares of ${step} m`, left + width / 2, top + height - 12, { size: 12 });
   }
 
-  /** Draw one obstacle; its shape tells the kind. */
+  /** Draw one obstacle; its shape shows its kind. */
   mark(context, x, y, kind, colours) {
     const shape = this.kinds.indexOf(kind) % 3;
     context.beginPath();

@@ -1,4 +1,4 @@
-// The panels made of words: devices, models and events.
+// The text panels: devices, models and events.
 
 import { count, duration, h, moment, show, sign, whole, write } from "./dom.js";
 import { STATES } from "./fleet.js";
@@ -19,7 +19,7 @@ export function role({ senses, models, serves }) {
   return found.join(", ") || "relays";
 }
 
-/** Return a device's state, and since when it is gone. */
+/** Return a device's state, with the time since which it has been lost or stopped. */
 export const stateOf = ({ state, since }) => `${STATES[state]}${since != null ? ` since ${moment(since)}` : ""}`;
 
 export class Devices {
@@ -111,7 +111,7 @@ export class Events {
   update(fleet) {
     const { events, earlier, offset } = fleet;
     write(this.about, earlier ? `${whole(earlier)} earlier ones are not kept` : events.length ? "" : `none since this ${fleet.reader.other ? "page was opened" : "device started"}`);
-    // Numbers begin again when the device restarts.
+    // Event numbers restart when the device restarts, so the key includes the time.
     show(this.list, events, ([number, at]) => `${number} ${at}`, ([, at, , level, text]) => {
       const time = new Date(at + offset);
       return h("li", { class: level },
@@ -122,7 +122,7 @@ export class Events {
   }
 }
 
-/** The sentence at the top, the figures beside it, and the page's title. */
+/** The headline at the top, the figures beside it, and the page's title. */
 export class Verdict {
   constructor(section) {
     this.section = section;
@@ -158,7 +158,7 @@ export class Verdict {
     document.title = `${level === "bad" ? "⚠ " : ""}${title} · ${fleet.reader.site}`;
   }
 
-  /** Show the number of obstacles together with the drawing of them. */
+  /** Show the number of obstacles in step with their drawing. */
   countObstacles(fleet) {
     if (this.obstacles) write(this.obstacles, whole(fleet.obstacles.size + fleet.more));
   }

@@ -1,9 +1,9 @@
-// Pictures of cameras: the newest one of each, and the best one of each object that this device's own cameras have seen.
+// Panel of camera images: the newest of each camera, and the best of each object that this device's cameras have seen.
 
 import { count, h, moment, show, write } from "./dom.js";
 import { Polled } from "./polled.js";
 
-const EVERY_MS = 10_000; // as often as cameras of other devices send one
+const EVERY_MS = 10_000; // the interval at which cameras of other devices send an image
 
 export class Pictures extends Polled {
   constructor(section) {
@@ -20,7 +20,7 @@ export class Pictures extends Polled {
       item.taken = taken;
       const address = `pictures/${device}/${sensor}`;
       item.firstChild.href = address;
-      item.querySelector("img").src = `${address}?${taken}`; // or the browser would show the last one
+      item.querySelector("img").src = `${address}?${taken}`; // a new query string bypasses the browser's cache
     });
     show(this.kept, kept, ({ name }) => name, ({ name, kind, sensor, at_ms: at }) => {
       const item = frame(`${kind} at ${sensor}, ${moment(at)}`);
@@ -30,5 +30,5 @@ export class Pictures extends Polled {
   }
 }
 
-/** Return a picture with words below it, which opens alone in another tab. */
+/** Return an image with a caption, which opens in a new tab. */
 const frame = (words) => h("li", {}, h("a", { target: "_blank", rel: "noopener" }, h("img", { alt: "", loading: "lazy" }), h("span", { text: words })));

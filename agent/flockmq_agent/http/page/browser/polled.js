@@ -1,10 +1,10 @@
-// A panel whose content the page asks for again and again, as long as somebody can see it.
+// Base class of panels that poll the device for their content while the page is visible.
 
 import { write } from "./dom.js";
 import { ask } from "./feed.js";
 
 export class Polled {
-  /** `asked` is what the device is asked every `everyMs`; `draw(answer)` of the panel shows the answer. */
+  /** `asked` is the API path to poll every `everyMs`. The subclass's `draw(answer)` shows the answer. */
   constructor(section, asked, everyMs) {
     this.section = section;
     this.about = section.querySelector(".about");
@@ -14,12 +14,12 @@ export class Polled {
     document.addEventListener("visibilitychange", () => this.refresh());
   }
 
-  /** What the device needs to know to answer. */
+  /** Return the body of the request. */
   question() {
     return {};
   }
 
-  /** Ask the device nothing until the live feed is open again. */
+  /** Suspend polling until the live feed is open again. */
   pause(isPaused) {
     if (this.isPaused === isPaused) return null;
     this.isPaused = isPaused;

@@ -1,4 +1,4 @@
-// The readings of all devices: one row for each value. Searches run on the device, so that any fleet fits.
+// Table of the readings of all devices, one row per value. Searches run on the device, so any fleet size works.
 
 import { count, h, show, span, value, whole, write } from "./dom.js";
 import { ask } from "./feed.js";
@@ -7,24 +7,24 @@ import { CHARTS, small } from "./history.js";
 const ROWS = 50;
 const ROWS_MAX = 1000;
 const EVERY_MS = 1000;
-const PAUSE = 5; // times as long as the device needed for the last answer
+const PAUSE = 5; // polling pause, as a multiple of the device's last response time
 const CHARTS_MS = 60_000; // a new point comes each minute
-const CHARTS_MAX = 200; // values in one question
+const CHARTS_MAX = 200; // maximum number of values in one history query
 const QUIET_MS = 60_000;
 
-/** Return the name of a value and its device, for people. */
+/** Return the display name of a value, and its device. */
 export function nameOf(path) {
   const [kind, device, name, ...field] = path.split("/");
   const shown = `${name ?? ""} ${field.join("/")}`.trim(); // a field such as l/min may have slashes
-  if (kind === "inference") return [shown.replace(" outputs.", " ").replace(/\.0(?=\.|$)/g, ""), device]; // without places in arrays of one
+  if (kind === "inference") return [shown.replace(" outputs.", " ").replace(/\.0(?=\.|$)/g, ""), device]; // drop the indices of single-item arrays
   return kind === "count" ? [`${device}, total`, "all"] : [shown, device];
 }
 
-/** Return a value as text; null: it was not heard since the device started, and has a history only. */
+/** Format a value. null means that it has only a history, and was not received since the device started. */
 export const textOf = (now, unit = "") => (typeof now === "number" ? `${value(now)}${unit && ` ${unit}`}` : String(now ?? "–"));
 
 export class Readings {
-  /** `onOpen(path)` shows more of a value; `chosen` are those that the user wants to see first. */
+  /** `onOpen(path)` shows the details of a value; `chosen` holds the pinned values. */
   constructor(section, onOpen, chosen) {
     this.section = section;
     this.about = section.querySelector(".about");
@@ -53,7 +53,7 @@ export class Readings {
     }).observe(section);
   }
 
-  /** Ask the device nothing until the live feed is open again. */
+  /** Suspend polling until the live feed is open again. */
   pause(isPaused) {
     this.isPaused = isPaused;
     return this.ask();
@@ -81,7 +81,7 @@ export class Readings {
   }
 
   async ask() {
-    const isNeeded = this.isSeen || !this.known.size; // the first rows are there before somebody comes to them
+    const isNeeded = this.isSeen || !this.known.size; // load the first rows before the user scrolls to them
     if (!isNeeded || document.hidden || this.isPaused) return; // refresh() is called when this changes
     const began = performance.now();
     const question = { find: this.search.value.trim(), device: this.device.value, only: this.only.value, rows: this.rows };
@@ -125,7 +125,7 @@ export class Readings {
     return h("tr", {}, h("th", { scope: "row" }, star, choose, h("small", { text: device })), h("td", { text: device }), h("td", { class: "number" }), h("td", { class: "chart" }), h("td", { class: "number" }));
   }
 
-  /** Offer the devices to choose from, and keep the chosen one. */
+  /** Fill the device filter, and keep its selection. */
   offer(devices) {
     const chosen = this.device.value;
     const all = [...new Set([...devices, ...(chosen ? [chosen] : [])])].sort();

@@ -9,7 +9,7 @@ import { nameOf, textOf } from "./readings.js";
 const ROLLBACK_MS = 600_000; // the device first uploads missing files, which takes long over a weak radio link
 
 export class Sheet {
-  /** `page` finds topics and readings elsewhere on the page. */
+  /** `page` searches for topics and readings in the other panels. */
   constructor(dialog, fleet, page) {
     this.dialog = dialog;
     this.content = dialog.querySelector("div");
@@ -19,7 +19,7 @@ export class Sheet {
     dialog.addEventListener("close", () => (this.redraw = null));
   }
 
-  /** Show something; `redraw` is called when the fleet has changed. */
+  /** Open the sheet with the content that `draw` returns; `redraw` is called when the fleet has changed. */
   open(draw, { isLive = false } = {}) {
     this.redraw = isLive ? draw : null;
     this.content.replaceChildren(...draw());

@@ -1,9 +1,9 @@
-// Sites that meet at the backbone, as their gateways describe them. Each opens a page. Hidden while there is no other one.
+// Panel of the sites on the backbone, from their gateways' summaries; each links to its page. Hidden with only one site.
 
 import { count, h, moment, show, sign, write } from "./dom.js";
 import { Polled } from "./polled.js";
 
-const EVERY_MS = 10_000; // as often as a site writes a new summary
+const EVERY_MS = 10_000; // the interval at which a site publishes its summary
 
 export class Sites extends Polled {
   constructor(section) {

@@ -1,4 +1,4 @@
-// The tree of topics. Branches and values are asked for while they can be seen; searches run on the device.
+// The tree of topics. Branches and values are polled while they are visible; searches run on the device.
 
 import { ago, bytes, count, h, names, show, sign, whole, write } from "./dom.js";
 import { ask } from "./feed.js";
@@ -6,7 +6,7 @@ import { ask } from "./feed.js";
 const ROWS = 100;
 const ROWS_MAX = 1000;
 const EVERY_MS = 1000;
-const PAUSE = 5; // times as long as the device needed for the last answer
+const PAUSE = 5; // polling pause, as a multiple of the device's last response time
 
 export class Topics {
   constructor(section, onPublish) {
@@ -35,13 +35,13 @@ export class Topics {
     }).observe(section);
   }
 
-  /** Ask the device nothing until the live feed is open again. */
+  /** Suspend polling until the live feed is open again. */
   pause(isPaused) {
     this.isPaused = isPaused;
     this.refresh();
   }
 
-  /** Ask the device again after a while. */
+  /** Schedule the next poll. */
   refresh(after = 0) {
     clearTimeout(this.timer);
     this.timer = setTimeout(() => this.ask(), after);
@@ -71,7 +71,7 @@ export class Topics {
     if (!this.tabStop?.offsetParent) this.stop(this.tree.querySelector("button"));
   }
 
-  /** Let the Tab key reach one row only; the arrow keys lead to the others. */
+  /** Make one row the only tab stop; the arrow keys lead to the others. */
   stop(button) {
     if (this.tabStop) this.tabStop.tabIndex = -1;
     this.tabStop = button;
@@ -134,7 +134,7 @@ export class Topics {
     this.refresh();
   }
 
-  /** Look for topics, as a link from elsewhere on the page. */
+  /** Search for topics, on behalf of a link in another panel. */
   find(text) {
     this.search.value = text;
     this.search.scrollIntoView({ block: "center" });
@@ -193,14 +193,14 @@ export class Topics {
   async publish(topic) {
     try {
       const { text, retained } = (await ask("value", { topic, whole: true })) ?? {};
-      this.onPublish({ topic, payload: text ?? "", retained: retained && text != null }); // an empty one would delete binary data
+      this.onPublish({ topic, payload: text ?? "", retained: retained && text != null }); // an empty retained payload would delete the binary value
     } catch (error) {
       write(this.about, error.message);
     }
   }
 }
 
-/** Return who has sent a value: the device, and which of its clients use the topic. */
+/** Describe the sender of a value: the device, and those of its clients that use the topic. */
 const sender = ({ origin, clients }) => [origin && `from ${origin}`, clients.length && `by ${names(clients)}`].filter(Boolean).join(", ");
 
 /** Indent JSON, and leave all other text as it is. */

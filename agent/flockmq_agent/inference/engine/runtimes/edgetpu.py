@@ -1,13 +1,13 @@
 """The Edge TPU backend: the TFLite backend with libedgetpu's delegate.
 
-The accelerator is opened when its worker starts, and held until the worker ends. The kernel tells whether one is
-plugged in, since trying costs a process and seconds. Each Edge TPU needs a worker process of its own: libedgetpu aborts
-on USB errors (frigate #4056), a second process that opens a USB stick kills the first (coral/edgetpu #645), and opening
-holds the interpreter lock for 3 s on a Pi 4 (coral/edgetpu #522).
+The accelerator is opened when its worker starts, and held until the worker ends. The kernel's device lists show whether
+one is plugged in, since trying to open it costs a process and several seconds. Each Edge TPU needs a worker process of
+its own: libedgetpu aborts on USB errors (frigate #4056), a second process that opens a USB stick kills the first
+(coral/edgetpu #645), and opening holds the interpreter lock for 3 s on a Pi 4 (coral/edgetpu #522).
 
 In every runtime a missing library raises OSError and a missing device ValueError. Both become `RuntimeUnavailable`,
-with advice. A file that was not compiled for the Edge TPU runs on the processor; a compiled one does not run without
-it.
+with advice. A file that was not compiled for the Edge TPU runs on the CPU; a compiled file does not run without the
+accelerator.
 """
 
 from __future__ import annotations

@@ -1,18 +1,18 @@
-"""The ONNX backend: ONNX Runtime on the processor, or on a GPU where the installed build supports one.
+"""The ONNX backend: ONNX Runtime on the CPU, or on a GPU if the installed build supports one.
 
-Each model has one session. If it is plain, as quantised networks are, too (QDQ), its input and output are bound to
-fixed arrays once, so the runtime allocates nothing during an inference (83 us instead of 105 us for a network of 600
-kB, measured). That happens after the first inference, unless it gives another shape than the file says: CatBoost writes
-(N) for (N, 1), and PyTorch the batch of its example. Others take and return any numbers and text. Classifiers that
-scikit-learn exports return their probabilities as a list of maps from class to number; these become an array with the
-classes as `labels`.
+Each model has one session. For a plain model, which includes quantised (QDQ) networks, the input and output are bound
+to fixed arrays once, so the runtime allocates nothing during an inference (83 us instead of 105 us for a network of 600
+kB, measured). They are bound after the first inference, and only if the result has the shape that the file declares:
+CatBoost declares (N) for (N, 1), and PyTorch declares the batch size of its example input. Other models may have inputs
+and outputs of any numeric type, or text. Classifiers exported by scikit-learn return their probabilities as a list of
+maps from class to number; the list becomes an array with the classes as `labels`.
 
-Errors while loading become ModelRejected, and errors while running InvokeFailed; the runtime's own classes share no
-base except Exception. Damaged files often run without an error (30 of 30 with one bit flipped, measured), so the bytes
-must be verified before.
+Errors while loading become ModelRejected, and errors while running InvokeFailed; the runtime's own exceptions share no
+base class except Exception. Corrupt files often run without an error (30 of 30 with one bit flipped, measured), so the
+bytes must be verified first.
 
-The official builds of ONNX Runtime send usage data to their vendor as soon as they are imported. flockmq turns that
-off, so only `find_runtime` may import it.
+The official builds of ONNX Runtime send telemetry to their vendor as soon as they are imported. flockmq turns the
+telemetry off, so only `find_runtime` may import the runtime.
 """
 
 from __future__ import annotations
@@ -53,14 +53,14 @@ if TYPE_CHECKING:
 __all__ = ["GPU", "OnnxBackend", "find_runtime", "is_installed"]
 
 GPU: Final = "on a GPU"
-"""In the name of a runtime that uses one."""
+"""Suffix of the runtime's name if it uses a GPU."""
 GPU_PROVIDERS: Final = (
     "TensorrtExecutionProvider",
     "CUDAExecutionProvider",
     "MIGraphXExecutionProvider",
     "ROCMExecutionProvider",
 )
-"""In order of preference. The usual build of ONNX Runtime has none of them."""
+"""GPU execution providers, in order of preference. The default build of ONNX Runtime has none of them."""
 FLOAT: Final = "tensor(float)"
 NUMBERS: Final = {
     FLOAT: "float32",
@@ -73,20 +73,20 @@ NUMBERS: Final = {
         for bits in (8, 16, 32, 64)
     },
 }
-"""ONNX's types to numpy's."""
+"""Maps ONNX numeric types to numpy types."""
 ARRAYS: Final = {**NUMBERS, "tensor(string)": "str"}
 OTHER_OUTPUTS: Final = {
     "seq(map(int64,tensor(float)))": "float32",
     "seq(map(string,tensor(float)))": "float32",
 }
 ENCODERS: Final = (b"OneHotEncoder", b"LabelEncoder", b"CategoryMapper")
-"""Operators that take categories."""
+"""Operators that encode categories."""
 EXACT_MAX: Final = 2**24
-"""Larger whole numbers are not exact as float32."""
+"""Limit up to which float32 represents all integers exactly."""
 UNKNOWN: Final = "Unknown Category"
-"""In the error of an encoder that does not know a category."""
+"""Text in the error that an encoder raises for an unknown category."""
 FATAL_ONLY: Final = 4
-"""Log level: the runtime otherwise also writes to standard error what it raises."""
+"""The runtime's log level. At lower levels it also writes each error that it raises to standard error."""
 _STATUS: Final = re.compile(r"^\[ONNXRuntimeError\] : \d+ : \w+ : ")
 _SOURCE_LINE: Final = re.compile(r"^/\S+:\d+ ")
 
@@ -116,7 +116,7 @@ def find_runtime() -> Runtime:
 
 
 def _gpu_providers(installed: Sequence[str]) -> list[str]:
-    """Return the providers for a GPU, if the kernel shows one for computing."""
+    """Return the installed GPU providers, or none if the kernel lists no compute GPU."""
     has_gpu = any(Path("/dev").glob("nvidia[0-9]*")) or Path("/dev/kfd").exists()
     return [provider for provider in GPU_PROVIDERS if has_gpu and provider in installed]
 
@@ -130,7 +130,7 @@ class OnnxBackend(Backend):
         options = runtime.SessionOptions()
         options.intra_op_num_threads, options.inter_op_num_threads = num_threads, 1
         options.log_severity_level = FATAL_ONLY
-        # Spinning threads would take processor time from the broker.
+        # Spinning threads would take CPU time from the broker.
         options.add_session_config_entry("session.intra_op.allow_spinning", "0")
         try:
             self._session = runtime.InferenceSession(
@@ -138,16 +138,21 @@ class OnnxBackend(Backend):
             )
         except Exception as problem:
             raise ModelRejected(f"does not load: {_reason(problem)}") from problem
-        taken, given = self._session.get_inputs(), self._session.get_outputs()
-        self._taken, self._given = ([each.name for each in tensors] for tensors in (taken, given))
-        self.inputs, self.outputs = _described("input", taken), _described("output", given)
-        self.plain = _is_plain(taken, given)
+        raw_inputs, raw_outputs = self._session.get_inputs(), self._session.get_outputs()
+        self._input_names, self._output_names = (
+            [each.name for each in tensors] for tensors in (raw_inputs, raw_outputs)
+        )
+        self.inputs, self.outputs = (
+            _describe_tensors("input", raw_inputs),
+            _describe_tensors("output", raw_outputs),
+        )
+        self.plain = _is_plain(raw_inputs, raw_outputs)
         self._has_run = False
         self._binding: Any = None
-        self._known = self._known_categories(model)
+        self._categories = self._known_categories(model)
 
     def _known_categories(self, model: bytes) -> dict[int, list[Known]]:
-        """Return what the values of inputs with categories may be, by place, and add samples of them to `inputs`."""
+        """Return the categories of each categorical input by input index, and record samples in `inputs`."""
         takes_text = any(tensor.is_text for tensor in self.inputs)
         if not takes_text and not any(name in model for name in ENCODERS):
             return {}
@@ -157,7 +162,7 @@ class OnnxBackend(Backend):
         )
 
         rows: dict[str, int] = {}
-        for name, tensor in zip(self._taken, self.inputs, strict=True):
+        for name, tensor in zip(self._input_names, self.inputs, strict=True):
             values = math.prod(tensor.shape)
             if values <= VALUES_MAX:
                 rows[name] = math.prod(tensor.shape[1:] or tensor.shape)
@@ -167,7 +172,7 @@ class OnnxBackend(Backend):
                 )
         inputs, found = list(self.inputs), {}
         for name, known in known_categories(model, rows).items():
-            at = self._taken.index(name)
+            at = self._input_names.index(name)
             if inputs[at].is_text or any(each.only for each in known):
                 found[at] = known
                 samples = tuple(_sample(each, is_text=inputs[at].is_text) for each in known)
@@ -176,24 +181,24 @@ class OnnxBackend(Backend):
         return found
 
     def _check_categories(self, arrays: Sequence[Array]) -> None:
-        """Raise InputUnknown for a category that the model does not know."""
+        """Raise UnknownCategoryError for a category that the model does not know."""
         from flockmq_agent.inference.engine.runtimes.onnx_categories import unknown_category  # noqa: PLC0415 - few models need it
 
-        for at, known in self._known.items():
+        for at, known in self._categories.items():
             problem = unknown_category(self.inputs[at].name, arrays[at], known)
             if problem:
                 raise InputUnknown(problem)
 
     def _failure(self, problem: Exception) -> InvokeFailed:
-        """Return the error of an inference that failed."""
+        """Convert the runtime's exception from a failed inference to InvokeFailed."""
         reason = _reason(problem)
         if UNKNOWN not in reason:
             return InvokeFailed(reason)
-        # It reached its encoder in a way that onnx_categories.py does not follow.
+        # The value reached its encoder through operators that onnx_categories.py does not trace.
         names = " or ".join(
             f"inputs.{each.name}"
             for at, each in enumerate(self.inputs)
-            if at in self._known or not self._known
+            if at in self._categories or not self._categories
         )
         return InputUnknown(
             f"the model does not know a category in {names}; correct it, or train the model with it"
@@ -205,14 +210,14 @@ class OnnxBackend(Backend):
         self._result = np.zeros(self.output.shape, np.float32)
         self._binding = self._session.io_binding()
         for bind, name, array in (
-            (self._binding.bind_input, self._taken[0], self._features),
-            (self._binding.bind_output, self._given[0], self._result),
+            (self._binding.bind_input, self._input_names[0], self._features),
+            (self._binding.bind_output, self._output_names[0], self._result),
         ):
             bind(name, "cpu", 0, np.float32, array.shape, array.ctypes.data)
 
     def tensor_names(self) -> list[tuple[str, str]]:
         """See Backend.tensor_names."""
-        return [(self._taken[0], self._given[0])]
+        return [(self._input_names[0], self._output_names[0])]
 
     def invoke(self, features: InputArray) -> FloatArray:
         """Run one inference; see Backend.invoke."""
@@ -224,7 +229,7 @@ class OnnxBackend(Backend):
             if is_first and result.shape == stated:
                 self._bind()
             return result
-        if self._known:
+        if self._categories:
             self._check_categories([features])
         self._features[...] = features
         try:
@@ -234,16 +239,18 @@ class OnnxBackend(Backend):
         return self._result.copy()
 
     def run(self, arrays: Sequence[Array]) -> list[Array]:
-        """Run one inference; see Backend.run. Raises InputUnknown for a category that the model does not know."""
-        if self._known:
+        """Run one inference; see Backend.run. Raises UnknownCategoryError for an unknown category."""
+        if self._categories:
             self._check_categories(arrays)
         try:
-            results = self._session.run(self._given, dict(zip(self._taken, arrays, strict=True)))
+            results = self._session.run(
+                self._output_names, dict(zip(self._input_names, arrays, strict=True))
+            )
         except Exception as problem:
             raise self._failure(problem) from problem
         if not self._has_run:
             self._has_run = True
-            self.outputs = tuple(map(_seen, self.outputs, results))
+            self.outputs = tuple(map(_observed_output, self.outputs, results))
         return list(map(_array, results))
 
 
@@ -256,7 +263,7 @@ def _reason(problem: Exception) -> str:
 
 
 def _after_parameters(text: str) -> str:
-    """Return the text after a function's parameters, or all of it if they do not end."""
+    """Return the text after a C++ parameter list, or the whole text if the parentheses do not close."""
     depth = 0
     for at, character in enumerate(text):
         if character == "(":
@@ -268,15 +275,15 @@ def _after_parameters(text: str) -> str:
     return text
 
 
-def _described(kind: str, tensors: Sequence[Any]) -> tuple[TensorInfo, ...]:
+def _describe_tensors(kind: str, tensors: Sequence[Any]) -> tuple[TensorInfo, ...]:
     """Describe the inputs or outputs. Raises ModelRejected."""
     if not 0 < len(tensors) <= TENSORS_MAX:
         raise ModelRejected(f"has {len(tensors)} {kind}s; the limit is {TENSORS_MAX}")
     names = distinct_names([tensor.name for tensor in tensors], kind)
-    return tuple(map(partial(_described_one, kind), tensors, names))
+    return tuple(map(partial(_describe_tensor, kind), tensors, names))
 
 
-def _described_one(kind: str, tensor: Any, name: str) -> TensorInfo:
+def _describe_tensor(kind: str, tensor: Any, name: str) -> TensorInfo:
     """Describe an input or output. Raises ModelRejected."""
     known = ARRAYS if kind == "input" else ARRAYS | OTHER_OUTPUTS
     dtype = known.get(tensor.type)
@@ -293,7 +300,7 @@ def _described_one(kind: str, tensor: Any, name: str) -> TensorInfo:
 
 
 def _sample(known: Known, *, is_text: bool) -> str | float | None:
-    """Return a category for samples; None if any number will do."""
+    """Return a valid category for sample inputs; None if any number is valid."""
     if is_text:
         texts = (each for each in known.categories if isinstance(each, str))
         return next((text for text in texts if len(text) <= NAME_CHARACTERS_MAX), "")
@@ -302,19 +309,19 @@ def _sample(known: Known, *, is_text: bool) -> str | float | None:
 
 
 def _is_plain(inputs: Sequence[Any], outputs: Sequence[Any]) -> bool:
-    """Return whether a model is plain; see Backend. An open number of rows may be the same in input and output."""
+    """Return whether a model is plain; see Backend. Input and output may share a dynamic batch dimension."""
     if len(inputs) != 1 or len(outputs) != 1 or {inputs[0].type, outputs[0].type} != {FLOAT}:
         return False
     free_in, free_out = (
         [at for at, length in enumerate(tensor.shape) if not isinstance(length, int)]
         for tensor in (inputs[0], outputs[0])
     )
-    # The runtime shows an unknown number of dimensions as none.
+    # The runtime reports an unknown rank as an empty shape.
     return bool(outputs[0].shape) and free_in in ([], [0]) and free_out in ([], free_in)
 
 
-def _seen(tensor: TensorInfo, result: Any) -> TensorInfo:
-    """Describe an output, with its result on zeros."""
+def _observed_output(tensor: TensorInfo, result: Any) -> TensorInfo:
+    """Update an output's shape and labels from the result of the first inference."""
     shape = tuple(max(length, 1) for length in _array(result).shape)
     labels: tuple[str, ...] = ()
     if isinstance(result, list) and result:
@@ -323,7 +330,7 @@ def _seen(tensor: TensorInfo, result: Any) -> TensorInfo:
 
 
 def _array(result: Any) -> Array:
-    """Return a result as an array. A list of maps has a row for each map."""
+    """Convert a result to an array. A list of maps becomes one row per map."""
     if isinstance(result, list):
         labels = list(result[0]) if result else []
         return np.array([[row[label] for label in labels] for row in result], np.float32)

@@ -1,10 +1,10 @@
-"""Finds out which categories an ONNX model knows: the texts and numbers of scikit-learn's encoders.
+"""Extracts the valid categories of an ONNX model's inputs from its scikit-learn encoders.
 
-A model may fail on any other one, even in its first inference. So the worker takes one of these for its trial, and
-refuses others by name before the model runs.
+A model may fail on an unknown category, even in its first inference. The worker therefore uses a known category for its
+test run, and rejects unknown categories, by name, before the model runs.
 
-Decides: what each value of an input may be, by following it through the graph to the first encoder. Where a value takes
-a way that is unknown here, anything may be right. Pure.
+Each input column is traced through the graph to the first encoder. If a column passes through an operator that this
+module does not understand, any value is accepted. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = ["VALUES_MAX", "Category", "Known", "known_categories", "listed", "unknown_category"]
 
-# Numbers of fields, from onnx.proto.
+# Protobuf field numbers, from onnx.proto.
 GRAPH: Final = 7
 NODE, INITIALIZER = 1, 5
 NODE_INPUT, NODE_OUTPUT, NODE_TYPE, NODE_ATTRIBUTE = 1, 2, 4, 5
@@ -35,45 +35,47 @@ ATTRIBUTE_NAME, ATTRIBUTE_INT, ATTRIBUTE_TENSOR = 1, 3, 5
 ATTRIBUTE_FLOATS, ATTRIBUTE_INTS, ATTRIBUTE_STRINGS = 7, 8, 9
 TENSOR_TYPE, TENSOR_STRINGS, TENSOR_INT64, TENSOR_NAME, TENSOR_RAW = 2, 6, 7, 8, 9
 FLOATS: Final = ((1, "<f4", 4), (11, "<f8", 10))
-"""Types of tensors with fractions, what numpy calls them, and the field with their values."""
+"""Floating-point tensor types: the ONNX type number, the numpy type, and the number of the field with the values."""
 
-PASSING: Final = frozenset({"Identity", "Cast", "Reshape", "Flatten", "Squeeze", "Unsqueeze"})
-"""Operators that keep the values of a row in order."""
-CHOOSING: Final = frozenset({"ArrayFeatureExtractor", "Gather"})
-"""Operators that take some values of a row."""
+PASS_THROUGH_OPERATORS: Final = frozenset(
+    {"Identity", "Cast", "Reshape", "Flatten", "Squeeze", "Unsqueeze"}
+)
+"""Operators that preserve the columns and their order."""
+SELECTING_OPERATORS: Final = frozenset({"ArrayFeatureExtractor", "Gather"})
+"""Operators that select columns."""
 ENCODERS: Final = {
     "OneHotEncoder": ("cats_strings", "cats_int64s"),
     "LabelEncoder": ("keys_strings", "keys_int64s", "keys_floats", "keys_tensor"),
     "CategoryMapper": ("cats_strings",),
 }
-"""Operators that take categories, and where they have them."""
+"""Operators that encode categories, and the attributes that list the categories."""
 VALUES_MAX: Final = 65_536
-"""Of an input that has categories. Tables have up to some hundred columns. Guess."""
+"""Maximum number of values in a categorical input. Tables have up to a few hundred columns. An estimate."""
 SHOWN_MAX: Final = 8
-"""Categories that a message lists."""
+"""Maximum number of categories that an error message lists."""
 
 Category: TypeAlias = str | float
 
 
 class Known(NamedTuple):
-    """What a value of an input may be."""
+    """The categories of one input column."""
 
     categories: tuple[Category, ...] = ()
-    """What the model knows; empty if that cannot be told, or the value is no category."""
+    """The categories that the model knows; empty if they cannot be determined or the column is not categorical."""
     only: frozenset[Category] = frozenset()
-    """The same if nothing else is possible, since the model's maker did not say what becomes of others."""
+    """The only accepted categories, if the encoder has no default for unknown values; otherwise empty."""
 
 
 Value = tuple[str, int]
-"""An input, and the place of one of its values in a row."""
+"""An input column: the input's name and the column's index."""
 
 
 def known_categories(model: bytes, inputs: Mapping[str, int]) -> dict[str, list[Known]]:
-    """Return what each value of some inputs may be.
+    """Return the categories of each column of the given inputs.
 
     Args:
-        model: The file.
-        inputs: The inputs, with the number of values in a row.
+        model: The ONNX file.
+        inputs: The number of columns, by input name.
     """
     found = {name: [Known()] * length for name, length in inputs.items()}
     rows: dict[str, list[Value]] = {
@@ -83,25 +85,25 @@ def known_categories(model: bytes, inputs: Mapping[str, int]) -> dict[str, list[
         for graph in parts_of(memoryview(model), GRAPH):
             constants = {text_of(each, TENSOR_NAME): each for each in parts_of(graph, INITIALIZER)}
             for node in parts_of(graph, NODE):
-                _follow(node, constants, rows, found)
-    except (ValueError, LookupError):  # damaged, or of a form that the runtime understands better
+                _trace_node(node, constants, rows, found)
+    except (ValueError, LookupError):  # corrupt, or a construct that only the runtime understands
         pass
     return found
 
 
 def unknown_category(name: str, array: Array, known: Sequence[Known]) -> str:
-    """Describe a category that a model does not know; empty if there is none.
+    """Describe the first unknown category in an input; empty if all values are valid.
 
     Args:
         name: The name of the input.
-        array: Its values.
-        known: What each value of a row may be.
+        array: The input's values.
+        known: The categories of each column.
     """
     rows = array.reshape(-1, len(known))
     for at, (categories, only) in enumerate(known):
         as_encoded = (
             np.float32 if any(isinstance(each, float) for each in only) else int
-        )  # as its cast
+        )  # cast the value as the encoder does
         for value in dict.fromkeys(rows[:, at].tolist()) if only else ():
             if (value if isinstance(value, str) else as_encoded(value)) not in only:
                 shown = f'"{value:.64}"' if isinstance(value, str) else f"{value:g}"
@@ -113,50 +115,50 @@ def unknown_category(name: str, array: Array, known: Sequence[Known]) -> str:
 
 
 def listed(categories: Sequence[Category]) -> str:
-    """Return the first categories, for people."""
+    """Format the first few categories for an error message."""
     few = categories[:SHOWN_MAX]
     shown = ", ".join(f"{each:g}" if isinstance(each, float) else str(each) for each in few)[:256]
     return shown + (", ..." if len(categories) > SHOWN_MAX else "")
 
 
-def _follow(
+def _trace_node(
     node: memoryview,
     constants: Mapping[str, memoryview],
     rows: dict[str, list[Value]],
     found: dict[str, list[Known]],
 ) -> None:
-    """Note what a node does with the values of inputs. Raises ValueError, LookupError."""
-    taken = [bytes(value).decode() for value in parts_of(node, NODE_INPUT)]
-    if not any(name in rows for name in taken):
+    """Trace input columns through one graph node. Raises ValueError, LookupError."""
+    node_inputs = [bytes(value).decode() for value in parts_of(node, NODE_INPUT)]
+    if not any(name in rows for name in node_inputs):
         return
     kind, output = text_of(node, NODE_TYPE), text_of(node, NODE_OUTPUT)
-    if kind in PASSING:
-        rows[output] = rows[taken[0]]
-    elif kind == "Concat" and all(name in rows for name in taken):
-        if sum(len(rows[name]) for name in taken) > VALUES_MAX:
+    if kind in PASS_THROUGH_OPERATORS:
+        rows[output] = rows[node_inputs[0]]
+    elif kind == "Concat" and all(name in rows for name in node_inputs):
+        if sum(len(rows[name]) for name in node_inputs) > VALUES_MAX:
             raise ValueError("a row that has too many values")
-        rows[output] = [value for name in taken for value in rows[name]]
-    elif kind in CHOOSING and taken[1] in constants:
-        rows[output] = [rows[taken[0]][at] for at in _integers(constants[taken[1]])]
+        rows[output] = [value for name in node_inputs for value in rows[name]]
+    elif kind in SELECTING_OPERATORS and node_inputs[1] in constants:
+        rows[output] = [rows[node_inputs[0]][at] for at in _integers(constants[node_inputs[1]])]
     elif kind in ENCODERS:
-        known = _known(node, kind)
-        for name, at in rows[taken[0]]:
-            found[name][at] = _both(found[name][at], known)
+        known = _encoder_categories(node, kind)
+        for name, at in rows[node_inputs[0]]:
+            found[name][at] = _merge(found[name][at], known)
 
 
-def _known(node: memoryview, kind: str) -> Known:
-    """Return what an encoder knows."""
+def _encoder_categories(node: memoryview, kind: str) -> Known:
+    """Return the categories of an encoder node."""
     attributes = {text_of(each, ATTRIBUTE_NAME): each for each in parts_of(node, NODE_ATTRIBUTE)}
     found: list[Category] = []
     for name in ENCODERS[kind]:
         for attribute in _named(attributes, name):
             found += [bytes(text).decode() for text in parts_of(attribute, ATTRIBUTE_STRINGS)]
             found += _numbers(attribute, ATTRIBUTE_INTS)
-            found += _fractions(attribute, "<f4", ATTRIBUTE_FLOATS)
+            found += _floats(attribute, "<f4", ATTRIBUTE_FLOATS)
             for tensor in parts_of(attribute, ATTRIBUTE_TENSOR):
                 found += [bytes(text).decode() for text in parts_of(tensor, TENSOR_STRINGS)]
                 found += _values(tensor)
-    if kind == "OneHotEncoder":  # its default is to give zeros for others
+    if kind == "OneHotEncoder":  # by default this encoder maps unknown categories to zeros
         zeros = [
             field.value
             for attribute in _named(attributes, "zeros")
@@ -169,8 +171,8 @@ def _known(node: memoryview, kind: str) -> Known:
     return Known(tuple(found), frozenset(found if only else ()))
 
 
-def _both(one: Known, other: Known) -> Known:
-    """Return what two encoders of the same value know."""
+def _merge(one: Known, other: Known) -> Known:
+    """Merge the categories of two encoders that read the same column."""
     if not one.categories:
         return other
     if one.only and other.only:
@@ -188,12 +190,12 @@ def _values(tensor: memoryview) -> list[Category]:
     kinds = [field.value for field in fields_of(tensor) if field.number == TENSOR_TYPE]
     for kind, dtype, number in FLOATS:
         if kinds == [kind]:
-            return list(_fractions(tensor, dtype, TENSOR_RAW, number))
+            return list(_floats(tensor, dtype, TENSOR_RAW, number))
     return list(_integers(tensor))
 
 
-def _fractions(data: memoryview, dtype: str, *numbers: int) -> list[float]:
-    """Return the values of a repeated field, each in a field of its own or all in one, as float32 has them."""
+def _floats(data: memoryview, dtype: str, *numbers: int) -> list[float]:
+    """Return the values of a repeated float field, packed or not, rounded to float32."""
     whole = b"".join(part for number in numbers for part in parts_of(data, number))
     return [float(value) for value in np.frombuffer(whole, dtype).astype(np.float32)]
 
@@ -207,7 +209,7 @@ def _integers(tensor: memoryview) -> list[int]:
 
 
 def _numbers(data: memoryview, number: int) -> list[int]:
-    """Return the int64 values of a repeated field, each in a field of its own or all in one."""
+    """Return the values of a repeated int64 field, packed or not."""
     found: list[int] = []
     for field in fields_of(data):
         if field.number != number:

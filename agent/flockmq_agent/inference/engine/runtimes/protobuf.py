@@ -1,4 +1,4 @@
-"""Reads and writes single fields of protobuf, the format of ONNX files. Pure."""
+"""Minimal protobuf reader and writer for single fields of ONNX files. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def fields_of(data: memoryview) -> Iterator[Field]:
 
 
 def read_varint(data: memoryview, at: int) -> tuple[int, int]:
-    """Decode an integer. Return it with the position after it."""
+    """Decode a varint. Return its value and the offset after it."""
     value = shift = 0
     while True:
         byte = data[at]
@@ -57,24 +57,24 @@ def read_varint(data: memoryview, at: int) -> tuple[int, int]:
 
 
 def parts_of(data: memoryview, number: int) -> Iterator[memoryview]:
-    """Yield the fields of a number that are text, bytes or messages."""
+    """Yield the content of each field with this number that holds a string, bytes or a message."""
     for field in fields_of(data):
         if field.number == number and isinstance(field.value, memoryview):
             yield field.value
 
 
 def text_of(data: memoryview, number: int) -> str:
-    """Return the first text of a number; empty if there is none."""
+    """Return the first string field with this number; empty if there is none."""
     return next((bytes(value).decode(errors="replace") for value in parts_of(data, number)), "")
 
 
 def bytes_field(number: int, data: bytes) -> bytes:
-    """Return a field of bytes, text or another message."""
+    """Encode a length-delimited field: bytes, a string or a nested message."""
     return varint(number << 3 | BYTES) + varint(len(data)) + data
 
 
 def varint(value: int) -> bytes:
-    """Encode an integer."""
+    """Encode a varint."""
     data = bytearray()
     while value > 127:
         data.append(value & 127 | 128)

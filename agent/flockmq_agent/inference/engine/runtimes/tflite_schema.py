@@ -1,6 +1,7 @@
-"""The classes that read and write TFLite files. They come with LiteRT; tflite-runtime has none.
+"""Access to the FlatBuffers classes that read and write TFLite files.
 
-Commands need them to cut a model into stages; devices do not.
+The classes come with LiteRT, but not with tflite-runtime. Commands need them to cut a model into stages; devices do
+not.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from flockmq_agent.core.interfaces.backend import RuntimeUnavailable
 __all__ = ["load_schema", "new_builder"]
 
 DATA_ALIGNMENT = 16
-"""The format aligns weights to this, and the generated classes do not."""
+"""Alignment of weights in bytes. The format requires it, but the generated classes do not apply it."""
 
 
 def load_schema() -> Any:

@@ -1,9 +1,9 @@
-"""Combines the four outputs of a detection model, such as MobileNet-SSD, into one tensor.
+"""Combines the four outputs of an object detection model, such as MobileNet-SSD, into one tensor.
 
-Such files end in the operator TFLite_Detection_PostProcess, as those of Coral and TensorFlow do. Its outputs are boxes,
-classes, scores and their count. Converters of TensorFlow 2 put scores first and classes last. The names do not show the
-order, so the position of the boxes identifies it. Non-maximum suppression is done in the model. A count that is not
-finite counts as none.
+Detection models from Coral and TensorFlow end in the operator TFLite_Detection_PostProcess. Its outputs are boxes,
+classes, scores and the number of detections. TensorFlow 2 converters put scores first and classes last. The tensor
+names do not reveal the order, so it is inferred from the position of the boxes. The model does the non-maximum
+suppression. A number of detections that is not finite is treated as 0.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Outputs(NamedTuple):
 
 
 def outputs_of(shapes: Sequence[tuple[int, ...]]) -> Outputs | None:
-    """Identify the outputs of a detection model; None if these are others."""
+    """Identify the outputs of a detection model by their shapes; None for any other model."""
     if len(shapes) != len(Outputs._fields):
         return None
     orders = (Outputs(0, 1, 2, 3), Outputs(boxes=1, kinds=3, scores=0, found=2))
@@ -53,7 +53,7 @@ def _fit(order: Outputs, shapes: Sequence[tuple[int, ...]]) -> bool:
 
 
 def join(boxes: FloatArray, kinds: FloatArray, scores: FloatArray, found: FloatArray) -> FloatArray:
-    """Return float32 of shape (1, rows, COLUMNS). Rows beyond the count are 0."""
+    """Return the detections as float32 of shape (1, rows, COLUMNS). Rows beyond the detection count are 0."""
     rows = np.zeros((*scores.shape, COLUMNS), np.float32)
     stated = float(found.ravel()[0])
     count = int(min(max(stated, 0), scores.shape[1])) if np.isfinite(stated) else 0

@@ -1,9 +1,9 @@
-"""Converts camera pictures to the input of a model.
+"""Image preprocessing: converts camera frames to the input of a model.
 
-Pixels stay uint8 until they reach the worker: a picture is a quarter of the size, needs no check for NaN, and the
-device, which also runs a broker, only copies it. For a quantised model, a table maps each of the 256 values to the
-model's integers. Converting to float32 and quantising took four times as long (measured). The same
-normalisation applies to all pixels of a picture.
+Pixels stay uint8 until they reach the worker. An image is then a quarter of its float32 size and needs no NaN check,
+and the device process, which also runs the broker, only copies it. For a quantised model, a lookup table maps each of
+the 256 pixel values to the model's integers; converting to float32 and quantising took four times as long (measured).
+The same normalisation applies to all pixels of an image.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ __all__ = ["PictureBackend", "PixelConverter", "Pixels"]
 
 
 class Pixels(NamedTuple):
-    """Normalisation of a pixel from 0 to 255: (pixel - mean) / deviation.
+    """Normalisation of pixel values from 0 to 255: (pixel - mean) / deviation.
 
-    Both are one number, or one for each colour of a picture of shape (1, colours, height, width).
+    Each field is a scalar, or has one value per channel of an image of shape (1, channels, height, width).
     """
 
     mean: float | Sequence[float]
@@ -35,10 +35,10 @@ class Pixels(NamedTuple):
 
 
 class PixelConverter:
-    """Converts pictures to the input of a model: to its own integers, or to float32.
+    """Converts images to the input of a model: to its quantised integers, or to float32.
 
     Args:
-        tensor: The input.
+        tensor: The model's input.
         pixels: The normalisation.
     """
 
@@ -56,7 +56,7 @@ class PixelConverter:
     def convert(self, picture: npt.NDArray[np.uint8]) -> InputArray:
         """Convert uint8 pixels of the input's shape. The next call may overwrite the result."""
         if self._tensor.dtype == "uint8" and not self._table:
-            return picture  # such a model takes the pixels as they are
+            return picture  # an unquantised uint8 input needs no conversion
         if not self._table:
             if picture.shape != self._values.shape:
                 self._values = np.empty(picture.shape, np.float32)
@@ -71,14 +71,14 @@ class PixelConverter:
 
 
 def _broadcast(of_colours: float | Sequence[float]) -> float | FloatArray:
-    """Return one number, or an array that fits pictures with colours first."""
+    """Return a scalar, or an array that broadcasts over channels-first images."""
     if isinstance(of_colours, int | float):
         return of_colours
     return np.array(of_colours, np.float32).reshape(-1, 1, 1)
 
 
 class PictureBackend(Backend):
-    """Wraps a backend to take uint8 pixels of the first input's shape."""
+    """Wraps a backend so that its first input accepts uint8 pixels."""
 
     def __init__(self, backend: Backend, pixels: Pixels) -> None:
         self.inputs, self.outputs, self.plain = backend.inputs, backend.outputs, backend.plain

@@ -1,4 +1,4 @@
-"""Turns values into the inputs that a model takes by name, and checks the outputs of a worker."""
+"""Converts values to the arrays of a model's named inputs, and validates the outputs of a worker."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ _NUMBERED: Final = re.compile(r"^(keras_tensor|input_layer|input)_\d+$|_\d+(_inp
 
 
 class NamedInputs(dict[str, Any]):
-    """The inputs that a caller fills by name.
+    """The dictionary that a caller fills with a value for each input name.
 
     Args:
-        tensors: Describes them.
+        tensors: Descriptions of the model's inputs.
     """
 
     def __init__(self, tensors: Sequence[TensorInfo]) -> None:
@@ -41,22 +41,22 @@ class NamedInputs(dict[str, Any]):
         self.tensors = tensors
 
 
-def flat(place: str, path: ValuePath, value: Any, names: Sequence[str] = ()) -> list[Any]:
-    """Return a value, or those of an array. Numbers become floats; false and true become `names`, if there are any.
+def flat(setting: str, path: ValuePath, value: Any, names: Sequence[str] = ()) -> list[Any]:
+    """Return a scalar or array as a flat list. Numbers become floats; booleans become `names`, if given.
 
     Raises:
-        InputRefused: There is none, or it is neither a number nor text.
+        InputRefused: The value is missing, or is neither a number nor text.
     """
     if value is None:
         raise InputRefused(
-            f"{place}: there is no value at {path}; publish one, or correct the path"
+            f"{setting}: there is no value at {path}; publish one, or correct the path"
         )
     values = value if isinstance(value, list | tuple) else [value]
     kinds: dict[type, str] = {type(None): "null", dict: "an object", list: "an array"}
     for each in values:
         if not isinstance(each, int | float | str):
             kind = kinds.get(type(each), "an object")
-            raise InputRefused(f"{place}: {path} is {kind}; name a field with a number or text")
+            raise InputRefused(f"{setting}: {path} is {kind}; name a field with a number or text")
     return [_plain(each, names) for each in values]
 
 
@@ -66,42 +66,42 @@ def _plain(value: float | str, names: Sequence[str]) -> Any:
     return value if isinstance(value, bool | str) else float(value)
 
 
-def checked(place: str, path: ValuePath, value: Any, *, is_text: bool) -> Any:
-    """Return a value as the model takes it: a number in a text, or a whole number as text. Raises InputRefused."""
+def checked(setting: str, path: ValuePath, value: Any, *, is_text: bool) -> Any:
+    """Coerce a value to the input's type: numeric text to a number, an integer to text. Raises InputRefused."""
     if isinstance(value, str) and not is_text:
-        meant = value_of(value)
-        value = value if meant is None else meant
+        parsed = value_of(value)
+        value = value if parsed is None else parsed
     if isinstance(value, str) is is_text:
         return value if is_text else float(value)
     if is_text and isinstance(value, bool):
         raise InputRefused(
-            f"{place}: {path} is {str(value).lower()}, but the model takes text; name both, as in "
+            f"{setting}: {path} is {str(value).lower()}, but the model takes text; name both, as in "
             f'{{ of = "{path}", on = "open", off = "closed" }}'
         )
     if is_text:
         if (
             float(value).is_integer() and abs(value) < 1e15
-        ):  # with decimals it may have been 2.5 or 2.50
+        ):  # the text of a fraction is ambiguous: 2.5 or 2.50
             return f"{value:.0f}"
         raise InputRefused(
-            f"{place}: {path} is the number {value:g}, but the model takes text; publish text, or name another field"
+            f"{setting}: {path} is the number {value:g}, but the model takes text; publish text, or name another field"
         )
     shown = value if len(value) <= _SHOWN_MAX else f"{value[:_SHOWN_MAX]}..."
     raise InputRefused(
-        f'{place}: {path} is text, "{shown}", but the model takes numbers; publish a number such as 21.5, or name '
+        f'{setting}: {path} is text, "{shown}", but the model takes numbers; publish a number such as 21.5, or name '
         "another field"
     )
 
 
 def arrays_of(
-    given: Mapping[str, Any], inputs: Sequence[TensorInfo], *, is_picture: bool = False
+    given: Mapping[str, Any], inputs: Sequence[TensorInfo], *, is_image: bool = False
 ) -> list[Array]:
-    """Return an array for each input, in the order of the file and of the type that the worker takes.
+    """Return an array for each input, in the file's order and of the type that the worker expects.
 
     Args:
-        given: Anything that numpy turns into arrays, by the names of the inputs. One row may be a flat list.
-        inputs: The inputs.
-        is_picture: Whether the first one is a picture, as uint8.
+        given: Array-like values, keyed by input name. A single row may be a flat list.
+        inputs: Descriptions of the model's inputs.
+        is_image: Whether the first input is a uint8 image.
 
     Raises:
         InputRefused: An input is missing, unknown, or has the wrong shape or type.
@@ -113,16 +113,16 @@ def arrays_of(
     arrays = []
     for number, tensor in enumerate(inputs):
         dtype = "float32" if tensor.is_float else tensor.dtype
-        if is_picture and number == 0:
+        if is_image and number == 0:
             dtype = "uint8"
         arrays.append(_array_of(given[tensor.name], tensor, np.dtype(dtype)))
     return arrays
 
 
 def renamed(given: Mapping[str, V], inputs: Sequence[TensorInfo]) -> Mapping[str, V]:
-    """Return an only input under the model's name for it, if Keras has just numbered that again.
+    """Rename a single input to the model's name for it, if the names differ only in a number added by Keras.
 
-    Each training in a program does that to inputs without a name: `keras_tensor` becomes `keras_tensor_12`, and
+    Keras renumbers unnamed inputs each time a program trains a model: `keras_tensor` becomes `keras_tensor_12`, and
     `dense_input` becomes `dense_3_input`.
     """
     if len(given) != 1 or len(inputs) != 1:
@@ -138,7 +138,7 @@ def _unnumbered(name: str) -> str:
 
 
 def wrong_names(names: Mapping[str, Any], inputs: Sequence[TensorInfo]) -> str:
-    """Describe how names differ from those of the inputs; empty if they do not."""
+    """Describe how `names` differs from the model's input names; empty if they match."""
     known = [tensor.name for tensor in inputs]
     for name in names:
         if name not in known:
@@ -152,7 +152,7 @@ def _array_of(values: Any, tensor: TensorInfo, dtype: np.dtype[Any]) -> Array:
     name = f"inputs.{tensor.name}"
     array = _texts(name, values) if tensor.is_text else _numbers(name, values)
     if array.ndim == 1 < len(tensor.shape):
-        # A file may also leave the length of a row open.
+        # The length of a row may be dynamic too.
         shape = [
             -1 if at and at in tensor.open else length for at, length in enumerate(tensor.shape)
         ]
@@ -220,21 +220,21 @@ def _is_finite(array: Array) -> bool:
 
 
 def read_outputs(
-    shared: SharedArrays, forms_bytes: bytes, start: int, outputs: Sequence[TensorInfo]
+    shared: SharedArrays, header_bytes: bytes, start: int, outputs: Sequence[TensorInfo]
 ) -> list[Array]:
-    """Return a worker's reply: an array for each output.
+    """Read and validate a worker's reply, and return an array for each output.
 
     Args:
         shared: The shared memory.
-        forms_bytes: The size of their forms, as the worker wrote it.
-        start: Where they are.
-        outputs: The outputs.
+        header_bytes: Size of the array header, in decimal digits as the worker sent it.
+        start: Offset of the header in the shared memory.
+        outputs: Descriptions of the model's outputs.
 
     Raises:
-        ValueError: The worker has not written such arrays.
-        OutputNotFinite: There is NaN or infinity in them.
+        ValueError: The arrays are malformed or do not match `outputs`.
+        OutputNotFinite: An output contains NaN or infinity.
     """
-    views, _ = shared.read(int(forms_bytes), start)
+    views, _ = shared.read(int(header_bytes), start)
     if len(views) != len(outputs):
         raise ValueError(f"{len(views)} outputs instead of {len(outputs)}")
     arrays = [view.copy() for view in views]

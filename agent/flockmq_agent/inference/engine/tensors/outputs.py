@@ -1,4 +1,4 @@
-"""What a device publishes of a model's output."""
+"""Converts a model's outputs to the values in a published inference message."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 __all__ = ["named_outputs", "published_outputs"]
 
 OUTPUTS_MAX: Final = 16
-"""A limit of the topic contract."""
+"""Maximum number of values in the `forecast` field, as set by the topic contract."""
 OUTPUTS_BYTES_MAX: Final = 60 * 1024
-"""As JSON. With the other fields they fit a payload of 64 KiB."""
+"""Maximum size of the outputs as JSON, so that the whole message fits in a payload of 64 KiB."""
 
 
 def published_outputs(output: FloatArray) -> tuple[float, ...]:
-    """Return the first values: with three decimals, or with three significant digits below 1."""
+    """Return the first OUTPUTS_MAX values, rounded to three decimals, or three significant digits below 1."""
     return tuple(map(_rounded, output.ravel()[:OUTPUTS_MAX].tolist()))
 
 
@@ -34,10 +34,10 @@ def _rounded(value: float) -> float:
 def named_outputs(
     outputs: Mapping[str, Array], tensors: Sequence[TensorInfo]
 ) -> tuple[dict[str, Any], list[str]]:
-    """Return all outputs as JSON values, and the names of those that are left out because they are too large.
+    """Return all outputs as JSON values, and the names of the outputs that are omitted as too large.
 
-    Arrays are lists. Where the file names the values of a row, such as the classes of a classifier, a row is a map.
-    Numbers have the fewest digits that give the same number again.
+    Arrays become lists. If the model file labels the values of a row, as with the classes of a classifier, each row
+    becomes a map. Numbers use the shortest representation that round-trips.
     """
     labels = {tensor.name: tensor.labels for tensor in tensors}
     published: dict[str, Any] = {}

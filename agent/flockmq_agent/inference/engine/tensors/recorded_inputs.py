@@ -1,4 +1,4 @@
-"""Keeps what a model ran on, so that another version of it can run on the same."""
+"""Copies and restores model inputs, so that another version of the model can run on the same input."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ __all__ = ["copy_of", "fill_again"]
 
 
 def copy_of(given: Any) -> Any:
-    """Return a copy of a model's input, or of its inputs by name."""
+    """Return a copy of a model input, which is an array or a dictionary of named arrays."""
     if isinstance(given, dict):
         return {name: np.array(values) for name, values in given.items()}
     return given.copy()
 
 
 def fill_again(given: Any, into: Any) -> None:
-    """Fill a model's input, or its inputs by name, with what was kept.
+    """Write a saved input into a model's input array, or into its dictionary of named inputs.
 
     Raises:
-        InputRefused: The model takes another shape.
+        InputRefused: The model expects a different shape.
     """
     if isinstance(given, dict):
         into.update(given)

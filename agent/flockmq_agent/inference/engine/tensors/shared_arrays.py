@@ -1,10 +1,10 @@
-"""Passes lists of arrays between a device and its worker, for models that are not plain and for batches.
+"""Passes lists of arrays through shared memory, for batches and for models that are not plain.
 
-The arrays are in the shared memory: first their types and shapes as JSON, then each array. Those of a reply follow
-those of its request, which the model may still use. The memory grows when needed, up to a limit for each direction.
-Text is stored with four bytes for each character.
+The memory holds a JSON header with the types and shapes, followed by the arrays. A reply is written behind its request,
+because the model may still be using the request's arrays. The memory grows on demand, up to a limit for each direction.
+Text is stored with four bytes per character.
 
-The device checks all that it reads, since a model may have taken control of the worker.
+The device validates everything that it reads, since a malicious model may control the worker.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ if TYPE_CHECKING:
 __all__ = ["Place", "SharedArrays", "is_text_valid"]
 
 ALIGNMENT_BYTES: Final = 64  # a cache line
-FORMS_BYTES_MAX: Final = 64 * 1024
-"""Types and shapes of 64 arrays need 5 KB."""
+HEADER_BYTES_MAX: Final = 64 * 1024
+"""Maximum size of the header. The types and shapes of 64 arrays need 5 KB."""
 NUMBERS_OR_TEXT: Final = re.compile(r"[<|][biuf][1248]|<U[0-9]{1,8}")
 DIMENSIONS_MAX: Final = 32
-"""More than numpy 1 supports."""
+"""Maximum rank of an array; numpy 1 supports no more."""
 LAST_CHARACTER: Final = 0x10FFFF
 SURROGATES: Final = (0xD800, 0xDFFF)
 
 
 class Place(NamedTuple):
-    """Where arrays are: the size of their JSON in bytes, and the end of the last array."""
+    """Extent of written arrays: the size of their header in bytes, and the offset at which the last array ends."""
 
-    forms_bytes: int
+    header_bytes: int
     end: int
 
 
@@ -56,47 +56,47 @@ class SharedArrays:
         self._map: mmap.mmap | None = None
 
     def write(self, arrays: Sequence[Array], start: int = 0) -> Place:
-        """Write arrays, from a position on.
+        """Write a header and arrays, beginning at offset `start`.
 
         Raises:
-            ValueError: They are too large.
+            ValueError: The arrays are too large.
             OSError: There is not enough memory.
         """
         size = sum(array.nbytes for array in arrays)
         if size > self._bytes_max:
             raise ValueError(f"{size} bytes; the limit is {self._bytes_max}")
-        forms = json.dumps([[array.dtype.str, array.shape] for array in arrays]).encode()
-        starts, end = _layout(start + len(forms), [array.nbytes for array in arrays])
+        header = json.dumps([[array.dtype.str, array.shape] for array in arrays]).encode()
+        starts, end = _layout(start + len(header), [array.nbytes for array in arrays])
         os.posix_fallocate(self._descriptor, 0, end)
         memory = self._memory(end)
-        memory[start : start + len(forms)] = forms
+        memory[start : start + len(header)] = header
         for array, at in zip(arrays, starts, strict=True):
             np.ndarray(array.shape, array.dtype, memory, at)[...] = array
-        return Place(len(forms), end)
+        return Place(len(header), end)
 
-    def read(self, forms_bytes: int, start: int = 0) -> tuple[list[Array], int]:
-        """Return the arrays at a position, and where they end. The next request overwrites them.
+    def read(self, header_bytes: int, start: int = 0) -> tuple[list[Array], int]:
+        """Return views of the arrays at offset `start`, and their end offset. The next request overwrites them.
 
         Raises:
-            ValueError: There are none, or they are outside the memory.
+            ValueError: The header is invalid, or the arrays extend beyond the memory.
         """
-        if not 0 < forms_bytes <= FORMS_BYTES_MAX:
-            raise ValueError(f"forms of {forms_bytes} bytes")
+        if not 0 < header_bytes <= HEADER_BYTES_MAX:
+            raise ValueError(f"an array header of {header_bytes} bytes")
         try:
-            forms = [
-                _read_form(form)
-                for form in json.loads(os.pread(self._descriptor, forms_bytes, start))
+            entries = [
+                _read_entry(entry)
+                for entry in json.loads(os.pread(self._descriptor, header_bytes, start))
             ]
         except (TypeError, RecursionError) as problem:
             raise ValueError(str(problem)) from None
-        sizes = [dtype.itemsize * math.prod(shape) for dtype, shape in forms]
+        sizes = [dtype.itemsize * math.prod(shape) for dtype, shape in entries]
         if sum(sizes) > self._bytes_max:
             raise ValueError(f"arrays of {sum(sizes)} bytes")
-        starts, end = _layout(start + forms_bytes, sizes)
+        starts, end = _layout(start + header_bytes, sizes)
         memory = self._memory(end)
         return [
             np.ndarray(shape, dtype, memory, at)
-            for (dtype, shape), at in zip(forms, starts, strict=True)
+            for (dtype, shape), at in zip(entries, starts, strict=True)
         ], end
 
     def _memory(self, size: int) -> mmap.mmap:
@@ -107,14 +107,14 @@ class SharedArrays:
 
 
 def is_text_valid(text: Array) -> bool:
-    """Return whether an array of text has only characters. Others cannot be read, or not be published."""
+    """Return whether a text array has only valid code points. Invalid ones cannot be read or published."""
     codes = np.ascontiguousarray(text).view(np.uint32)
     first, last = SURROGATES
     return not ((codes > LAST_CHARACTER) | ((codes >= first) & (codes <= last))).any()
 
 
 def _layout(start: int, sizes: Sequence[int]) -> tuple[list[int], int]:
-    """Return where arrays of these sizes begin after `start`, and where the last one ends, all aligned."""
+    """Return the aligned offsets of arrays of these sizes after `start`, and the aligned end offset."""
     starts, end = [], _aligned(start)
     for size in sizes:
         starts.append(end)
@@ -126,12 +126,12 @@ def _aligned(at: int) -> int:
     return -(-at // ALIGNMENT_BYTES) * ALIGNMENT_BYTES
 
 
-def _read_form(said: Any) -> tuple[np.dtype[Any], tuple[int, ...]]:
+def _read_entry(raw: Any) -> tuple[np.dtype[Any], tuple[int, ...]]:
     """Decode the type and the shape of an array. Raises ValueError, TypeError."""
-    dtype, shape = said
+    dtype, shape = raw
     is_shape = len(shape) <= DIMENSIONS_MAX and all(
         isinstance(length, int) and length >= 0 for length in shape
     )
     if not is_shape or not NUMBERS_OR_TEXT.fullmatch(dtype):
-        raise ValueError(f"an invalid array: {said!r:.40}")
+        raise ValueError(f"an invalid array: {raw!r:.40}")
     return np.dtype(dtype), tuple(shape)

@@ -1,15 +1,15 @@
-"""The worker process: runs one model on inputs in shared memory. Forked from the template (template.py).
+"""The worker process: runs one model on inputs in shared memory. The fork server (template.py) starts it.
 
-It is a separate process because a damaged model crashes some runtimes, libedgetpu aborts on USB errors, and an
+Models run in a separate process because a corrupt model crashes some runtimes, libedgetpu aborts on USB errors, and an
 inference beside busy Python code waits for the interpreter lock (5 ms instead of 0.4 ms, measured).
 
-The runtime for a kind is found when the first model of that kind arrives. Requests are handled one at a time, in order.
-A new model is loaded and run once on zeros before it replaces the old one; if that fails, the old one stays. Few
-modules are imported, since a device and its worker share 150 MB.
+A runtime is imported when the first model of its kind arrives. Requests are handled one at a time, in order. A new
+model is loaded and run once on zeros before it replaces the old model; if that fails, the old model stays. Few modules
+are imported, since a device and its worker have 150 MB between them.
 
-The worker exits when its socket closes, so it never outlives the device. During a call of the runtime it cannot notice
-that; there an alarm kills it, slightly later than the device's own time-out. SIGINT and SIGTERM, which reach the whole
-process group, are left to the device.
+The worker exits when its socket closes, so it never outlives the device. It cannot notice that during a call into the
+runtime, so SIGALRM kills it slightly after the device's own time-out. SIGINT and SIGTERM, which reach the whole process
+group, are left to the device.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class ModelWorker:
         return self._runtimes[kind]
 
     def ready_message(self) -> WorkerMessage:
-        """Return the name of the first working runtime for this worker's kinds, or why none works."""
+        """Return READY with the name of the first working runtime, or UNAVAILABLE with the reasons."""
         problems = []
         for kind in self._settings.kinds:
             try:
@@ -88,7 +88,7 @@ class ModelWorker:
         return WorkerMessage(Verb.UNAVAILABLE, 0, 0, "; ".join(problems).encode())
 
     def load(self, request: WorkerMessage, descriptors: list[int]) -> WorkerMessage:
-        """Load the model in the attached file. If that fails, the old one stays."""
+        """Load the model in the attached file. If that fails, the old model stays in use."""
         try:
             runtime = self.runtime(Kind(request.text))
             backend = self._load_and_run(runtime, descriptors, request.value)
@@ -125,7 +125,7 @@ class ModelWorker:
         row = with_categories(np.zeros(backend.input.shape, np.float32), backend.inputs)
         if backend.plain:
             backend.invoke(row.astype(self._settings.input_dtype))
-            self._check_size(backend.output)  # the file may have described it wrongly
+            self._check_size(backend.output)  # the file may have declared a wrong shape
             return backend
         zeros = split_row(row, backend.inputs)
         if self._settings.pixels is not None:
@@ -133,7 +133,8 @@ class ModelWorker:
         try:
             backend.run(zeros)
         except InvokeFailed:
-            # A picture of one pixel may be too small. The first inference shows whether the model runs.
+            # Dynamic dimensions are 1 here, and an image of one pixel may be too small. For such a model, the first
+            # real inference shows whether it runs.
             if all(tensor.open in {(), (0,)} for tensor in backend.inputs):
                 raise
         return backend
@@ -146,27 +147,29 @@ class ModelWorker:
             )
 
     def invoke(self, request: WorkerMessage) -> WorkerMessage:
-        """Run the model on the shared input, and write the shared output: a plain one, or arrays with their forms."""
+        """Run the model on the shared input, and write the output: one plain tensor, or a header and arrays."""
         if self._backend is None:
             return WorkerMessage(Verb.FAILED, request.number, 0, b"no model is loaded")
         started_ns = time.perf_counter_ns()
-        forms = b""
+        header_size = b""
         try:
             if request.value:
-                forms = self._run(self._backend, request.value)
+                header_size = self._run(self._backend, request.value)
             else:
                 self._output[...] = self._backend.invoke(self._input)
         except InvokeFailed as problem:
             verb = Verb.REFUSED if isinstance(problem, InputUnknown) else Verb.FAILED
             return WorkerMessage(verb, request.number, 0, problem.reason.encode())
-        return WorkerMessage(Verb.DONE, request.number, time.perf_counter_ns() - started_ns, forms)
+        return WorkerMessage(
+            Verb.DONE, request.number, time.perf_counter_ns() - started_ns, header_size
+        )
 
-    def _run(self, backend: Backend, forms_bytes: int) -> bytes:
-        """Run the model on shared arrays. Return the size of the results' forms. Raises InvokeFailed."""
-        arrays, end = self._arrays.read(forms_bytes)
+    def _run(self, backend: Backend, header_bytes: int) -> bytes:
+        """Run the model on shared arrays. Return the size of the results' header. Raises InvokeFailed."""
+        arrays, end = self._arrays.read(header_bytes)
         results = backend.run(arrays)
         try:
-            return str(self._arrays.write(results, end).forms_bytes).encode()
+            return str(self._arrays.write(results, end).header_bytes).encode()
         except (ValueError, OSError) as problem:
             raise InvokeFailed(f"its outputs have {problem}") from problem
 
@@ -190,7 +193,9 @@ def run(settings: WorkerSettings, channel: int, memory: int, find: Find) -> None
             request = WorkerMessage.unpack(packet)
             signal.alarm(settings.alarm_s)
             loads = request.verb is Verb.LOAD
-            if loads and settings.num_threads == 1:  # others would keep the long slices
+            if (
+                loads and settings.num_threads == 1
+            ):  # new runtime threads would inherit and keep the long slices
                 use_long_slices()
             answer = worker.load(request, descriptors) if loads else worker.invoke(request)
             if loads:
@@ -201,5 +206,5 @@ def run(settings: WorkerSettings, channel: int, memory: int, find: Find) -> None
 
 def _receive(device: socket.socket) -> tuple[bytes, list[int]]:
     """Return a packet and its descriptors. `socket.recv_fds` costs each inference 1.5 us more (measured)."""
-    packet, along, _, _ = device.recvmsg(wire.MESSAGE_BYTES_MAX, ONE_DESCRIPTOR)
-    return packet, [descriptor for _, _, data in along for descriptor in array("i", data)]
+    packet, ancillary, _, _ = device.recvmsg(wire.MESSAGE_BYTES_MAX, ONE_DESCRIPTOR)
+    return packet, [descriptor for _, _, data in ancillary for descriptor in array("i", data)]

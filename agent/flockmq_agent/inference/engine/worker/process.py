@@ -1,8 +1,9 @@
-"""Controls one worker process: starts it, sends requests, watches and ends it. A lost worker is never reused.
+"""The device's handle to one worker process: starts it, sends requests, monitors it and stops it.
 
-A worker is lost when a reply is late or its socket closes. It is killed at once, and the current and later requests
-raise WorkerLost; the client starts another one. Cancelling a request kills the worker, too: it may still be writing its
-output to the shared memory, and nothing else stops it. The caller has one request at a time.
+A worker is lost when a reply times out or its socket closes. It is killed at once and never reused: the current and all
+later requests raise WorkerLost, and the client starts another worker. Cancelling a request also kills the worker,
+because it may still be writing its output to the shared memory, and nothing else can stop it. The caller must send one
+request at a time.
 """
 
 from __future__ import annotations
@@ -30,12 +31,12 @@ SOCKET_CLOSED: Final = "closed its socket"
 
 
 class WorkerProcess:
-    """A started worker. Create it with `start`, end it with `close`.
+    """A running worker. Create it with `start`, stop it with `close`.
 
     Attributes:
-        runtime: The runtime that the worker found.
-        pid: Its process id.
-        lost: Set when it can no longer be used.
+        runtime: Name of the runtime that the worker found.
+        pid: The process id.
+        lost: Set when the worker can no longer be used.
     """
 
     def __init__(
@@ -57,7 +58,7 @@ class WorkerProcess:
         self._reply: asyncio.Future[WorkerMessage] | None = None
         self._timeout_s = self._deadline_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        """Shared by all requests: a timer for each costs an inference of 1 ms up to 30 us (measured)."""
+        """One timer for all requests: a timer per request adds up to 30 us to an inference of 1 ms (measured)."""
         self._timer_s = 0.0
         self._lost_reason = ""
         self._end_task: asyncio.Task[str] | None = None
@@ -66,21 +67,22 @@ class WorkerProcess:
     @classmethod
     async def start(
         cls,
-        template: SharedTemplate,
+        fork_server: SharedTemplate,
         memory: int,
         settings: WorkerSettings,
         limits: InferenceLimits,
     ) -> WorkerProcess:
-        """Start a process that uses the shared memory with this descriptor.
+        """Start a worker that uses the shared memory with the descriptor `memory`.
 
-        It is ready when it has a runtime for one of the kinds in its settings. Raises WorkerLost, RuntimeUnavailable.
+        Returns once the worker has a runtime for one of the model kinds in its settings. Raises WorkerLost,
+        RuntimeUnavailable.
         """
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.settimeout(0)
         with theirs, StderrTail(limits.stderr_bytes_max) as stderr_tail:
             try:
                 descriptors = (theirs.fileno(), memory, stderr_tail.pipe)
-                process = await template.fork(settings, descriptors, limits)
+                process = await fork_server.fork(settings, descriptors, limits)
             except BaseException:
                 ours.close()
                 raise
@@ -120,7 +122,7 @@ class WorkerProcess:
             else:
                 socket.send_fds(self._channel, [packet], [file])
         except OSError:
-            # The worker is dead, but the reader was not called yet. `_end` finds out why.
+            # The worker is dead, but the reader has not noticed yet. `_end_process` determines the cause.
             self._on_socket_closed()
             raise WorkerLost(await self._wait_ended()) from None
         reply = await self._wait(timeout_s)
@@ -137,18 +139,18 @@ class WorkerProcess:
             self._disconnect(reason, 0)
 
     async def wait_lost(self) -> str:
-        """Wait until it is lost and has ended. Return why, for people."""
+        """Wait until the worker is lost and has ended. Return a human-readable reason."""
         await self.lost.wait()
         return await self._wait_ended()
 
     async def close(self) -> None:
-        """End the process, gently if it is idle, and wait until it has ended."""
+        """Stop the process, gracefully if it is idle, and wait until it has ended."""
         if not self.lost.is_set():
             self._disconnect("was closed", self._limits.stop_grace_s)
         await self._wait_ended()
 
     def _on_socket_closed(self) -> None:
-        """Let the worker exit, since its own status explains more."""
+        """Give the worker time to exit, since its own exit status explains more than SIGKILL."""
         if not self.lost.is_set():
             self._disconnect(SOCKET_CLOSED, self._limits.stop_grace_s)
 
@@ -199,7 +201,7 @@ class WorkerProcess:
             self._fail(self._lost_reason)
 
     def _read(self) -> None:
-        """Read from the socket: a reply, or its end."""
+        """Read a reply or end-of-file from the socket."""
         if self.lost.is_set():
             return
         try:

@@ -1,7 +1,8 @@
-"""Ends a child process, and explains how it ended.
+"""Terminates a child process, and describes how it ended.
 
-A process first gets time to exit, because its own exit status explains more than SIGKILL does. The last line of its
-standard error is added. A process that survives SIGKILL hangs in a driver; it is logged and left.
+The process first gets time to exit, because its own exit status explains more than SIGKILL does. The description
+includes the last line of its standard error. A process that survives SIGKILL is stuck in a driver; it is logged and
+abandoned.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ logger = get_logger(__name__)
 
 CHUNK_BYTES = 4096
 KILLED: Final = "was killed by SIGKILL"
-"""The cause if something else than this device killed a process: usually the kernel, because memory ran out."""
+"""The cause reported if something other than this device killed a process, usually the kernel's OOM killer."""
 LATE: Final = ("sent no reply within", "was killed by SIGALRM")
-"""The causes if a worker was late, by this device's time-out or by the worker's own alarm."""
+"""Prefixes of the causes that mean a time-out: the device's timer, and the worker's own alarm."""
 
 
 class ChildProcess(Protocol):
@@ -33,40 +34,40 @@ class ChildProcess(Protocol):
 
     @property
     def pid(self) -> int:
-        """Its process id."""
+        """The process id."""
 
     def kill(self) -> None:
-        """Kill it. Raises ProcessLookupError if it has ended."""
+        """Kill the process. Raises ProcessLookupError if it has ended."""
 
     async def wait(self) -> int | None:
-        """Wait for its end. Return its exit status as in subprocess; None if it is unknown."""
+        """Wait for the process to end. Return its exit status as in `subprocess`; None if it is unknown."""
 
 
 class ProcessEnd(NamedTuple):
     """How a process ended."""
 
     cause: str
-    """Fits after "the worker": "was killed by SIGSEGV"."""
+    """A phrase that follows "the worker", such as "was killed by SIGSEGV"."""
     stderr_tail: str
     """The last line of its standard error, in brackets after a space; empty if there is none."""
 
 
 class StderrTail:
-    """A pipe for a process's standard error, whose end is kept. Use `with` until the process has inherited it.
+    """A pipe that keeps the tail of a process's standard error. Start the process inside the `with` block.
 
     Args:
-        bytes_max: How much of the end is kept.
-        source: Where to read it if the process has its pipe already; None: create one.
+        bytes_max: Size of the tail that is kept.
+        source: Read end of the pipe if the process already has one; None to create a pipe.
     """
 
     def __init__(self, bytes_max: int, source: int | None = None) -> None:
         self._bytes_max = bytes_max
-        self._kept = b""
-        self._over = asyncio.Event()
+        self._tail = b""
+        self._closed = asyncio.Event()
         self._loop = asyncio.get_running_loop()
-        self._from, self.pipe = os.pipe() if source is None else (source, -1)
-        os.set_blocking(self._from, False)
-        self._loop.add_reader(self._from, self._read)
+        self._read_end, self.pipe = os.pipe() if source is None else (source, -1)
+        os.set_blocking(self._read_end, False)
+        self._loop.add_reader(self._read_end, self._read)
 
     def __enter__(self) -> Self:
         return self
@@ -77,28 +78,28 @@ class StderrTail:
 
     async def wait(self) -> None:
         """Wait until the process has closed the pipe."""
-        await self._over.wait()
+        await self._closed.wait()
 
     @property
     def text(self) -> str:
         """The last line that is not empty, in brackets after a space; empty if there is none."""
-        lines = self._kept.decode("utf-8", "replace").splitlines()
-        # TFLite's greeting does not explain the end of a process.
+        lines = self._tail.decode("utf-8", "replace").splitlines()
+        # TFLite's start-up banner does not explain why a process ended.
         meaningful = [line for line in lines if line.strip() and not line.startswith("INFO:")]
         return f" ({meaningful[-1].strip()[:200]})" if meaningful else ""
 
     def _read(self) -> None:
         try:
-            stderr_tail = os.read(self._from, CHUNK_BYTES)
+            stderr_tail = os.read(self._read_end, CHUNK_BYTES)
         except BlockingIOError:
             return
         if stderr_tail:
-            self._kept = (self._kept + stderr_tail)[-self._bytes_max :]
+            self._tail = (self._tail + stderr_tail)[-self._bytes_max :]
             logger.debug("standard error of an inference process: %r", stderr_tail)
         else:
-            self._loop.remove_reader(self._from)
-            os.close(self._from)
-            self._over.set()
+            self._loop.remove_reader(self._read_end)
+            os.close(self._read_end)
+            self._closed.set()
 
 
 async def wait_or_kill(
@@ -120,7 +121,7 @@ async def wait_or_kill(
 
 
 async def _end(process: ChildProcess, stderr_tail: StderrTail) -> int | None:
-    """Wait for the process and the end of its standard error."""
+    """Wait until the process has exited and its standard error is closed."""
     status = await process.wait()
     await stderr_tail.wait()
     return status

@@ -1,7 +1,7 @@
-"""The messages between the device, its worker and its template, and the memory that device and worker share.
+"""IPC protocol between the device, its workers and the fork server, and the layout of the shared memory.
 
-Each message is one packet on a SOCK_SEQPACKET pair: a fixed header of 16 bytes, and a tail of at most 1 KiB if needed.
-A reply repeats the number of its request. A worker has one request at a time.
+Each message is one packet on a SOCK_SEQPACKET pair: a fixed header of 16 bytes, and an optional tail of at most 1 KiB.
+A reply repeats the number of its request. A worker handles one request at a time.
 
     device -> worker                                worker -> device
                                                     READY        tail: the runtime's name
@@ -9,29 +9,29 @@ A reply repeats the number of its request. A worker has one request at a time.
     LOAD    value: size of the model, whose         LOADED       value: size of the model's description,
             file is attached (SCM_RIGHTS);                       which is in the shared memory
             tail: its kind                          REJECTED     tail: the reason; the old model stays
-                                                    NO_ROOM      the same, for lack of memory
+                                                    NO_ROOM      like REJECTED, but for lack of memory
     INVOKE  input is in the shared memory;          DONE         value: ns; output is in the shared memory;
-            value: 0, or size of its forms                       tail: size of its forms, if the request had some
+            value: 0, or size of the array header                tail: size of the array header, if the request had one
                                                     FAILED       tail: the reason
-                                                    REFUSED      the same, for an input that the model cannot take
+                                                    REFUSED      like FAILED, but the input is at fault
 
-The device has a separate socket for the template (template.py). There the number of a FORK request also identifies the
-worker afterwards, and several requests may be open.
+The device has a separate socket for the fork server (template.py). On that socket several requests may be pending, and
+the number of a FORK request identifies the worker from then on.
 
-    device -> template                              template -> device
+    device -> fork server                           fork server -> device
                                                     READY        all imports are done
     FORK    tail: settings; the worker's socket,    FORKED       value: process id; a pidfd is attached
             the shared memory and standard error    FAILED       tail: the reason
             are attached                            ENDED        value: the status from waitpid
 
-There is no message for stopping: worker and template exit when their socket closes, however the device ended.
+There is no stop message: workers and the fork server exit when their socket closes, however the device ended.
 
-The shared memory is an unnamed file. For a plain model, the input is at its start, followed by the output, both
-float32; a picture's pixels are bytes, and leave most of the input unused. When the worker loads the model, it enlarges
-the file and reserves its pages. So too little memory leads to NO_ROOM, not to SIGBUS at a later write. Other models,
-and batches, have forms and arrays there instead (shared_arrays.py).
+The shared memory is an anonymous file (memfd). For a plain model, the input is at its start, followed by the output,
+both float32; an image's pixels are bytes, and leave most of the input area unused. When the worker loads the model, it
+enlarges the file and reserves its pages, so a lack of memory causes NO_ROOM and not SIGBUS at a later write. For other
+models, and for batches, the memory holds an array header and the arrays instead (shared_arrays.py).
 
-Both sides import this module, so it imports little.
+Both the device and the worker import this module, so it imports little.
 """
 
 from __future__ import annotations
@@ -61,9 +61,10 @@ __all__ = [
 HEAD: Final = struct.Struct("<B3xIQ")
 TAIL_BYTES_MAX: Final = 1024
 TENSOR_BYTES_MAX: Final = 1 << 48
-"""More than any machine has. The worker enforces a tighter limit, unless a model has taken control of it."""
+"""Sanity limit, larger than any machine's memory. The worker enforces a tighter limit, unless it is compromised."""
 DESCRIPTION_BYTES_MAX: Final = 256 * 1024
-"""64 inputs and outputs with long names have 50 KB, and the names of a thousand classes 20 KB."""
+"""Maximum size of a model description. 64 inputs and outputs with long names need 50 KB, and 1,000 class names 20 KB.
+"""
 MESSAGE_BYTES_MAX: Final = HEAD.size + TAIL_BYTES_MAX
 ALIGNMENT_BYTES: Final = 64  # a cache line
 
@@ -87,7 +88,7 @@ class Verb(enum.IntEnum):
 
 
 VERBS: Final = {verb.value: verb for verb in Verb}
-"""Calling `Verb(...)` instead costs an inference 10 us (measured)."""
+"""Lookup table, because calling `Verb(...)` costs each inference 10 us (measured)."""
 
 
 class WorkerMessage(NamedTuple):
@@ -99,7 +100,7 @@ class WorkerMessage(NamedTuple):
     tail: bytes = b""
 
     def pack(self) -> bytes:
-        """Return the packet. A tail that is too long is cut."""
+        """Encode the message as a packet. An overlong tail is truncated."""
         return HEAD.pack(self.verb, self.number, self.value) + self.tail[:TAIL_BYTES_MAX]
 
     @classmethod
@@ -107,10 +108,10 @@ class WorkerMessage(NamedTuple):
         """Decode a packet. Raises ValueError."""
         if len(packet) < HEAD.size:
             raise ValueError(f"a message of {len(packet)} bytes")
-        said, number, value = HEAD.unpack_from(packet)
-        verb = VERBS.get(said)
+        raw, number, value = HEAD.unpack_from(packet)
+        verb = VERBS.get(raw)
         if verb is None:
-            raise ValueError(f"a message of unknown type {said}")
+            raise ValueError(f"a message of unknown type {raw}")
         return cls(verb, number, value, packet[HEAD.size :])
 
     @property
@@ -120,7 +121,7 @@ class WorkerMessage(NamedTuple):
 
 
 class LoadedModel(NamedTuple):
-    """What a worker tells about a model that it has loaded."""
+    """A worker's description of the model that it has loaded."""
 
     runtime: str
     plain: bool
@@ -138,7 +139,7 @@ def pack_loaded(model: LoadedModel) -> bytes:
 
 
 def unpack_loaded(packed: bytes) -> LoadedModel:
-    """Decode a model's description. It may be anything if the model took control of the worker. Raises ValueError."""
+    """Decode a model's description, which is untrusted: the model may control the worker. Raises ValueError."""
     try:
         runtime, plain, *tensors = json.loads(packed)
         inputs, outputs = (tuple(map(_read_tensor, each)) for each in tensors)
@@ -149,9 +150,9 @@ def unpack_loaded(packed: bytes) -> LoadedModel:
     return LoadedModel(str(runtime), bool(plain), inputs, outputs)
 
 
-def _read_tensor(said: Any) -> TensorInfo:
+def _read_tensor(raw: Any) -> TensorInfo:
     """Decode a tensor. Raises ValueError, TypeError."""
-    shape, dtype, scale, zero_point, name, free, labels, categories = said
+    shape, dtype, scale, zero_point, name, free, labels, categories = raw
     tensor = TensorInfo(
         tuple(shape), dtype, scale, zero_point, name, tuple(free), tuple(labels), tuple(categories)
     )
@@ -160,17 +161,17 @@ def _read_tensor(said: Any) -> TensorInfo:
     numbers = all(isinstance(number, int | float) for number in (scale, zero_point, *free))
     known &= all(each is None or isinstance(each, str | int | float) for each in categories)
     if not (whole and known and numbers) or tensor.float_bytes > TENSOR_BYTES_MAX:
-        raise ValueError(f"an invalid tensor: {said!r:.40}")
+        raise ValueError(f"an invalid tensor: {raw!r:.40}")
     return tensor
 
 
 def nameless_file() -> BinaryIO:
-    """Create an empty, unnamed file in memory, which disappears with its last descriptor.
+    """Create an empty anonymous file in memory (memfd), which disappears with its last descriptor.
 
-    It can grow but not shrink. Otherwise a model that has taken control of its worker could shrink it, and kill the
-    device at its next access (SIGBUS).
+    The file is sealed against shrinking. Otherwise a malicious model that controls its worker could truncate the file,
+    and so kill the device with SIGBUS at its next access.
 
-    It is not in /dev/shm, which has 64 MiB in most containers: two versions of 32 MiB each would not fit.
+    /dev/shm is not used, because it has 64 MiB in most containers: two versions of 32 MiB each would not fit.
     """
     descriptor = os.memfd_create("flockmq", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
     fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
@@ -178,9 +179,9 @@ def nameless_file() -> BinaryIO:
 
 
 def reserve(descriptor: int, model_input: TensorInfo, model_output: TensorInfo) -> None:
-    """Enlarge the shared memory if necessary. Raises OSError if there is not enough.
+    """Enlarge the shared memory if necessary. Raises OSError if memory runs out.
 
-    Its content and its mappings stay valid.
+    The content and existing mappings stay valid.
     """
     os.posix_fallocate(descriptor, 0, sum(_layout(model_input, model_output)))
 
@@ -191,10 +192,10 @@ def map_tensors(
     model_output: TensorInfo,
     input_dtype: npt.DTypeLike = np.float32,
 ) -> tuple[npt.NDArray[Any], FloatArray]:
-    """Map the shared input and output as writable arrays of the tensors' shapes: of type `input_dtype`, and float32.
+    """Map the shared input (as `input_dtype`) and output (as float32) as writable arrays.
 
-    The memory must be reserved. It is unmapped with the last array. Raises OSError, and ValueError if the tensors are
-    outside it.
+    The memory must already be reserved. It is unmapped when the last array is freed. Raises OSError, and ValueError if
+    the tensors extend beyond the memory.
     """
     output_offset, output_bytes = _layout(model_input, model_output)
     memory = mmap.mmap(descriptor, output_offset + output_bytes)

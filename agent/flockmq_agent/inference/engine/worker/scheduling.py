@@ -1,11 +1,11 @@
-"""Chooses the length of a worker's time slices, so that the kernel runs it as soon as it gets a request.
+"""Tunes a worker's scheduler time slices, so that the kernel runs it as soon as it gets a request.
 
-When a task with short slices wakes, it takes the processor from one with longer slices. It gets no more processor time
-in total. A worker sleeps until a request arrives, often from a device that keeps working on the same processor. Loading
-a model takes longer and is not urgent, so it uses long slices, and devices come first.
+A waking task with short slices preempts a task with longer slices, but gets no more CPU time in total. A worker sleeps
+until a request arrives, often from a device process that keeps running on the same CPU. Loading a model takes longer
+and is not urgent, so the worker then uses long slices and yields to devices.
 
-This needs Linux 6.12 or later (`sched_runtime` of ordinary tasks, sched_setattr(2)); earlier kernels ignore it. Python
-has no function for this call. If it fails, nothing changes.
+This needs Linux 6.12 or later (`sched_runtime` of ordinary tasks, sched_setattr(2)); earlier kernels ignore the
+setting. Python has no wrapper for this system call. If the call fails, nothing changes.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from typing import Final
 __all__ = ["LONG_SLICE_US", "SLICE_US", "use_long_slices", "use_short_slices"]
 
 SLICE_US: Final = 200
-"""Length of a slice. Other tasks have 0.7 ms or more; 0.1 ms is the minimum. Beside 5,000 messages a second on two
-cores, the slowest hundredth of inferences took 1.7 times as long as without load; with ordinary slices 2.0 times
-(measured)."""
+"""Slice length for inferences. Other tasks have 0.7 ms or more; 0.1 ms is the minimum. Under a load of 5,000 messages
+per second on two cores, the 99th percentile of inference time was 1.7 times that without load, against 2.0 times with
+default slices (measured)."""
 
 LONG_SLICE_US: Final = 3_000
-"""The same while a model is loaded: more than the 2.8 ms that other tasks have at most. Beside two tasks with such
-slices on one processor, a task that works for 1 ms at a time was done after 1.1 ms in nine of ten cases; beside tasks
-with slices of SLICE_US after 6.2 ms, and beside ordinary ones after 5 to 8 ms (measured)."""
+"""Slice length while a model loads: longer than the 2.8 ms that other tasks have at most. A task that works in bursts
+of 1 ms and shares a CPU with two other tasks finished after 1.1 ms (90th percentile) if those had this slice length,
+after 6.2 ms if they had SLICE_US, and after 5 to 8 ms if they had default slices (measured)."""
 
 SCHED_SETATTR: Final = {"x86_64": 314, "aarch64": 274}
-"""Number of the system call in 64-bit programs. Source: Linux, the tables of system calls."""
+"""System call number in 64-bit programs, by architecture. Source: the Linux system call tables."""
 _ATTRIBUTES: Final = struct.Struct("IIQiIQQQ")
 """struct sched_attr: its size, policy, flags, nice, priority, runtime, deadline, period."""
 _KEEP_POLICY: Final = 0x08

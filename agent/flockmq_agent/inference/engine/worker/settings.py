@@ -1,4 +1,4 @@
-"""The settings that a device sends to a worker, as a list in JSON."""
+"""Worker settings, which the device sends as a JSON list."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ class WorkerSettings(NamedTuple):
     """Settings of one worker."""
 
     kinds: tuple[Kind, ...]
-    """The kinds of models that it runs."""
+    """The model kinds that the worker runs."""
     num_threads: int
     tensor_bytes_max: int
     load_timeout_s: float
-    """The device's time-out for a load, and the longest one for an inference."""
+    """The device's time-out for loading, which is also the upper bound of its inference time-out."""
     edge_tpu: EdgeTpu
     pixels: Pixels | None = None
     """How to normalise pixels for the model; None if the device writes the model's input itself."""
     nice: int = 0
-    """How much other processes come first, from 0 to 19."""
+    """Increment of the worker's niceness, from 0 to 19."""
 
     def pack(self) -> bytes:
         """Encode the settings."""
@@ -63,5 +63,5 @@ class WorkerSettings(NamedTuple):
 
     @property
     def alarm_s(self) -> int:
-        """Seconds after which a request kills the worker, slightly later than the device would."""
+        """Seconds after which SIGALRM kills a worker that is stuck in a request; just after the device's time-out."""
         return math.ceil(self.load_timeout_s) + ALARM_MARGIN_S

@@ -1,7 +1,7 @@
-"""Finds the tensors at which a model can be cut in two, whatever its file format.
+"""Finds the tensors at which a model's graph can be cut in two, whatever its file format.
 
-A cut is possible where one tensor alone leads from the operators before it to those after it. Operators that do not
-depend on the input, such as those that unpack weights, do not count: each stage gets those that it needs.
+A cut is possible where a single tensor connects all earlier operators to all later ones. Operators that do not depend
+on the input, such as those that unpack weights, are ignored: each stage gets a copy of those that it needs.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ class Operator(NamedTuple):
     """An operator of a model."""
 
     inputs: tuple[Key, ...]
-    """The tensors that it reads, weights included."""
+    """The tensors that the operator reads, weights included."""
     outputs: tuple[Key, ...]
     work: float = 0.0
-    """Multiplications, roughly."""
+    """Approximate number of multiplications."""
 
 
 class Graph:
-    """The operators of a model, in an order in which they can run.
+    """The operators of a model, in topological order.
 
     Args:
         operators: All operators.
@@ -40,8 +40,8 @@ class Graph:
         self._operators = operators
         self._source = source
         self._results = results
-        self._row = self._find_row()
-        """The operators that lead from the input to an output."""
+        self._path = self._find_path()
+        """Indices of the operators on a path from the input to an output."""
         self._crossing = self._find_crossing()
 
     @property
@@ -50,44 +50,44 @@ class Graph:
         return [key for key, crossing in self._crossing.items() if crossing == {key}]
 
     def crossing(self, key: Key) -> set[Key] | None:
-        """Return the tensors that a cut at this one would divide; None if it does not depend on the input."""
+        """Return the tensors that would cross a cut at `key`; None if `key` does not depend on the input."""
         return self._crossing.get(key)
 
     def between(self, taken: Key, given: Sequence[Key]) -> list[int]:
-        """Return the numbers of the operators that compute some tensors from another one."""
-        wanted, found = set(given), []
+        """Return the indices of the operators that compute the tensors `given` from the tensor `taken`."""
+        wanted, indices = set(given), []
         for number in range(len(self._operators) - 1, -1, -1):
             operator = self._operators[number]
             if wanted.intersection(operator.outputs):
-                found.append(number)
+                indices.append(number)
                 wanted.update(operator.inputs)
                 wanted.discard(taken)
-        return found[::-1]
+        return indices[::-1]
 
     def work(self, numbers: Iterable[int]) -> float:
-        """Return the work of some operators."""
+        """Return the total work of the operators with these indices."""
         return sum(self._operators[number].work for number in numbers)
 
-    def _find_row(self) -> list[int]:
-        moving = {self._source}
+    def _find_path(self) -> list[int]:
+        dependent = {self._source}
         for operator in self._operators:
-            if moving.intersection(operator.inputs):
-                moving.update(operator.outputs)
+            if dependent.intersection(operator.inputs):
+                dependent.update(operator.outputs)
         return [
             number
             for number in self.between(self._source, self._results)
-            if moving.intersection(self._operators[number].inputs)
+            if dependent.intersection(self._operators[number].inputs)
         ]
 
     def _find_crossing(self) -> dict[Key, set[Key]]:
-        """Return, for each tensor in the row, those that exist when it was computed and are needed later."""
+        """Liveness analysis: return, for each tensor on the path, the tensors that are live once it is computed."""
         last_use: dict[Key, int] = {}
-        for place, number in enumerate(self._row):
-            last_use.update(dict.fromkeys(self._operators[number].inputs, place))
-        last_use.update(dict.fromkeys(self._results, len(self._row)))
+        for position, number in enumerate(self._path):
+            last_use.update(dict.fromkeys(self._operators[number].inputs, position))
+        last_use.update(dict.fromkeys(self._results, len(self._path)))
         live, crossing = {self._source}, {}
-        for place, number in enumerate(self._row[:-1]):
+        for position, number in enumerate(self._path[:-1]):
             outputs = self._operators[number].outputs
-            live = {key for key in live.union(outputs) if last_use.get(key, -1) > place}
+            live = {key for key in live.union(outputs) if last_use.get(key, -1) > position}
             crossing.update(dict.fromkeys(outputs, live))
         return crossing

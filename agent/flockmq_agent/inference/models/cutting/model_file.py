@@ -1,4 +1,4 @@
-"""A model file that can be cut, whatever its format: names its cuts, and explains why a tensor is none."""
+"""Base class for model files that can be cut: lists the possible cuts, and explains impossible ones."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 __all__ = ["Activation", "Cut", "CuttableFile", "describe_constraint", "suggested"]
 
 VALUE_BYTES: Final = {"float32": 4, "int8": 1, "uint8": 1}
-"""The types that devices pass on."""
+"""The tensor types that devices can pass between stages, with their sizes."""
 WORK_SHARE_MIN: Final = 0.1
-"""The suggested cut leaves at least this share of the work on each side. Guess."""
+"""The suggested cut leaves at least this share of the work on each side. The value is an estimate, not measured."""
 NAMED_MAX: Final = 4
-"""Tensors that a message names."""
+"""Maximum number of tensors named in an error message."""
 
 
 class Activation(NamedTuple):
@@ -34,7 +34,7 @@ class Activation(NamedTuple):
     """With `zero_point`, converts integers to floats, as in a manifest."""
     zero_point: int = 0
     problem: str = ""
-    """Why devices cannot pass it on; empty if they can."""
+    """Why the tensor cannot be passed between stages; empty if it can."""
 
 
 class Cut(NamedTuple):
@@ -44,9 +44,9 @@ class Cut(NamedTuple):
     shape: tuple[int, ...]
     dtype: str
     size_bytes: int
-    """Bytes that cross it for each inference."""
+    """Bytes that cross the cut for each inference."""
     work_before: float
-    """Share of the computation before it, from 0 to 1."""
+    """Share of the computation before the cut, from 0 to 1."""
 
 
 def describe_constraint(dtype: str, shape: tuple[int, ...]) -> str:
@@ -75,11 +75,11 @@ class CuttableFile(ABC):
 
     @abstractmethod
     def extract(self, taken: Key, given: tuple[Key, ...]) -> bytes:
-        """Return a file with the part of the model that computes some tensors from another one."""
+        """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`."""
 
     @abstractmethod
     def locate(self, name: str) -> str:
-        """Describe what else has this name, such as a weight; empty if nothing has."""
+        """Describe what a name denotes if it is not an activation, such as a weight; empty if it is unknown."""
 
     def possible(self) -> list[Key]:
         """Return the tensors at which the file can be cut, in the order in which they run."""
@@ -105,10 +105,10 @@ class CuttableFile(ABC):
         return f"at {activation.name}, {activation.problem}"
 
     def find(self, names: Iterable[str]) -> list[Key]:
-        """Return the tensors of some cuts, in the order in which they run.
+        """Return the tensors with these names, in execution order.
 
         Raises:
-            ModelUnusable: The file cannot be cut there.
+            ModelUnusable: The file cannot be cut at one of them.
         """
         order = self.possible()
         found = [self._find(name, order) for name in names]
@@ -152,6 +152,6 @@ class CuttableFile(ABC):
 
 
 def suggested(cuts: list[Cut]) -> Cut | None:
-    """Return the cut that the fewest bytes cross, of those with enough work on both sides; None if there is none."""
+    """Return the cut with the smallest tensor among those with enough work on both sides, or None."""
     useful = (cut for cut in cuts if WORK_SHARE_MIN <= cut.work_before <= 1 - WORK_SHARE_MIN)
     return min(useful, key=lambda cut: cut.size_bytes, default=None)

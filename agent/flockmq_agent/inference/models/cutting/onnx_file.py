@@ -1,6 +1,6 @@
 """Cuts ONNX files, with the package `onnx`, which operators install with `flockmq[cut]`.
 
-A stage has only the weights and nodes that it uses. The graphs inside If and Loop stay whole; they also read tensors
+A stage has only the weights and nodes that it uses. The subgraphs of If and Loop are never cut; they may read tensors
 that are not among the node's inputs. Named dimensions count as 1, as on devices.
 """
 
@@ -35,11 +35,11 @@ class OnnxFile(CuttableFile):
     """An ONNX file that can be cut.
 
     Args:
-        data: Its bytes, with all weights, which a runtime has loaded before.
-        what: Its name, for messages.
+        data: The file's bytes, with all weights embedded. A runtime must have loaded them before.
+        what: The file's name, for messages.
 
     Raises:
-        ModelUnusable: It cannot be cut anywhere, or `onnx` is not installed.
+        ModelUnusable: The file cannot be cut anywhere, or `onnx` is not installed.
     """
 
     def __init__(self, data: bytes, what: str) -> None:
@@ -76,7 +76,7 @@ class OnnxFile(CuttableFile):
         }
 
     def locate(self, name: str) -> str:
-        """Describe what else has this name; empty if nothing has."""
+        """Describe what a name denotes if it is not an activation; empty if it is unknown."""
         if name in self._weights:
             return "it is a weight"
         for node in self._model.graph.node:
@@ -88,9 +88,9 @@ class OnnxFile(CuttableFile):
     def extract(
         self, taken: Key, given: tuple[Key, ...], turned: tuple[bool, bool] = (False, False)
     ) -> bytes:
-        """Return a file with the part of the model that computes some tensors from another one.
+        """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`.
 
-        `turned`: whether its input and its output have their channels last, as in TFLite files.
+        `turned` says whether the input and the output are transposed to channels-last, as in TFLite files.
         """
         helper, graph = importlib.import_module("onnx.helper"), self._model.graph
         nodes = [graph.node[number] for number in self.graph.between(taken, given)]
@@ -132,9 +132,9 @@ class OnnxFile(CuttableFile):
         return helper.make_tensor_value_info(name, self._onnx.TensorProto.FLOAT, shape)
 
     def _replace_known_shapes(self) -> None:
-        """Replace operators that ask for a known shape by constants.
+        """Constant-fold the Shape operators whose result is known.
 
-        Exported models often ask for that of their input in the end, which then would have to cross every cut.
+        Exported models often read the shape of their input near the end, so the input would have to cross every cut.
         """
         helper, graph = importlib.import_module("onnx.numpy_helper"), self._model.graph
         for node in [node for node in graph.node if node.op_type == "Shape"]:
@@ -173,7 +173,7 @@ class OnnxFile(CuttableFile):
 
 
 def channels_last(shape: tuple[int, ...]) -> tuple[int, ...]:
-    """Return the shape of a picture with its channels moved to the end; other shapes are unchanged."""
+    """Convert an image shape from channels-first to channels-last; other shapes are unchanged."""
     return (shape[0], *shape[2:], shape[1]) if len(shape) == 4 else shape
 
 
@@ -197,7 +197,7 @@ def _inner_graphs(node: Any) -> Iterator[Any]:
 
 
 def _defined_in(graph: Any) -> set[str]:
-    """Return the names of all tensors that a graph defines, also in graphs inside it."""
+    """Return the names of all tensors that a graph defines, including those of its subgraphs."""
     names = {value.name for value in (*graph.input, *graph.initializer)}
     for node in graph.node:
         names.update(node.output)
@@ -207,7 +207,7 @@ def _defined_in(graph: Any) -> set[str]:
 
 
 def _read_by(node: Any) -> Sequence[str]:
-    """Return the tensors that a node reads, also by the graphs inside it."""
+    """Return the tensors that a node reads, including outer tensors that its subgraphs read."""
     names = dict.fromkeys(filter(None, node.input))
     for graph in _inner_graphs(node):
         own = _defined_in(graph)

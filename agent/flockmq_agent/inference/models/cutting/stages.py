@@ -1,12 +1,12 @@
 """Cuts a version into stages, each with a sample of its own.
 
-The TFLite file, or else the ONNX file, decides where. If there are both, the ONNX file is cut at the tensors with the
-same values. Files compiled for an Edge TPU cannot be cut, but a stage's TFLite file can be compiled, and the result
-added to its stage.
+The cuts are chosen in the TFLite file, or in the ONNX file if there is none. If there are both, the ONNX file is cut at
+the tensors with the same values. Files compiled for an Edge TPU cannot be cut, but a stage's TFLite file can be
+compiled, and the result added to its stage.
 
-The stages run one after the other before they are accepted, so a file that was cut wrongly is never published. The
-sample of a stage is drawn from the range of values that the stage before it gave. Where such noise gives the same
-output everywhere, the sample has values that the stage before it really gave.
+The stages are run in sequence and compared with the whole model, so a file that was cut wrongly is never published. The
+sample of a stage is random noise within the range of values that the preceding stage produced. If such noise gives a
+nearly constant output, the sample uses a real output of the preceding stage instead.
 """
 
 from __future__ import annotations
@@ -57,13 +57,16 @@ if TYPE_CHECKING:
 __all__ = ["StagePlan", "Stages", "cut", "open_file", "split_compiled"]
 
 EXPECTED_MAX: Final = 128
-"""Output values of a stage's sample: at most 2 KB in the manifest."""
+"""Maximum number of output values in a stage's sample: at most 2 KB in the manifest."""
 DATA_BYTES_MAX: Final = 4 * 1024
-"""Size of a stage's sample that is not drawn from a seed. Eight of these take a sixth of a manifest."""
+"""Maximum size of a stage's sample that is stored rather than generated from a seed. Eight of these take a sixth of a
+manifest."""
 INPUTS: Final = 8
-"""Inputs for which the stages must give the whole model's result. Their values also set the ranges of the samples."""
+"""Number of test inputs for which the stages must reproduce the whole model's result. They also determine the value
+ranges of the samples."""
 SLACK: Final = 1.2
-"""If a stage's files differ by more than the usual tolerance, it allows this many times their difference. Guess."""
+"""If a stage's files differ by more than the usual tolerance, the tolerance becomes this many times their difference.
+The value is an estimate, not measured."""
 
 
 class StagePlan(NamedTuple):
@@ -74,7 +77,7 @@ class StagePlan(NamedTuple):
 
 
 class Stages(NamedTuple):
-    """A version in stages."""
+    """A version that has been cut into stages."""
 
     draft: Draft
     contents: dict[str, bytes]
@@ -83,8 +86,8 @@ class Stages(NamedTuple):
     """Largest difference between the output of the stages and that of the whole model."""
 
 
-class _Row(NamedTuple):
-    """What the stages gave for some inputs."""
+class _PipelineRun(NamedTuple):
+    """The result of running the stages in sequence on the test inputs."""
 
     ranges: list[tuple[float, float]]
     """Lowest and highest value of each stage's input."""
@@ -123,14 +126,14 @@ def cut(
 
     Args:
         draft: The version.
-        described: The operator's description of it.
-        files: Name and bytes of each of its files.
-        tensors: Where to cut, by name.
-        plans: The stages, in the order in which they run; empty: `stage-1` and so on.
-        compiled: Name and bytes of each stage's file for an Edge TPU.
+        described: The operator's description of the version.
+        files: Name and bytes of each of the version's files.
+        tensors: Names of the tensors to cut at.
+        plans: The stages, in execution order; if empty, they are named `stage-1` and so on.
+        compiled: Name and bytes of each stage's Edge TPU file.
 
     Raises:
-        ModelUnusable: It cannot be cut so.
+        ModelUnusable: The model cannot be cut this way.
     """
     plans = plans or [StagePlan(f"stage-{number}") for number in range(1, len(tensors) + 2)]
     _check_plans(plans, len(tensors))
@@ -142,10 +145,10 @@ def cut(
     pieces = [file.extract(taken[0], given) for taken, given in pairwise(ends)]
     whole, loaded = load(data, what, kind), [load(each, "a stage", kind) for each in pieces]
     inputs = [_features(described, whole, number) for number in range(INPUTS)]
-    row = _run(whole, loaded, inputs, (described.low, described.high))
-    if not row.difference <= draft.sample.tolerance:
+    run = _run(whole, loaded, inputs, (described.low, described.high))
+    if not run.difference <= draft.sample.tolerance:
         raise ModelUnusable(
-            f"the stages of {what} differ from the whole model by {row.difference:.3g}; cut it elsewhere"
+            f"the stages of {what} differ from the whole model by {run.difference:.3g}; cut it elsewhere"
         )
     names = ["input", *(file.activations[key].name[:TENSOR_NAME_MAX] for key in keys), "output"]
     stages = [
@@ -158,12 +161,12 @@ def cut(
             needs=plan.needs,
         )
         for plan, (taken, given), backend, piece, span, values in zip(
-            plans, pairwise(names), loaded, pieces, row.ranges, row.inputs, strict=True
+            plans, pairwise(names), loaded, pieces, run.ranges, run.inputs, strict=True
         )
     ]
     for other in others:
         name, data = files[other]
-        more = cut_at_same_values(data, name, inputs[0], row.inputs[1:])
+        more = cut_at_same_values(data, name, inputs[0], run.inputs[1:])
         pieces += more
         stages = [
             _add_file(draft, stage, other, piece) for stage, piece in zip(stages, more, strict=True)
@@ -176,15 +179,15 @@ def cut(
         cut_draft = msgspec.structs.replace(draft, stages=tuple(stages))
     except ValueError as error:
         raise ModelUnusable(str(error)) from None
-    return Stages(cut_draft, contents, row.difference)
+    return Stages(cut_draft, contents, run.difference)
 
 
 def split_compiled(
     files: Sequence[tuple[str, bytes]],
 ) -> tuple[list[tuple[str, bytes]], list[tuple[str, bytes]]]:
-    """Separate the files of a model from those of its stages that were compiled for an Edge TPU.
+    """Separate the files of the whole model from the Edge TPU files of its stages.
 
-    The latter take or give other tensors than the model's TFLite file.
+    A stage's file is recognised by an input or output that differs from that of the model's TFLite file.
     """
     kinds = [kind_of(data) for _, data in files]
     if Kind.TFLITE not in kinds:
@@ -238,7 +241,7 @@ def _check_plans(plans: Sequence[StagePlan], cuts: int) -> None:
 
 
 def _features(described: VersionDescription, whole: Backend, number: int) -> FloatArray:
-    """Return an input of the model; the first one is that of its sample."""
+    """Return test input `number` of the model. Input 0 is the input of the model's sample."""
     sample = Sample(
         low=described.low,
         high=described.high,
@@ -254,11 +257,11 @@ def _run(
     stages: Sequence[Backend],
     inputs: Sequence[FloatArray],
     span: tuple[float, float],
-) -> _Row:
+) -> _PipelineRun:
     """Run the whole model and its stages on some inputs within a range."""
     ranges = [span, *([(math.inf, -math.inf)] * (len(stages) - 1))]
     taken: list[FloatArray] = []
-    away = 0.0
+    max_difference = 0.0
     try:
         for features in inputs:
             values = features
@@ -269,10 +272,12 @@ def _run(
                 if features is inputs[0]:
                     taken.append(values)
                 values = stage.invoke(values)
-            away = max(away, float(np.max(np.abs(values - whole.invoke(features)))))
+            max_difference = max(
+                max_difference, float(np.max(np.abs(values - whole.invoke(features))))
+            )
     except InferenceError as error:
         raise ModelUnusable(f"a stage does not run: {error.reason}") from None
-    return _Row(ranges, taken, away)
+    return _PipelineRun(ranges, taken, max_difference)
 
 
 def _sample(
@@ -285,25 +290,25 @@ def _sample(
 
     Args:
         described: The version.
-        backend: The stage.
-        span: Range of its input.
-        values: An input that it got.
+        backend: The loaded stage.
+        span: The value range of the stage's input.
+        values: A real input of the stage.
     """
     low, high = span
     own = described._replace(low=low, high=high, tolerance=None)
     sample = make_sample(own, backend, EXPECTED_MAX)
-    says_little = max(sample.expected) - min(sample.expected) <= 2 * sample.tolerance
-    if not says_little or values.size > DATA_BYTES_MAX or low >= high:
+    is_nearly_constant = max(sample.expected) - min(sample.expected) <= 2 * sample.tolerance
+    if not is_nearly_constant or values.size > DATA_BYTES_MAX or low >= high:
         return sample
     levels = np.rint((values - low) * (255 / (high - low))).astype(np.uint8)
     return make_sample(own, backend, EXPECTED_MAX, levels.tobytes())
 
 
 def _add_file(draft: Draft, stage: Stage, kind: Kind, piece: bytes) -> Stage:
-    """Add a file of another kind to a stage, and allow for its difference."""
+    """Add a file of another kind to a stage, and widen the sample's tolerance to cover its difference."""
     backend = load(piece, f"the {kind} file of stage {stage.name}", kind)
-    away = difference(manifest_of_stage(draft, stage), backend)
-    tolerance = max(stage.sample.tolerance, SLACK * away)
+    max_difference = difference(manifest_of_stage(draft, stage), backend)
+    tolerance = max(stage.sample.tolerance, SLACK * max_difference)
     return msgspec.structs.replace(
         stage,
         variants=(*stage.variants, Variant(kind=kind, content=content_of(piece))),

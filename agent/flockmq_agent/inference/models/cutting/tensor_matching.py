@@ -1,7 +1,7 @@
-"""Cuts an ONNX file at the tensors that have the same values as those of a TFLite file of the same model.
+"""Cuts an ONNX file at the same places as a TFLite file of the same model, matching tensors by value.
 
-Names differ between the formats, and so does the order of dimensions: a stage of the ONNX file turns its pictures to
-the order of the TFLite file, so devices can pass tensors from one to the other.
+Tensor names differ between the formats, and so does the order of dimensions. A stage of the ONNX file transposes its
+images to the TFLite order, so devices can pass tensors between stages of either format.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
 __all__ = ["cut_at_same_values"]
 
 DIFFERENCE_MAX: Final = 0.1
-"""Largest mean difference between two tensors that count as the same, as a share of their range. Those of an int8 file
-and its float original differ by a few hundredths. Guess."""
+"""Largest mean difference between two tensors that count as the same, as a share of their range. The tensors of an int8
+file and its float original differ by a few hundredths. The value is an estimate, not measured."""
 
 
 class _Match(NamedTuple):
     difference: float
     key: Key
     turned: bool
-    """Whether its channels must be moved to the end."""
+    """Whether the tensor must be transposed to channels-last."""
 
 
 def cut_at_same_values(
@@ -43,13 +43,13 @@ def cut_at_same_values(
     """Return the stages of an ONNX file.
 
     Args:
-        data: Its bytes.
-        what: Its name, for messages.
+        data: The file's bytes.
+        what: The file's name, for messages.
         features: An input of the model.
-        values: The values of the other file's tensors for this input, at each cut.
+        values: The values of the TFLite file's tensors for this input, at each cut.
 
     Raises:
-        ModelUnusable: It has no such tensors.
+        ModelUnusable: The file has no matching tensors.
     """
     file = OnnxFile(data, what)
     ends: list[tuple[tuple[Key, ...], bool]] = [((file.source,), False)]
@@ -71,7 +71,7 @@ def cut_at_same_values(
 
 
 def _compare(file: OnnxFile, features: FloatArray, wanted: FloatArray) -> Iterator[_Match]:
-    """Compare the tensors of the same shape at which a file can be cut."""
+    """Yield the difference from `wanted` for each possible cut whose tensor has the same shape."""
     span = float(np.ptp(wanted)) or 1.0
     for key in file.possible():
         shape = file.activations[key].shape

@@ -28,20 +28,20 @@ if TYPE_CHECKING:
 __all__ = ["TfliteFile"]
 
 METADATA: Final = {b"min_runtime_version", b"reduced_precision_support"}
-"""Metadata that is also true of each part."""
+"""The metadata entries that also hold for each stage."""
 HEAD_BYTES: Final = 1 << 16
-"""First guess of what a file has besides its weights."""
+"""Initial estimate of a file's size without its weights."""
 
 
 class TfliteFile(CuttableFile):
     """A TFLite file that can be cut.
 
     Args:
-        data: Its bytes, which a runtime has loaded before.
-        what: Its name, for messages.
+        data: The file's bytes. A runtime must have loaded them before.
+        what: The file's name, for messages.
 
     Raises:
-        ModelUnusable: It cannot be cut anywhere.
+        ModelUnusable: The file cannot be cut anywhere.
     """
 
     def __init__(self, data: bytes, what: str) -> None:
@@ -66,7 +66,7 @@ class TfliteFile(CuttableFile):
         self.activations = self._activations(operators)
 
     def locate(self, name: str) -> str:
-        """Describe what else has this name; empty if nothing has."""
+        """Describe what a name denotes if it is not an activation; empty if it is unknown."""
         if any(_text(tensor.name) == name for tensor in self._main.tensors):
             return "it is a weight"
         for graph in self._inner:
@@ -75,7 +75,7 @@ class TfliteFile(CuttableFile):
         return ""
 
     def extract(self, taken: Key, given: tuple[Key, ...]) -> bytes:
-        """Return a file with the part of the model that computes some tensors from another one."""
+        """Return a model file with the subgraph that computes the tensors `given` from the tensor `taken`."""
         operators = [self._main.operators[number] for number in self.graph.between(taken, given)]
         used = {taken, *given}
         for operator in operators:
@@ -106,7 +106,7 @@ class TfliteFile(CuttableFile):
             raise ModelUnusable(f"{self.what} keeps state in variables, so it cannot be cut")
         inputs, outputs = _indices(operator.inputs), _indices(operator.outputs)
         tensors = self._main.tensors
-        # The next call needs the state of this one, so one device must have all operators that use it.
+        # State tensors carry over between inferences, so all operators that use one must be in the same stage.
         state = [index for index in inputs if tensors[index].isVariable]
         shape = tensors[outputs[0]].shape
         places = math.prod(map(int, shape[:-1])) if shape is not None else 1
@@ -120,16 +120,16 @@ class TfliteFile(CuttableFile):
         return 0 if data is None or not len(data) else math.prod(map(int, tensor.shape))
 
     def _activations(self, operators: Iterable[Operator]) -> dict[Key, Activation]:
-        moving: set[Key] = {self.source}
+        dependent: set[Key] = {self.source}
         for operator in operators:
-            if moving.intersection(operator.inputs):
-                moving.update(operator.outputs)
-        keys = sorted(map(int, moving))
-        # Fused operators have long names: those of all that went into them.
+            if dependent.intersection(operator.inputs):
+                dependent.update(operator.outputs)
+        keys = sorted(map(int, dependent))
+        # The name of a fused operator joins the names of all its parts; use only the first.
         names = [_text(self._main.tensors[key].name).partition(";")[0] for key in keys]
-        often = Counter(names)
+        name_counts = Counter(names)
         return {
-            key: self._activation(key, name if name and often[name] == 1 else f"{name}#{key}")
+            key: self._activation(key, name if name and name_counts[name] == 1 else f"{name}#{key}")
             for key, name in zip(keys, names, strict=True)
         }
 
@@ -149,7 +149,7 @@ class TfliteFile(CuttableFile):
         return Activation(name, shape, dtype, problem=problem)
 
     def _signatures(self, taken: Key, given: tuple[Key, ...], places: dict[Key, int]) -> list[Any]:
-        """Return the signature of a part, if the model has one. Tensors at a cut have their own names there."""
+        """Return the signature of a stage, if the model has one. Tensors at a cut appear under their own names."""
         whole = next(
             (each for each in self._model.signatureDefs or [] if each.subgraphIndex == 0), None
         )
@@ -178,7 +178,7 @@ def _text(name: bytes | None) -> str:
 
 
 def _indices(indices: Any) -> list[int]:
-    """Return the tensors in a list of an operator, without those that were left out."""
+    """Return the tensor indices in an operator's list, without omitted optional tensors."""
     return [int(index) for index in (indices if indices is not None else ()) if index >= 0]
 
 
@@ -191,7 +191,7 @@ def _quantisation(tensor: Any) -> tuple[list[float], list[int]]:
 
 
 def _moved(operator: Any, places: dict[Key, int]) -> Any:
-    """Return an operator with other numbers for its tensors."""
+    """Return a copy of an operator with its tensor indices remapped."""
     moved = copy.copy(operator)
     for field in ("inputs", "outputs", "intermediates"):
         indices = getattr(operator, field)
@@ -207,7 +207,7 @@ def _refers_to_graph(operator: Any) -> bool:
 
 
 def _copied(graph: Any) -> Any:
-    """Return a graph whose tensors and operators can be changed."""
+    """Return a copy of a graph whose tensors and operators can be modified."""
     copied = copy.copy(graph)
     copied.tensors = [copy.copy(tensor) for tensor in graph.tensors]
     copied.operators = [copy.copy(operator) for operator in graph.operators]
@@ -218,7 +218,7 @@ def _keep_used(model: Any) -> None:
     """Remove the buffers and operator codes that no graph uses."""
     holders = [tensor for graph in model.subgraphs for tensor in graph.tensors] + model.metadata
     operators = [operator for graph in model.subgraphs for operator in graph.operators]
-    buffers = sorted({0, *(holder.buffer for holder in holders)})  # the first one is empty
+    buffers = sorted({0, *(holder.buffer for holder in holders)})  # buffer 0 is the empty one
     codes = sorted({operator.opcodeIndex for operator in operators})
     for holder in holders:
         holder.buffer = buffers.index(holder.buffer)

@@ -32,15 +32,16 @@ __all__ = ["FETCH_RETRY_S", "ModelLibrary"]
 logger = get_logger(__name__)
 
 FETCH_RETRY_S: Final = 60.0
-"""Pause after a file could not be fetched or stored; someone may free disk space. Guess."""
+"""Retry delay after a file could not be fetched or stored; someone may free disk space. The value is an estimate, not
+measured."""
 
 
 class ModelLibrary:
     """The model files available to one device.
 
     Args:
-        files: Its folder of packages.
-        store: Its store.
+        files: The device's folder of packages.
+        store: The device's store.
         transfers: Fetches from neighbours.
     """
 
@@ -65,8 +66,8 @@ class ModelLibrary:
 
         Args:
             content: The file.
-            deltas: The deltas in its manifest. Those on this device are offered to neighbours. A missing file is made
-                from a delta if its base is here.
+            deltas: The deltas in the file's manifest. Deltas on this device are offered to neighbours. A missing file
+                is built from a delta if the base is here.
             decayed: Called if the file on disk is damaged, before the damaged chunks are fetched again.
 
         Raises:
@@ -100,10 +101,10 @@ class ModelLibrary:
                 return
 
     async def make_available(self, content: Content) -> bool:
-        """Return whether neighbours can fetch a file from here. Copy it from the folder to the store if necessary.
+        """Copy a file from the package folder to the store if necessary. Return whether the store has it.
 
         Raises:
-            TransferError: There is no room for it, or the disk failed.
+            TransferError: The store has no space for the file, or the disk failed.
         """
         await run_to_completion(asyncio.to_thread(self._import_files, (content.sha256,)))
         return self._store.holds(content.sha256)
@@ -121,21 +122,21 @@ class ModelLibrary:
         self._transfers.uploader = device
 
     def chunks_there(self, content: Content, deltas: Sequence[Delta] = ()) -> int:
-        """Return how many chunks are here of a file in progress and of its deltas."""
+        """Return how many chunks of a file in progress, and of its deltas, have arrived."""
         return self._fetcher.chunks_there(content, *(delta.content for delta in deltas))
 
     async def protect(self, *names: str) -> None:
-        """Protect the files of the version that now runs, and those of the previous one."""
+        """Protect the files of the running version, and those of the previous version, from eviction."""
         async with self._protecting:
             running, before, stages = self._protected()
             same = set(names) <= set(running) or set(running) <= set(names)
-            # One of a version's files may come and go with the Edge TPU.
+            # The same version may be listed with or without its Edge TPU file.
             together = tuple(dict.fromkeys((*running, *names)))
             versions = (together, before) if same else (names, running)
             await self._protect(*versions, stages)
 
     async def protect_stages(self, *names: str) -> None:
-        """Protect the files of the stages that this device runs now, of whatever version, and no others."""
+        """Protect the files of the stages that this device now runs, replacing the previous stage files."""
         async with self._protecting:
             running, before, _ = self._protected()
             await self._protect(running, before, names)
@@ -150,7 +151,7 @@ class ModelLibrary:
         try:
             await asyncio.to_thread(self._store.protect, groups)
         except TransferError as error:
-            logger.warning("which model runs is not stored: %s", error)
+            logger.warning("the list of protected model files was not stored: %s", error)
 
     def report(self) -> ContentState:
         """Describe the files being fetched, and the results of deltas."""

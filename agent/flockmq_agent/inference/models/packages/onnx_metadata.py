@@ -1,6 +1,6 @@
 """Reads and changes the inputs and outputs of an ONNX file, and reads its metadata, without the package `onnx`.
 
-A damaged file has no inputs here; the runtime reports what is wrong with it.
+For a damaged file no inputs are returned; the runtime reports what is wrong with the file.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ if TYPE_CHECKING:
 
 __all__ = ["OnnxFacts", "facts_of", "with_inputs", "with_joined_outputs", "with_only_output"]
 
-# Numbers of fields, from onnx.proto.
+# Protobuf field numbers, from onnx.proto.
 GRAPH, METADATA = 7, 14
 NODE, INITIALIZER, INPUT, OUTPUT = 1, 5, 11, 12
 TENSOR_NAME: Final = 8
 FLOAT, INT64 = 1, 7
-"""Types of tensors."""
+"""Tensor element types."""
 TO_SHAPE: Final = (2, 1, 2)
-"""From an input by its type and its tensor type to its shape."""
+"""The path of field numbers from an input to its shape, through its type and its tensor type."""
 
 
 class OnnxFacts(NamedTuple):
-    """What an ONNX file says about itself."""
+    """The inputs, outputs and metadata that an ONNX file declares."""
 
     inputs: dict[str, tuple[int, ...]]
-    """Name to shape, with 0 for open dimensions."""
+    """The shape of each input by name, with 0 for dynamic dimensions."""
     outputs: dict[str, tuple[int, ...]]
-    """The same."""
+    """The shape of each output by name, with 0 for dynamic dimensions."""
     metadata: dict[str, str]
 
 
@@ -70,12 +70,12 @@ def with_inputs(
     shapes: Mapping[str, tuple[int, ...]],
     constants: Mapping[str, npt.NDArray[np.int64]],
 ) -> bytes:
-    """Return a valid file with other inputs.
+    """Return a valid ONNX file with changed inputs.
 
     Args:
         data: The file.
         shapes: New shapes of inputs.
-        constants: Values of inputs that always have the same, and that are no inputs afterwards.
+        constants: Inputs to replace by constants, with their values.
     """
 
     def reshaped(value: memoryview, path: tuple[int, ...], shape: tuple[int, ...]) -> bytes:
@@ -102,7 +102,7 @@ def with_inputs(
 
 
 def with_only_output(data: bytes, name: str) -> bytes:
-    """Return a valid file without the other outputs."""
+    """Return a valid ONNX file that has only the named output."""
 
     def change(graph: memoryview) -> bytes:
         return b"".join(
@@ -124,7 +124,7 @@ def with_joined_outputs(data: bytes, names: Sequence[str], joined: str) -> bytes
         names: Outputs of shape (1, rows) or (1, rows, columns), with the same rows. All others are dropped.
         joined: Name of the new output, which has their columns side by side.
     """
-    columns = f"{joined}/columns"  # 0 keeps a dimension, and -1 has the rest
+    columns = f"{joined}/columns"  # in Reshape, 0 keeps a dimension and -1 infers it
     nodes = [
         node
         for name in names
@@ -135,7 +135,7 @@ def with_joined_outputs(data: bytes, names: Sequence[str], joined: str) -> bytes
     ]
     every = [f"{joined}/{name}" for name in names]
     nodes.append(_node("Concat", every, joined, _attribute("axis", 2)))
-    # The runtime finds out the shape.
+    # The runtime infers the output's shape.
     output = bytes_field(1, joined.encode()) + bytes_field(2, bytes_field(1, _number(1, FLOAT)))
 
     def change(graph: memoryview) -> bytes:
@@ -153,7 +153,7 @@ def _node(kind: str, inputs: Sequence[str], output: str, attribute: bytes = b"")
 
 
 def _attribute(name: str, value: int) -> bytes:
-    """Return the field of an attribute that is an integer, and whose type is 2."""
+    """Encode an integer attribute (AttributeProto type 2) as a field of a node."""
     return bytes_field(5, bytes_field(1, name.encode()) + _number(3, value) + _number(20, 2))
 
 
@@ -169,7 +169,7 @@ def _number(field: int, value: int) -> bytes:
 
 
 def _replaced(data: memoryview, number: int, change: Callable[[memoryview], bytes]) -> bytes:
-    """Return a message with each field of a number changed."""
+    """Return a protobuf message with `change` applied to each field that has this number."""
     return b"".join(
         bytes_field(number, change(field.value))
         if field.number == number and isinstance(field.value, memoryview)

@@ -49,17 +49,17 @@ _TYPED: Final = frozenset({"version", "task", "seed", "low", "high", "tolerance"
 """Properties of a version that are set by an option of `flockmq model pack`."""
 
 
-class _Listed(msgspec.Struct, frozen=True):
+class _PackageFile(msgspec.Struct, frozen=True):
     """The content of `package.json`."""
 
     files: dict[Kind, _FileName]
     draft: Draft
     deltas: _FileNames = {}
-    """By digest of the delta."""
+    """File name of each delta, by digest."""
     stages: _FileNames = {}
-    """By digest of the stage's file."""
+    """File name of each stage file, by digest."""
     labels: _FileName | msgspec.UnsetType = msgspec.UNSET
-    """Left out if there is none."""
+    """File name of the labels; omitted if there are none."""
 
 
 class Package(msgspec.Struct, frozen=True):
@@ -106,7 +106,7 @@ def read_package(directory: Path) -> Package:
     path = directory / PACKAGE_FILE
     try:
         text = read_text(path, "the package", bytes_max=2 * MANIFEST_BYTES_MAX)
-        listed = msgspec.json.decode(text, type=_Listed)
+        listed = msgspec.json.decode(text, type=_PackageFile)
     except OSError as error:
         raise ModelMissing(
             f"{path} cannot be read: {error.strerror}; create a package with `flockmq model pack`"
@@ -132,7 +132,7 @@ def read_package(directory: Path) -> Package:
     for there in files.values():
         try:
             is_there = there.is_file()
-        except OSError as error:  # it may be a link into another folder
+        except OSError as error:  # the file may be a symlink into another folder
             raise ModelMissing(f"{there} cannot be read: {error.strerror}") from None
         if not is_there:
             raise ModelMissing(f"{path} names {there.name}, which is missing; put it beside it")
@@ -150,16 +150,16 @@ def write_package(
     """Write a package.
 
     Args:
-        directory: Its folder, which is created if missing.
+        directory: The package's folder, which is created if missing.
         draft: The version.
         contents: The bytes of each variant.
         deltas: The bytes of each delta, by digest.
         stages: The bytes of the stages' files, by digest.
-        labels: The bytes of the file of labels.
+        labels: The bytes of the labels file.
 
     Raises:
-        ModelUnusable: The version could not be published; nothing is written.
-        ModelMissing: It cannot be written.
+        ModelUnusable: The version would not be publishable; nothing is written.
+        ModelMissing: The package cannot be written.
     """
     names = {kind: f"{draft.name}{_SUFFIXES[kind]}" for kind in contents}
     delta_names = {sha256: f"from-{_base(draft, sha256)}.delta" for sha256 in deltas or {}}
@@ -170,7 +170,7 @@ def write_package(
     }
     labels_name = msgspec.UNSET if labels is None else f"{draft.name}.labels"
     _check(draft)
-    listed = msgspec.json.encode(_Listed(names, draft, delta_names, stage_names, labels_name))
+    listed = msgspec.json.encode(_PackageFile(names, draft, delta_names, stage_names, labels_name))
     files = [(name, contents[kind]) for kind, name in names.items()]
     files += [(name, (deltas or {})[sha256]) for sha256, name in delta_names.items()]
     files += [(name, (stages or {})[sha256]) for sha256, name in stage_names.items()]
@@ -192,7 +192,7 @@ def _check(draft: Draft) -> None:
     """Check that a version can be published.
 
     Raises:
-        ModelUnusable: It cannot. The message names the option at fault, if there is one.
+        ModelUnusable: The manifest would be invalid. The message names the option at fault, if there is one.
     """
     # Use the longest names and numbers that a fleet may add.
     manifest = manifest_from_draft(
@@ -210,7 +210,7 @@ def _check(draft: Draft) -> None:
 
 
 def _in_words(reason: str) -> str:
-    """Reword an error of msgspec for people."""
+    """Reword a msgspec validation error for users."""
     if "of length >=" in reason:
         return "is empty"
     if length := re.search(r"of length <= (\d+)", reason):

@@ -33,14 +33,14 @@ class PackageFolder:
         )
         self.packages: list[Package] = []
         self.problems: list[str] = []
-        """Why packages are ignored."""
+        """The reasons why packages are ignored."""
         self._contents = self._scan()
 
     def _scan(self) -> dict[str, Package]:
         """Return the package of each file, by digest. Several threads may scan at once."""
         found: list[Path] = []
         try:
-            next(self._directory.iterdir(), None)  # `glob` takes a closed folder for an empty one
+            next(self._directory.iterdir(), None)  # `glob` treats an unreadable folder as empty
             found = sorted(self._directory.glob(f"*/{PACKAGE_FILE}"))
         except (FileNotFoundError, ValueError):
             pass  # as if it were empty; a name with a null byte is a ValueError

@@ -66,17 +66,18 @@ __all__ = [
 
 EDGETPU_OPERATOR: Final = b"edgetpu-custom-op"
 STEPS_TOLERATED: Final = 3
-"""Steps by which runtimes differ in an 8-bit output: measured, tflite-runtime 2.14 against LiteRT 2.3."""
+"""Quantisation steps by which runtimes differ in an 8-bit output: measured, tflite-runtime 2.14 against LiteRT 2.3."""
 SPAN_TOLERATED: Final = 0.02
-"""Tolerance of a float output, as a share of the range of the expected values. Guess."""
+"""Tolerance of a float output, as a share of the range of the expected values. The value is an estimate, not measured.
+"""
 REFERENCES: Final = (Kind.TFLITE, Kind.ONNX)
 """Variants that may give the expected output, in order of preference."""
 EDGETPU_UNTRIED: Final = (
     "not tried here, because it was compiled for an Edge TPU. A device with an Edge TPU tries the sample before it "
     "uses the file, and `flockmq model status` shows the result, so publish with --canary-share first"
 )
-PICTURE_DIMENSIONS: Final = 4
-"""Pictures, colours, height and width."""
+IMAGE_DIMENSIONS: Final = 4
+"""The rank of an image tensor: batch, channels, height and width."""
 _DTYPES: Final[dict[str, Literal["float32", "int8", "uint8"]]] = {
     "float32": "float32",
     "int8": "int8",
@@ -95,7 +96,7 @@ class VersionDescription(NamedTuple):
     high: float
     seed: int
     tolerance: float | None
-    """None: the usual difference between runtimes."""
+    """The sample's tolerance; None uses the usual difference between runtimes."""
 
 
 def kind_of(data: bytes) -> Kind:
@@ -124,10 +125,10 @@ def read_models(files: Sequence[Path]) -> list[tuple[str, bytes]]:
 
 
 def load(data: bytes, what: str, kind: Kind = Kind.TFLITE) -> Backend:
-    """Load a model for the processor.
+    """Load a model for the CPU.
 
     Raises:
-        ModelUnusable: There is no runtime, or it cannot load the file.
+        ModelUnusable: There is no runtime, or the runtime cannot load the file.
     """
     is_onnx = kind is Kind.ONNX
     try:
@@ -148,18 +149,18 @@ def _show_sizes(backend: Backend, what: str) -> None:
     """Run a model once, so that the sizes of its outputs are known.
 
     Raises:
-        InferenceError: It does not run.
-        ModelUnusable: It does not run with the sizes that its file leaves open.
+        InferenceError: The model does not run.
+        ModelUnusable: The model does not run because its file leaves dimensions unspecified.
     """
     try:
         backend.invoke(with_categories(np.zeros(backend.input.shape, np.float32), backend.inputs))
     except InferenceError as error:
         if backend.plain:
-            return  # the sample may run, or shows the reason
+            return  # the sample may still run, or will show the reason
         unclear = next((each for each in backend.inputs if each.open not in {(), (0,)}), None)
         if unclear is None:
             raise
-        if len(unclear.shape) == PICTURE_DIMENSIONS:
+        if len(unclear.shape) == IMAGE_DIMENSIONS:
             raise ModelUnusable(
                 f"{what} leaves open how large the pictures of {unclear.name} are; add --size 224 224, the width and "
                 "height of its training"
@@ -180,7 +181,7 @@ def pack(
         contents: Name and bytes of each file.
 
     Raises:
-        ModelUnusable: A file cannot be used, two are of the same kind, or none runs on the processor.
+        ModelUnusable: A file cannot be used, two are of the same kind, or none runs on the CPU.
     """
     files: dict[Kind, tuple[str, bytes]] = {}
     for name, data in contents:
@@ -193,7 +194,7 @@ def pack(
     reference = next((kind for kind in REFERENCES if kind in files), None)
     if reference is None:
         raise ModelUnusable(
-            "none of these files runs on the processor; add a TFLite or ONNX file, which devices use as a fallback and "
+            "none of these files runs on the CPU; add a TFLite or ONNX file, which devices use as a fallback and "
             "to try the sample"
         )
     name, data = files[reference]
@@ -219,9 +220,9 @@ def pack(
 
 
 def _tensor_names(backend: Backend) -> tuple[tuple[str, str], ...]:
-    """Return the names of input and output, without those that a manifest cannot hold.
+    """Return the (input, output) name pairs, except those that a manifest cannot hold.
 
-    Those that settings use come first, then others in the file.
+    The names that the configuration uses come first, then the file's other names.
     """
     names = dict.fromkeys([(backend.input.name, backend.output.name), *backend.tensor_names()])
     return tuple(pair for pair in names if all(0 < len(each) <= TENSOR_NAME_MAX for each in pair))[
@@ -230,7 +231,7 @@ def _tensor_names(backend: Backend) -> tuple[tuple[str, str], ...]:
 
 
 def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
-    """Run the sample on a variant if this machine can, and describe the result for people.
+    """Run the sample on a variant if this machine can, and return a human-readable result.
 
     Raises:
         ModelUnusable: The variant does not load or run, or its output differs from the expected one.
@@ -242,13 +243,13 @@ def check_sample(draft: Draft, kind: Kind, data: bytes, what: str) -> str:
             find_onnx()
         except RuntimeUnavailable as error:
             return f"not tried here: {error.reason}"
-    away, tolerance = difference(draft, load(data, what, kind)), draft.sample.tolerance
-    if not away <= tolerance:
+    deviation, tolerance = difference(draft, load(data, what, kind)), draft.sample.tolerance
+    if not deviation <= tolerance:
         raise ModelUnusable(
-            f"{what}: the sample's output is off by {away:.3g}, and {tolerance:.3g} is allowed; pack the version again "
-            f"for this runtime or, if the weights are the same, with --tolerance {1.2 * away:.2g}"
+            f"{what}: the sample's output is off by {deviation:.3g}, and {tolerance:.3g} is allowed; pack the version "
+            f"again for this runtime or, if the weights are the same, with --tolerance {1.2 * deviation:.2g}"
         )
-    return f"the sample's output is off by {away:.3g}; {tolerance:.3g} is allowed"
+    return f"the sample's output is off by {deviation:.3g}; {tolerance:.3g} is allowed"
 
 
 def difference(draft: Draft, backend: Backend) -> float:
@@ -261,8 +262,8 @@ def difference(draft: Draft, backend: Backend) -> float:
     if wrong:
         raise ModelUnusable(wrong)
     outputs = _run(backend, draft.sample)[:: draft.sample.stride]
-    away = np.abs(outputs - np.array(draft.sample.expected, np.float32))
-    return float(np.max(away, initial=0.0))
+    deviation = np.abs(outputs - np.array(draft.sample.expected, np.float32))
+    return float(np.max(deviation, initial=0.0))
 
 
 def tensors_of(backend: Backend) -> Tensors:
@@ -321,7 +322,7 @@ def make_sample(
         data=data,
         expected=(0.0,),
         tolerance=0.0,
-        # Odd, since every eighth value would compare only some channels.
+        # The stride is odd, because a stride such as eight would compare only some channels.
         stride=-(-values // expected_max) | 1,
     )
     expected = _run(backend, sample)[:: sample.stride]

@@ -1,7 +1,7 @@
-"""Makes deltas of a version against earlier ones, for `flockmq model pack --base`.
+"""Makes deltas of a version against earlier versions, for `flockmq model pack --base`.
 
 Each file is compared with the file of the same kind in each base. A delta that saves too little is left out, and so are
-the largest ones if there are more than a manifest allows. The result gives the reason for each.
+the largest deltas if there are more than a manifest allows. The result gives the reason for each omission.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class DeltaAttempt(NamedTuple):
     """Why there is no delta."""
 
     def __str__(self) -> str:
-        """Describe the result for people."""
+        """Return a human-readable description of the result."""
         what = f"from version {self.version}, {self.kind}"
         if self.delta is None:
             return f"no delta {what}: {self.reason}"
@@ -88,21 +88,21 @@ def _try(kind: Kind, base: Package, data: bytes) -> DeltaAttempt:
     if len(old) != len(data):
         reason = f"its size differs: {len(old):,} bytes, now {len(data):,}"
         return DeltaAttempt(kind, version, len(data), none, b"", reason)
-    made = make_delta(old, data)
-    if made is None:
+    result = make_delta(old, data)
+    if result is None:
         reason = f"it would be larger than {DELTA_SHARE_MAX:.0%} of the file"
         return DeltaAttempt(kind, version, len(data), none, b"", reason)
     old_sha256, sha256 = content_of(old).sha256, content_of(data).sha256
-    delta = Delta(base=old_sha256, target=sha256, content=content_of(made))
-    return DeltaAttempt(kind, version, len(data), delta, made, "")
+    delta = Delta(base=old_sha256, target=sha256, content=content_of(result))
+    return DeltaAttempt(kind, version, len(data), delta, result, "")
 
 
 def _fitting(tried: list[DeltaAttempt]) -> list[DeltaAttempt]:
     """Remove the largest deltas if there are more than a manifest allows."""
-    made = sorted(
+    result = sorted(
         (each for each in tried if each.delta is not None), key=lambda each: len(each.data)
     )
-    over = {id(each) for each in made[DELTAS_MAX:]}
+    over = {id(each) for each in result[DELTAS_MAX:]}
     reason = f"a manifest has at most {DELTAS_MAX} deltas, and the others are smaller"
     return [
         each._replace(delta=None, data=b"", reason=reason) if id(each) in over else each

@@ -44,12 +44,12 @@ def embed_weights(
 
     Args:
         model: Path of the file. Its weights are in the same folder.
-        data: Its bytes.
-        bytes_max: The largest size of file and weights.
+        data: The file's bytes.
+        bytes_max: Maximum size of the file and its weights.
 
     Raises:
-        ModelMissing: A file with weights is missing.
-        ModelUnusable: Such a file lacks some weights or is in another folder, or the total is too large.
+        ModelMissing: A weights file is missing.
+        ModelUnusable: A weights file lacks some weights or is in another folder, or the total is too large.
     """
     weights = _Weights(model, bytes_max)
     try:

@@ -1,8 +1,9 @@
 """Calls services of devices on behalf of an operator, and finds devices that can store a model.
 
-Calls are sent through the connected device, and in its name. A version's files go to that device if it follows the
-model. If it does not, or refuses them, other running devices that serve models are tried; first those that have
-published a status of this model. All of these are asked at once, so devices that do not answer cost PROBE_S altogether.
+Calls are sent through the connected device, and in its name. A version's files are uploaded to that device if it tracks
+the model. If it does not, or refuses the files, other running devices that serve models are tried, starting with those
+that have published a status of this model. All candidates are probed at once, so devices that do not answer cost
+PROBE_S altogether.
 """
 
 from __future__ import annotations
@@ -38,9 +39,9 @@ ANSWER_S: Final = 10.0
 PROBE_S: Final = 2.0
 """Time for all probed devices to answer: several round trips through a large fleet."""
 PROBED_MAX: Final = 64
-"""Devices that are probed at once: as many as the calls that a device serves at once."""
+"""Maximum number of devices probed at once: as many as the calls that a device serves at once."""
 RECEIVERS_MAX: Final = 8
-"""Devices that are tried one after the other. Guess."""
+"""Maximum number of devices tried in turn as the receiver of an upload. The value is an estimate, not measured."""
 
 
 class _CallReply(msgspec.Struct):
@@ -53,8 +54,8 @@ class DeviceCalls:
 
     Args:
         client: The connection.
-        access: Where the connection leads.
-        fleet: What that device has retained.
+        access: The connected device, for messages and progress.
+        fleet: The retained values of that device.
     """
 
     def __init__(self, client: Connection, access: FleetAccess, fleet: FleetSnapshot) -> None:

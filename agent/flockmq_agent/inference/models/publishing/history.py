@@ -1,8 +1,8 @@
-"""Remembers the versions that an operator has published, for rollbacks.
+"""The operator's history of published versions, for rollbacks.
 
-The operator's identity folder keeps each manifest as it was signed, in a file named by site, model and counter; of each
-model the latest PUBLISHED_MAX. A second file has the path of the package folder, which may have been deleted since. A
-third one has the state of a version that no device was running when it was replaced.
+The operator's identity folder stores the latest PUBLISHED_MAX manifests of each model as they were signed, each in a
+file named by site, model and counter. A `.from` file beside it has the path of the package folder, which may have been
+deleted since. An `.unused` file has the state of a version that no device was running when it was replaced.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ FOLDER: Final = "published"
 FROM: Final = ".from"
 UNUSED: Final = ".unused"
 REJECTED: Final = ("failed", "rolled-back", "refused", "held")
-"""States of a version that devices do not want."""
+"""The states in which devices have rejected a version."""
 PUBLISHED_MAX: Final = 32
-"""At most 7 MB for each model. Guess."""
+"""Number of manifests stored for each model: at most 7 MB. The value is an estimate, not measured."""
 
 
 class PublishedVersion(NamedTuple):
@@ -39,13 +39,14 @@ class PublishedVersion(NamedTuple):
 
     manifest: Manifest
     folder: Path | None
-    """Folder of its package; None: unknown."""
+    """The folder of the version's package; None if unknown."""
     unused: str
-    """Its state when it was replaced, if no device was running it then; empty if one was, or if that is unknown."""
+    """The version's state when it was replaced, if no device was running it then. Empty if a device was running it, or
+    if that is unknown."""
 
     @property
     def is_rejected(self) -> bool:
-        """Whether devices have tried or checked it, and none wanted it."""
+        """Whether devices have tried or checked the version, and rejected it."""
         return self.unused in REJECTED
 
 
@@ -70,12 +71,12 @@ def remember(identity: Path, manifest: Manifest, data: bytes, package: Path | No
 
 
 def note_states(identity: Path, replaced: Manifest, states: Collection[ModelState]) -> None:
-    """Store whether devices run a version that is about to be replaced, unless another operator has published it.
+    """Record whether devices run a version that is about to be replaced, unless another operator published it.
 
     Args:
         identity: The operator's identity folder.
         replaced: The version.
-        states: What each device reports about it.
+        states: The state that each device reports for the version.
 
     Raises:
         SecretUnusable: The file cannot be written.
@@ -93,7 +94,7 @@ def note_states(identity: Path, replaced: Manifest, states: Collection[ModelStat
 def _delete(path: Path) -> None:
     """Delete a file if it exists. Raises SecretUnusable."""
     try:
-        if path.exists():  # a read-only disk refuses to delete what is not there
+        if path.exists():  # on a read-only disk, even deleting a missing file fails
             path.unlink()
     except OSError as error:
         raise SecretUnusable(f"{path} cannot be deleted: {error.strerror}") from None
@@ -129,7 +130,7 @@ def _read_beside(path: Path, suffix: str) -> str | None:
 
 
 def find_superseded(identity: Path, current: Manifest) -> Manifest | None:
-    """Return this operator's version with the same counter as the current one, if it is another version."""
+    """Return this operator's version that has the same counter as the current one, if the two differ."""
     try:
         own = read_manifest(_file_of(identity, current).read_bytes())
     except (OSError, ManifestInvalid):

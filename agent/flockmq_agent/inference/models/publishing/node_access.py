@@ -1,4 +1,4 @@
-"""Lets a device publish versions itself: connections like those of MQTT clients, without a network."""
+"""In-process `FleetAccess`, through which a device publishes versions itself, without a network connection."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["NodeAccess"]
 
 PUBLISH_S: Final = 5.0
-"""How long a publish may take by default. A device that stops waits for it, and systemd kills it after 15 s."""
+"""Default timeout of a publish. A stopping device waits for the publish, and systemd kills the device after 15 s."""
 
 
 class _Received(NamedTuple):
@@ -33,7 +33,7 @@ class NodeAccess:
 
     Args:
         node: The device's node.
-        identity: The operator's identity folder; None: everything is signed already.
+        identity: The operator's identity folder; None if all documents are already signed.
     """
 
     def __init__(self, node: Node, identity: Path | None) -> None:
@@ -120,5 +120,5 @@ class _NodeConnection:
             self._add(topic, payload)
 
     def _add(self, topic: str, payload: bytes) -> None:
-        if not self._received.full():  # otherwise the reader times out
+        if not self._received.full():  # if the queue is full, the reader will time out
             self._received.put_nowait(_Received(topic, payload))

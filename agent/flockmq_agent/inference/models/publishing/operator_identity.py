@@ -30,13 +30,14 @@ class OperatorIdentity(NamedTuple):
     device_folder: Path
     """The device's own identity folder."""
     trust: Trust
-    """What the device trusts."""
+    """The device's trust store."""
 
     def check(self) -> Certificate:
         """Return the operator's certificate if this device can publish with it now.
 
         Raises:
-            IdentityUnusable: It is not this fleet's operator, has expired or is revoked, or the folder is read-only.
+            IdentityUnusable: The certificate is not from this fleet, not an operator's, expired or revoked, or the
+                folder is read-only.
             SecretUnusable: Other users of this machine may read the key.
         """
         _, der, _ = read_operator(self.folder, wall_ms())

@@ -1,7 +1,7 @@
-"""Publishes an earlier version of a model again. It gets a new counter, so those that devices accept never decrease.
+"""Rollback: republishes an earlier version of a model under a new counter, so counters never decrease.
 
-The operator's identity folder has the published versions (`history.py`). The files are uploaded first, as far as they
-still exist. The version is published even if that fails, since a rollback must stop a bad version.
+The operator's identity folder has the published versions (`history.py`). The files that still exist are uploaded first.
+The version is published even if the upload fails, because a rollback must stop a bad version.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 __all__ = ["ROLLBACK_DAYS", "PreparedRollback", "RolledBack", "prepare_rollback"]
 
 ROLLBACK_DAYS: Final = 365.0
-"""For how long devices may adopt the version, unless the operator decides."""
+"""Default number of days for which devices may adopt the republished version."""
 MISSING_FILES: Final = (
     "devices without them keep running their present version until a device has them"
 )
@@ -51,7 +51,7 @@ class RolledBack(NamedTuple):
 
     published: Published
     lines: list[str]
-    """The same for people."""
+    """The human-readable report."""
 
 
 class _Earlier(NamedTuple):
@@ -59,9 +59,9 @@ class _Earlier(NamedTuple):
 
     signed: SignedVersion
     folder: Path | None
-    """The folder that it was published from; None: unknown."""
+    """The folder that the version was published from; None if unknown."""
     package: Package | None
-    """None: a file is missing there, or has changed."""
+    """The package in that folder; None if a file is missing or has changed."""
 
 
 class PreparedRollback(NamedTuple):
@@ -78,8 +78,8 @@ class PreparedRollback(NamedTuple):
         """Publish the version.
 
         Raises:
-            ModelUnusable: Another operator published at the same time, and devices run that version.
-            NoDevice: The device refuses the version, or does not answer. Then it may be published all the same.
+            ModelUnusable: Another operator published concurrently, and devices run that version.
+            NoDevice: The device refuses the version, or does not answer. The version may have been published anyway.
         """
         signed, folder, _ = self.earlier
         try:
@@ -121,13 +121,15 @@ async def prepare_rollback(
         name: The model.
         access: Connects to the fleet.
         identity: The operator's identity folder.
-        version: The version to go back to; None: the last one that ran, with other files than the current one.
-        replaces: The version that must be the current one, with its previous one in the identity folder; None: any.
-        days: For how long devices may adopt it.
+        version: The version to go back to; None selects the last version that ran and has other files than the current
+            one.
+        replaces: Precondition: this version must be current, and its predecessor must be in the identity folder. None
+            accepts any.
+        days: For how long devices may adopt the version.
 
     Raises:
         ModelMissing: The operator's identity folder has no such version.
-        ModelUnusable: Another version than `replaces` is current, or its previous one is unknown.
+        ModelUnusable: A version other than `replaces` is current, or its predecessor is unknown.
         IdentityUnusable: The identity is not an operator's, or its certificate has expired.
         SecretUnusable: Other users may read a key.
         NoDevice: No device answers.
@@ -175,7 +177,11 @@ def _sign_earlier(
 def _with_states(
     known: list[PublishedVersion], fleet: FleetSnapshot, name: str
 ) -> list[PublishedVersion]:
-    """Add what the asked device remembers of versions that another operator has replaced: nobody noted that here."""
+    """Add the connected device's failure states for the versions that another operator has replaced.
+
+    The local history has no state for those versions, because states are recorded when this operator replaces a
+    version.
+    """
     try:
         tried = msgspec.json.decode(
             fleet.retained.get(VERSIONS_TOPIC, b"{}"), type=dict[str, list[TriedVersion]]
@@ -222,13 +228,13 @@ def _find_earlier(
 
 
 def _is_rejected(version: PublishedVersion, known: list[PublishedVersion]) -> bool:
-    """Return whether devices did not want a version when it was last published."""
+    """Return whether devices rejected a version's files when they were last published."""
     files = _used_files(version.manifest)
     return [each for each in known if _used_files(each.manifest) == files][-1].is_rejected
 
 
 def _used_files(manifest: Manifest) -> tuple[object, ...]:
-    """Return what a device uses of a version."""
+    """Return the files of a version that a device uses: the variants and the labels."""
     return manifest.variants, manifest.labels
 
 

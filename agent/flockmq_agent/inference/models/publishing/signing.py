@@ -1,7 +1,7 @@
-"""Signs a version with an operator's key, and publishes it as the fleet's current one; reads one back.
+"""Signs a version with an operator's key and publishes it; also decodes published manifests.
 
 A version is published through any running device, as a retained manifest signed by the operator. Its counter is higher
-than the current one. If two operators publish at the same time, the one whose version is not used gets an error.
+than the current one. If two operators publish concurrently, the operator whose version loses gets an error.
 
 This machine's clock must be right.
 """
@@ -56,16 +56,16 @@ __all__ = [
 
 
 class Published(msgspec.Struct):
-    """The result, for programs."""
+    """The machine-readable result of publishing a version."""
 
     name: str
     site: str
     version: str | None = None
-    """Null: nothing was published, since the fleet has a version."""
+    """The published version; null if nothing was published because the fleet already has a version."""
     counter: int | None = None
     uploaded_bytes: int = 0
     running: int | None = None
-    """How many devices run it; null: nobody waited for them."""
+    """How many devices run the version; null if the command did not wait for them."""
 
     def describe(self, days: float) -> str:
         """Return the result in a line, with the time for which devices may adopt the version."""
@@ -156,7 +156,7 @@ def sign_version(
 
 
 def _states(fleet: FleetSnapshot, name: str, digest: str) -> list[ModelState]:
-    """Return what each device that follows the model reports about a version; `missing` if it is about another one."""
+    """Return each device's state for a manifest; `missing` if its status is about another manifest."""
     states: list[ModelState] = []
     for topic, payload in fleet.retained.items():
         if classify(topic).name == "model-status" and parse(topic)["name"] == name:
@@ -200,7 +200,7 @@ class SignedManifest(NamedTuple):
 
     manifest: Manifest
     signer: str
-    """In words, for messages."""
+    """The signer, worded for messages."""
 
 
 def read_signed_manifest(payload: bytes, topic: str, identity: Path | None) -> SignedManifest:
@@ -213,7 +213,7 @@ def read_signed_manifest(payload: bytes, topic: str, identity: Path | None) -> S
 
     Raises:
         SignatureInvalid: The signature is invalid or not from this fleet, or the payload cannot be decoded.
-        ManifestInvalid: The manifest is invalid.
+        InvalidManifestError: The manifest is invalid.
     """
     document = read_document(trust_of(identity, {}), topic, payload)
     return SignedManifest(read_manifest(document.data), document.signer)

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 __all__ = ["UploadResult", "upload"]
 
 WINDOW: Final = 8
-"""Unacknowledged chunks: 480 KiB for most models, as between devices."""
+"""Maximum number of unacknowledged chunks: 480 KiB for most models, as between devices."""
 POLL_S: Final = 0.2
 """How often the device is asked for its progress."""
 IDLE_S: Final = 15.0
@@ -49,19 +49,19 @@ IDLE_S: Final = 15.0
 
 
 class Files(Protocol):
-    """Where the files of a version are, such as a `Package`."""
+    """A source of a version's files, such as a `Package`."""
 
     def read_content(self, sha256: str) -> bytes:
         """Return the bytes of a file. Called in a thread; raises `ModelMissing`."""
 
 
 class UploadResult(NamedTuple):
-    """Which device has the files."""
+    """The result of an upload: the device that has the files, and how much was sent."""
 
     device: str
     sent_bytes: int
     missing: int = 0
-    """Files that the device lacks, and that could not be sent as there is no package."""
+    """Number of files that the device lacks and that could not be sent, because there is no package."""
 
 
 async def upload(
@@ -119,13 +119,13 @@ class _Sender:
         self._payload = payload
         self._sent_bytes = 0
         self._present_bytes = 0
-        """What the device has of the wanted files, as far as known."""
+        """Bytes of the requested files that the device is known to have."""
 
     async def check_labels(self, manifest: Manifest, wanted: tuple[str, ...]) -> None:
-        """Check that the device stores a version's labels. Releases 0.1.0 and 0.2.0 do not ask for them.
+        """Check that the device stores a version's labels. Releases 0.1.0 and 0.2.0 do not request them.
 
         Raises:
-            NoDevice: It does not, so other devices could not fetch them.
+            NoDevice: The device does not store the labels, so other devices could not fetch them.
         """
         labels = manifest.labels
         if labels is None or labels.sha256 in wanted:
@@ -236,8 +236,8 @@ class _Sender:
 
 
 def _advice(refusal: str) -> str:
-    """Return what helps if a device refuses a version; empty if it says that itself."""
-    if refusal == "unsigned":  # a device without an identity gives a reason, too
+    """Return a hint to append to a device's refusal; empty if the refusal needs none."""
+    if refusal == "unsigned":  # a device without an identity appends its own advice
         return "; sign it as an operator, with --identity"
     if refusal.startswith("another model's"):
         return "; name the model in [model] or [share] there"

@@ -1,1 +1,1 @@
-"""Adopts a new model version: checks its manifest, tries the model, then keeps it or rolls it back."""
+"""Rollout of a model version on a device: manifest validation, canaries, trial, health window and rollback."""

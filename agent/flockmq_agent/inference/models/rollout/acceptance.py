@@ -1,10 +1,10 @@
-"""Checks whether a device accepts a manifest. This is the last check before content is fetched.
+"""Validates model manifests on a device. This is the last check before any model file is fetched.
 
-`flockmq_agent/core/signed_documents/selection.py` has the rules for all that operators sign. Beyond them, a manifest
-must not have expired, unless this device accepted it before, and must have a variant that runs here. The new counter is
+`flockmq_agent/core/signed_documents/selection.py` has the rules for all signed documents. In addition, a manifest must
+not have expired, unless this device accepted it before, and must have a variant that runs here. The new counter is
 stored before anything else happens, so it survives a crash. Failed manifests are remembered too: the same manifest is
-not tried again, and its version only under a higher counter. One that has expired or failed here lets another with its
-counter win.
+not tried again, and its version only under a higher counter. A manifest that has expired or failed here yields to
+another manifest with the same counter.
 
 A fleet without identities has no operators and no signatures. There a device accepts manifests only if its
 configuration sets `unsigned`, and then from any client that reaches its broker.
@@ -71,8 +71,8 @@ class ManifestRefused(Exception):
     """A manifest is not accepted.
 
     Args:
-        reason: The word under which it is counted.
-        detail: More about the reason, for people.
+        reason: The category under which the refusal is counted.
+        detail: A human-readable explanation.
         published: The manifest, if an operator signed it.
     """
 
@@ -117,7 +117,7 @@ class PublishedManifest:
 
     manifest: Manifest
     payload: bytes
-    """As published."""
+    """The payload as published, including the signature envelope."""
     sha256: str
     """Digest of the manifest's bytes."""
 
@@ -158,7 +158,7 @@ class Acceptance:
         self._stage = stage
         name = parse(topic)["name"]
         self._model = f"{name}/{stage}" if stage else name
-        """The key of the history."""
+        """The model's key in the history."""
         self._trust = trust
         self._history = history
         self._documents = SignedDocuments(history, trust)
@@ -166,28 +166,28 @@ class Acceptance:
         self._kinds = kinds
         self._unsigned = unsigned
         self.unverified: Mapping[str, int] = trust.watch(topic) if trust is not None else {}
-        """Messages on the topic that no device believes, counted by reason."""
+        """Number of messages on the topic that failed signature verification, by reason."""
 
     def accept(self, payload: bytes) -> AcceptedManifest:
-        """Accept a manifest and store its counter. Blocks while the disk writes.
+        """Accept a manifest and store its counter. Blocks on the disk write.
 
         Args:
             payload: The manifest as published.
 
         Raises:
-            ManifestRefused: It is not accepted, and nothing has changed.
-            NotStored: Its counter could not be stored; a retry may succeed.
+            ManifestRefusedError: The manifest is not accepted, and nothing has changed.
+            CounterNotStoredError: The counter could not be stored; a retry may succeed.
         """
         accepted, document = self._examine(payload)
         self._store(accepted, document)
         return accepted
 
     def accept_again(self, accepted: AcceptedManifest) -> None:
-        """Repeat the checks of `accept` that may have another result after a wait: the operator may be revoked now.
+        """Repeat the checks of `accept` whose result can change over time, such as the operator's revocation.
 
         Raises:
-            ManifestRefused: The manifest is no longer accepted.
-            NotStored: Its counter could not be stored; a retry may succeed.
+            ManifestRefusedError: The manifest is no longer accepted.
+            CounterNotStoredError: The counter could not be stored; a retry may succeed.
         """
         document = self._verify(accepted.payload)
         self._check(document, accepted)
@@ -197,12 +197,12 @@ class Acceptance:
         """Check a manifest as `accept` does, without storing anything.
 
         Raises:
-            ManifestRefused: It would not be accepted.
+            ManifestRefusedError: The manifest would not be accepted.
         """
         return self._examine(payload)[0]
 
     def last_good(self) -> AcceptedManifest | None:
-        """Return the last version that proved itself, even if its operator was revoked since; None if there is none."""
+        """Return the last proven version, even if its operator has since been revoked; None if there is none."""
         payload = self._history.good(self._model)
         if payload is None:
             return None
@@ -216,10 +216,10 @@ class Acceptance:
         return self._moment().now_ms > published.manifest.expires_ms
 
     def store_good(self, accepted: AcceptedManifest) -> None:
-        """Store a version as proven: the device starts with it after a restart.
+        """Store a version as proven, so that the device starts with it after a restart.
 
         Raises:
-            SecretUnusable: It cannot be stored.
+            SecretUnusable: The history cannot be written.
         """
         self._history.store_good(self._model, accepted.payload, accepted.sha256)
 
@@ -227,15 +227,15 @@ class Acceptance:
         """Record that this boot tries a version. Return the number of earlier boots that did.
 
         Raises:
-            SecretUnusable: It cannot be stored.
+            SecretUnusable: The history cannot be written.
         """
         return self._history.start_trial(self._model, accepted.sha256)
 
     def cancel_trial(self, accepted: AcceptedManifest) -> None:
-        """Take back `start_trial`: the device stops cleanly during the trial, so this boot does not count.
+        """Undo `start_trial`: the device stops cleanly during the trial, so this boot does not count as a crash.
 
         Raises:
-            SecretUnusable: It cannot be stored.
+            SecretUnusable: The history cannot be written.
         """
         self._history.cancel_trial(self._model, accepted.sha256)
 
@@ -246,17 +246,17 @@ class Acceptance:
     def store_failed(
         self, accepted: AcceptedManifest, state: Literal["failed", "rolled-back"], reason: str
     ) -> None:
-        """Store that a manifest failed, so that it is not tried again.
+        """Record that a manifest failed, so that it is not tried again.
 
         Raises:
-            SecretUnusable: It cannot be stored; it is remembered until a restart.
+            SecretUnusable: The history cannot be written; the failure is remembered until a restart.
         """
         self._history.store_failed(self._model, FailedManifest(accepted.sha256, state, reason))
 
     # Internal.
 
     def _examine(self, payload: bytes) -> tuple[AcceptedManifest, Document]:
-        """Check a payload. Return its manifest, and what to store about it."""
+        """Validate a payload. Return its manifest, and the document to store in the history."""
         document = self._verify(payload)
         published = self._read(payload)
         self._check(document, published)
@@ -298,7 +298,7 @@ class Acceptance:
             raise ManifestRefused("expired", f"it is {self._moment()} here; {advice}", published)
 
     def _gives_way(self, digest: str) -> bool:
-        """Return whether a manifest lets others with its counter win: it has failed here, or expired."""
+        """Return whether a manifest yields to others with the same counter, because it has failed here or expired."""
         if self._history.failure(self._model, digest) is not None:
             return True
         stored = self._find_stored(digest)
@@ -317,7 +317,7 @@ class Acceptance:
         return None if found is None else self._read(found)
 
     def _select_variant(self, published: PublishedManifest) -> AcceptedManifest:
-        """Add the preferred variant that runs here."""
+        """Return the manifest together with the preferred variant that runs on this device."""
         manifest = published.manifest
         if self._stage:
             stage = manifest.stage(self._stage)
@@ -342,7 +342,7 @@ def manifest_digest(payload: bytes) -> str:
     """Return the digest of the manifest in a published payload.
 
     Raises:
-        ManifestRefused: The payload contains no manifest.
+        ManifestRefusedError: The payload contains no manifest.
     """
     return sha256(_manifest_in(payload)).hexdigest()
 
@@ -351,7 +351,7 @@ def _manifest_in(payload: bytes) -> bytes:
     """Return the bytes of the manifest in a published payload.
 
     Raises:
-        ManifestRefused: The payload contains no manifest.
+        ManifestRefusedError: The payload contains no manifest.
     """
     try:
         return manifest_in(read_envelope(payload))

@@ -1,8 +1,8 @@
-"""Compares the forecast errors of a new version with those of the version before it.
+"""Compares the forecast errors of a new version with those of the previous version.
 
 Both versions get the same inputs, so traffic, weather or a broken sensor affect them alike. Errors are averaged over
-blocks, since those of neighbouring seconds are similar. The new version is worse if its error is higher by more than
-the manifest's factor, and by more than chance explains.
+blocks, because the errors of neighbouring seconds are correlated. The new version is worse if its error exceeds the
+previous one by more than the manifest's factor, and the difference is statistically significant.
 """
 
 from __future__ import annotations
@@ -15,32 +15,33 @@ __all__ = ["BLOCKS_MAX", "BLOCKS_MIN", "ErrorComparison"]
 BLOCK_S: Final = 60.0
 """Minimum length of a block: about one cycle of traffic lights."""
 BLOCK_HORIZONS: Final = 2
-"""Forecasts within a horizon of each other have errors in common."""
+"""Minimum length of a block in forecast horizons. Forecasts within one horizon of each other have correlated errors."""
 BLOCKS_MIN: Final = 7
-"""Fewer do not show how much the difference varies. On the shipped traffic trace, 99 % of switches to a version with
-46 % more error are recognised within ten minutes, and 0.4 % of those to one with 2 % more (`bench results`)."""
+"""Minimum number of blocks; fewer do not show the variance of the difference. On the shipped traffic trace, 99 % of
+switches to a version with 46 % more error are recognised within ten minutes, and 0.4 % of those to a version with 2 %
+more (`bench results`)."""
 BLOCKS_MAX: Final = 30
-"""Afterwards both versions count as equally good, and only one continues to run."""
+"""Maximum number of blocks. After that both versions count as equally good, and only one continues to run."""
 DEVIATIONS: Final = 2.5
 """How many standard errors the mean difference must be above 0."""
 
 
 class ErrorComparison:
-    """The errors of two versions since the new one is in use.
+    """Collects the errors of two versions while the new one is in use.
 
     Args:
-        factor_max: How many times the previous version's error is allowed; 0 allows any.
+        factor_max: Maximum ratio of the new error to the previous version's error; 0 allows any.
     """
 
     def __init__(self, factor_max: float) -> None:
         self._factor_max = factor_max
         self._blocks: list[tuple[float, float]] = []
-        """Mean errors of both versions, the new one's first."""
+        """The mean errors of each finished block, as (new, previous)."""
         self._block: list[tuple[float, float]] = []
         """Errors in the current block."""
         self._begun_s = 0.0
         self.worse = ""
-        """Describes how much worse the new version is; empty if it is not, or not yet."""
+        """Describes how much worse the new version is; empty unless it was found to be worse."""
 
     @property
     def is_open(self) -> bool:

@@ -1,27 +1,29 @@
-"""Follows the fleet's model version: checks the manifest on the topic, has it tried, and reports the result.
+"""Tracks the fleet's current version of a model: validates each manifest, rolls it out, and reports the result.
 
 A manifest goes through these steps. `status_reporter.py` publishes each on `model-status/`:
 
     step                                      status
-    checked (`acceptance.py`)                 `refused` if it fails
+    validated (`acceptance.py`)               `refused` if it fails
     its files are fetched                     `missing`
     canaries try it (`canaries/selection.py`)   `waiting`; `held` if it failed on one of them
     tried here (`trial_runner.py`)            `failed` if it fails
     in use (`version_switcher.py`)            `watched` until its health window is over, then `active` or
                                               `rolled-back`
 
-The last two also say so if the version makes no inferences.
+The statuses `watched` and `active` also report if the version makes no inferences. A version that has passed its health
+window is called proven.
 
-Decides which manifest to follow. After any failure the previous version keeps running, and the reason is counted. A
-version that failed or was rolled back is not tried again for the same manifest, and neither is one under which the
-device crashed CRASHED_BOOTS_MAX times. Only one that did not fit device.toml is, after a restart. A manifest with a
-higher counter replaces one in progress; a refused manifest does not. Of two with the same counter all devices follow
-one, and restore it on the topic (`flockmq_agent/core/signed_documents/restorer.py`).
+After any failure the previous version keeps running, and the reason is counted. A version that failed or was rolled
+back is not tried again under the same manifest, and neither is a version under which the device crashed
+CRASHED_BOOTS_MAX times. The exception is a version that did not fit device.toml, which is retried after a restart. A
+manifest with a higher counter replaces the manifest in progress; a refused manifest does not. Of two manifests with the
+same counter, all devices choose the same winner and restore it on the topic
+(`flockmq_agent/core/signed_documents/restorer.py`).
 
-Assumes that the clock gives the latest time known. On failure: problems that the version did not cause, such as a full
-disk or a worker that does not start, are retried. After a restart the device starts with the last version that proved
-itself, and a version that was still watched begins its health window again. If the former cannot run at once, it
-follows as soon as it can and no newer one runs.
+The clock must give the latest time known. Problems that the version did not cause, such as a full disk or a worker that
+does not start, are retried. After a restart the device starts with the last proven version, and a version that was
+still `watched` begins its health window again. If the proven version cannot run at once, it starts as soon as it can,
+unless a newer version runs by then.
 """
 
 from __future__ import annotations
@@ -76,28 +78,30 @@ T = TypeVar("T")
 START_TIMEOUT_S: Final = 30.0
 """How long a starting device waits for the files of the last proven version, if they are damaged."""
 NOTICE_S: Final = 2.0
-"""A trial that takes longer is reported, so that its operator does not look for a mistake. Most take 0.1 s; with
-ONNX Runtime 1.31, an IsolationForest of scikit-learn takes 5 s (measured)."""
+"""A trial that takes longer than this is reported, so that the operator does not suspect a fault. Most trials take 0.1
+s; with ONNX Runtime 1.31, an IsolationForest of scikit-learn takes 5 s (measured)."""
 ACTIVE_CHECK_S: Final = 1.0
-"""Interval for checking whether a newer version still runs, while the last proven one could not start. Guess."""
+"""Interval for checking whether a newer version still runs, while the last proven version has not started. The value is
+an estimate, not measured."""
 IDLE: Final = "it has made no inference here yet"
-"""The reason in the status of a version that runs, but without inputs."""
+"""The reason in the status of a version that runs but has had no inputs."""
 IDLE_CHECK_S: Final = 5.0
-"""A version without an inference between two checks is reported as idle. Most sensors deliver every second. Guess."""
+"""A version without an inference between two checks is reported as idle. Most sensors deliver every second. The value
+is an estimate, not measured."""
 
 
-class _Replaced(Exception):
+class _ReplacedError(Exception):
     """Another manifest was published."""
 
 
 class ModelFollower:
-    """Keeps one model up to date.
+    """Keeps one model on this device at the fleet's current version.
 
     Args:
         client: Runs the model.
-        library: Provides its files.
+        library: Provides the model's files.
         acceptance: Decides which manifests are accepted.
-        context: The device.
+        context: The device's services.
     """
 
     def __init__(
@@ -120,10 +124,10 @@ class ModelFollower:
         self._pending: AcceptedManifest | None = None
         """The accepted manifest in progress."""
         self._storing = asyncio.Lock()
-        """Protects the files of one version at a time, however slow the disk is."""
+        """Serialises updates of the protected files, however slow the disk is."""
         self._late_writes = LateWrites()
         self._late_start: asyncio.Task[None] | None = None
-        """Starts the last proven version, if it could not run at once."""
+        """The task that starts the last proven version, if that could not run at once."""
         self._switcher = VersionSwitcher(client, self._on_proved, self._on_rolled_back)
         self._reporter = ModelStatusReporter(context, lambda: self.active, acceptance.unverified)
         self._files = VersionFetcher(library, client, self._reporter)
@@ -150,7 +154,7 @@ class ModelFollower:
 
     @property
     def last_refused(self) -> str:
-        """The last of these, for people."""
+        """The text of the last refusal or failure."""
         return self._reporter.last_refused
 
     @property
@@ -167,7 +171,7 @@ class ModelFollower:
         return self._switcher.version_of(sha256)
 
     def on_manifest(self, payload: bytes) -> None:
-        """Follow the manifest on the model's topic. A refused one is checked again if it is published again."""
+        """Handle the manifest on the model's topic. A refused manifest is checked again if it is republished."""
         status = self._reporter.status
         again = self._pending is None and status is not None and status.state == "refused"
         if payload != self._topic_payload or again:
@@ -179,8 +183,8 @@ class ModelFollower:
         self._reporter.publish_stopped(reason)
 
     async def run(self) -> None:
-        """Adopt each manifest that is published, until cancelled. After a failure, stop the client and run it again."""
-        if self._has_run:  # as after a restart of the device
+        """Adopt each published manifest, until cancelled. After a failure, stop the client and call this again."""
+        if self._has_run:  # start afresh, as after a restart of the device
             self._switcher = VersionSwitcher(self._client, self._on_proved, self._on_rolled_back)
             self._pending = self._late_start = None
             self._checked = not self._topic_payload
@@ -209,7 +213,7 @@ class ModelFollower:
                     if self._pending is not None:
                         await self._adopt(self._pending)
                         self._pending = None
-                except _Replaced:
+                except _ReplacedError:
                     continue  # `_changed` is set, so the newer manifest is checked next
                 except RetryLater as later:
                     with contextlib.suppress(TimeoutError):
@@ -235,11 +239,11 @@ class ModelFollower:
         try:
             async with asyncio.timeout(START_TIMEOUT_S):
                 await self._resume(good)
-        except (RetryLater, TimeoutError):  # its status was published
+        except (RetryLater, TimeoutError):  # the reason is already in the published status
             self._late_start = start_task(self._start_late(good), "starting the last good version")
 
     async def _start_late(self, good: AcceptedManifest) -> None:
-        """Run the last proven version as soon as it can run and no newer one does."""
+        """Start the last proven version as soon as it can run and no newer version is running."""
         content, deltas = good.variant.content, good.manifest.deltas
         while True:
             pause_s = ACTIVE_CHECK_S
@@ -255,16 +259,16 @@ class ModelFollower:
             await asyncio.sleep(pause_s)
 
     async def _resume(self, good: AcceptedManifest) -> None:
-        """Fetch, load and use a version that proved itself before.
+        """Fetch, load and use a version that was proven before.
 
         Raises:
-            RetryLater: Its files cannot be fetched, stored or loaded now, or a newer version was faster.
+            RetryLaterError: The files cannot be fetched, stored or loaded now, or a newer version started first.
         """
         files = await self._files.fetch(good)
         try:
             version = await self._trials.load(good, files)
         except (ModelRejected, VersionRejected) as error:
-            # Not `failed`: other devices may wait for this version's result, and it did well here.
+            # Do not report `failed`: other devices may be waiting for this version's result, and it was proven here.
             self._reporter.count("does not load")
             text = f"it ran well before, but does not load now: {error}"
             self._reporter.publish(good, "waiting", text)
@@ -278,15 +282,15 @@ class ModelFollower:
     # Adopting the manifest on the topic.
 
     async def _check(self) -> None:
-        """Check the manifest on the topic.
+        """Validate the manifest on the topic.
 
         Raises:
-            RetryLater: The disk cannot store its counter.
+            RetryLaterError: The manifest's counter cannot be written to disk.
         """
         if self._checked:
             return
         self._checked, self._expired = True, None
-        payload = self._topic_payload  # another one may arrive during the check
+        payload = self._topic_payload  # another manifest may arrive during the check
         try:
             self._pending = await asyncio.to_thread(self._acceptance.accept, payload)
         except CounterConflict as error:
@@ -300,13 +304,13 @@ class ModelFollower:
                 raise RetryLater(FETCH_RETRY_S) from None
 
     async def _recheck_expired(self) -> None:
-        """Check a manifest again if only a wrong clock made it expired."""
+        """Check an expired manifest again if the clock has been corrected and it is valid after all."""
         if self._expired is not None and not self._acceptance.has_expired(self._expired):
             self._checked = False
             self._changed.set()
 
-    async def _follow_winner(self, outdone: CounterConflict, payload: bytes) -> None:
-        """Follow the winning manifest instead of the refused one, unless it failed on a canary."""
+    async def _follow_winner(self, conflict: CounterConflict, payload: bytes) -> None:
+        """Keep the winning manifest instead of the refused one, unless the winner failed on a canary."""
         pending = self._pending
         if pending is not None and self._canary_gate.has_failed(pending):
             await self._on_failed(pending, "failed", "canaries", "it failed on other devices")
@@ -314,20 +318,20 @@ class ModelFollower:
             self._changed.set()
             return
         # The published status stays about the winning manifest.
-        self._reporter.report_refusal(outdone, announce=outdone.other is None and pending is None)
-        if outdone.other is not None:
-            self._restore(outdone.other.payload, payload)
+        self._reporter.report_refusal(conflict, announce=conflict.other is None and pending is None)
+        if conflict.other is not None:
+            self._restore(conflict.other.payload, payload)
 
     async def _adopt(self, accepted: AcceptedManifest) -> None:
         """Fetch, try and use the version of an accepted manifest.
 
         Raises:
-            _Replaced: Another manifest was published.
-            RetryLater: Try again later.
+            _ReplacedError: Another manifest was published.
+            RetryLaterError: A temporary problem prevents the adoption.
         """
         active = self._switcher.active
         if active is not None and active.manifest.variants == accepted.manifest.variants:
-            await self._unless_replaced(self._files.fetch_labels(accepted))  # they may be new
+            await self._unless_replaced(self._files.fetch_labels(accepted))  # labels may be new
             self._pending = None
             if not await self._switcher.continue_under(accepted):
                 self._reporter.publish(accepted, "watched")
@@ -337,7 +341,7 @@ class ModelFollower:
             self._reporter.publish(accepted, bad.state, bad.reason)
             return
         if accepted.manifest.rollout.canary_share:
-            # While it waits for canaries, the files stay on disk, not in memory.
+            # While the device waits for canaries, the files stay on disk, not in memory.
             await self._unless_replaced(self._files.fetch(accepted))
             await self._unless_replaced(self._canary_gate.wait(accepted))
         files = await self._unless_replaced(self._files.fetch(accepted))
@@ -366,7 +370,10 @@ class ModelFollower:
 
     @contextlib.contextmanager
     def _noticed_if_long(self, accepted: AcceptedManifest) -> Iterator[None]:
-        """Say that a trial goes on. Never after its end: that would replace its failure, which others wait for."""
+        """Publish a `waiting` status if the trial takes long.
+
+        The notice is cancelled when the trial ends, or it would overwrite a failure that other devices wait for.
+        """
         text = "it is being loaded and tested"
         notice = asyncio.get_running_loop().call_later(
             NOTICE_S, self._reporter.publish, accepted, "waiting", text, logging.INFO
@@ -377,7 +384,7 @@ class ModelFollower:
             notice.cancel()
 
     async def _complete_version(self) -> None:
-        """Fetch the running version's file for the Edge TPU if it was not there before."""
+        """Fetch the running version's Edge TPU file if it was unavailable earlier."""
         active, version = self._switcher.active, self._switcher.version
         if active is None or version is None or version.compiled is not None:
             return
@@ -387,17 +394,17 @@ class ModelFollower:
                     await self._protect_running()
 
     async def _unless_replaced(self, step: Coroutine[None, None, T]) -> T:
-        """Return the result of a step.
+        """Run a step and return its result, unless another manifest arrives first.
 
         Raises:
-            _Replaced: Another manifest was published first.
+            _ReplacedError: Another manifest was published first.
         """
         working = asyncio.ensure_future(step)
         changed = asyncio.ensure_future(self._changed.wait())
         try:
             await asyncio.wait({working, changed}, return_when=asyncio.FIRST_COMPLETED)
             if not working.done():
-                raise _Replaced
+                raise _ReplacedError
             return working.result()
         finally:
             for task in (working, changed):
@@ -418,7 +425,7 @@ class ModelFollower:
         self._trials.finish(accepted)
 
     async def _protect_running(self) -> None:
-        """Keep the files of the running version on disk."""
+        """Protect the files of the running version from eviction."""
         active, version = self._switcher.active, self._switcher.version
         if active is not None and version is not None:
             compiled = () if version.compiled is None else (version.compiled.sha256,)
@@ -438,9 +445,10 @@ class ModelFollower:
         await self._on_failed(accepted, "rolled-back", verdict.reason, reason)
 
     async def _report_idle(self) -> None:
-        """Say in the status that the running version has made no inference, and no longer once it has.
+        """Report in the status that the running version is idle, and clear that after its first inference.
 
-        While it is idle, a crash of the device does not count against it, and its files stay on disk.
+        While the version is idle, a crash of the device does not count against it, and its files are protected from
+        eviction.
         """
         active, status, before = self.active, self._reporter.status, self._idle
         self._idle = None if self._switcher.inferences else active
@@ -484,7 +492,7 @@ class ModelFollower:
 
 
 async def _repeat(step: Callable[[], Coroutine[None, None, None]], pause_s: float) -> None:
-    """Run a step again and again until cancelled, whatever fails: there may be no thread for it now."""
+    """Run a step periodically until cancelled. Failures, such as a lack of threads, are logged and retried."""
     problem = ""
     while True:
         await asyncio.sleep(pause_s)

@@ -1,4 +1,4 @@
-"""What `ModelFollower` needs from its device, as plain functions, so that it can run without a mesh."""
+"""The device services that `ModelFollower` needs, as plain functions, so that it can run without a mesh."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ class FleetStatus(NamedTuple):
 
 
 class FollowerContext(NamedTuple):
-    """What a follower needs from its device."""
+    """The device services that a follower needs."""
 
     device: str
     publish_status: Callable[[ModelStatus], bool]
-    """Publishes a new status. Returns whether it was refused, as by a full mesh."""
+    """Publishes a new status. Returns True if the publish was refused, for example by a full mesh."""
     clock_ms: Callable[[], int]
     """Returns the wall time in milliseconds."""
     fleet: Callable[[], FleetStatus]
     describe_misfit: Callable[[ModelInfo], str]
     """Returns why the device's features do not fit a model; empty if they do."""
     restore: Callable[[bytes, bytes], None]
-    """Publishes a manifest again while the model's topic has the second one, which lost against it."""
+    """Given a winning and a losing manifest, republishes the winner while the model's topic retains the loser."""
     protect: Callable[..., Awaitable[None]]
-    """Keeps the files with these digests on disk, since the running version needs them."""
+    """Protects the files with these digests from eviction, because the running version needs them."""

@@ -1,9 +1,9 @@
-"""Watches the health of a version in use, for the health window in its manifest.
+"""Health checks of a version in use, during the health window that its manifest defines.
 
-A version is bad as soon as more of its inferences fail than the manifest allows, its worker is lost, its inferences
-take much longer than those of the previous version, or its forecasts are clearly worse. It is healthy if none of this
-happens within the window, which begins with the first inference: a version that does nothing shows nothing. An
-inference that fails because of its input (`InputRefused`) does not count.
+A version is unhealthy as soon as more of its inferences fail than the manifest allows, its worker is lost, its
+inferences take much longer than those of the previous version, or its forecasts are clearly worse. It is healthy if
+none of this happens within the window. The window begins with the first inference, because an idle version proves
+nothing. An inference that fails because of its input (`InputRefused`) does not count.
 """
 
 from __future__ import annotations
@@ -23,22 +23,23 @@ if TYPE_CHECKING:
 __all__ = ["LATENCIES", "LATENCY_SLACK_NS", "NO_REPLY", "Health", "HealthVerdict", "too_slow"]
 
 NO_REPLY: Final = "no reply"
-"""The reason if the worker was late, which a slow or busy device may have caused."""
+"""The verdict's reason if the worker timed out, which a slow or busy device may have caused."""
 LATENCY_SLACK_NS: Final = 10_000_000
-"""Extra time allowed for an inference, whatever the manifest's factor. An increase from microseconds to milliseconds
-does no harm. A tenth of the time between two pictures. Guess."""
+"""Extra time allowed for an inference, whatever the manifest's factor, because an increase from microseconds to
+milliseconds does no harm. It is a tenth of the interval between two camera frames. The value is an estimate, not
+measured."""
 LATENCIES: Final = 32
-"""Number of recent inferences of a kind, of which the fastest counts. A busy machine slows the others by ten times and
-more, where ten devices share two cores, and that is not the version's fault."""
+"""Number of recent inference latencies kept for each kind; only the fastest is compared. A busy machine, such as ten
+devices on two cores, slows the others tenfold and more, which is not the version's fault."""
 FAILURES_OF: Final = 100
-"""Minimum number of inferences for the share of failures: one failure among the first few is not significant."""
+"""Minimum denominator for the share of failed inferences: one failure among the first few is not significant."""
 
 
 class HealthVerdict(NamedTuple):
     """The result of the health window; healthy if the reason is empty."""
 
     reason: str = ""
-    """The word under which it is counted."""
+    """The category under which the failure is counted."""
     detail: str = ""
 
 
@@ -62,10 +63,10 @@ class Health:
         self._begun_ns: int | None = None
         """When the health window began."""
         self.errors = ErrorComparison(rollout.error_factor_max)
-        """Compares its forecasts with those of the previous version."""
+        """Compares the version's forecasts with those of the previous version."""
         self._changed = changed
         self.inferences = 0
-        """Number of inferences, with those that failed."""
+        """Number of inferences, including failed ones."""
         self._failures = 0
         self._last_failure = ""
         self._lost = ""
@@ -93,7 +94,7 @@ class Health:
         self._changed()
 
     def fastest(self, kinds: Iterable[Kind]) -> dict[Kind, int]:
-        """Return the fastest recent inference of each kind that has enough of them."""
+        """Return the fastest recent latency of each kind that has at least LATENCIES measurements."""
         return {
             kind: min(self._latencies[kind])
             for kind in kinds
@@ -101,18 +102,18 @@ class Health:
         }
 
     def slow(self) -> tuple[Kind, int] | None:
-        """Return a kind whose inferences take too long, and its fastest one; None if there is none."""
+        """Return a kind whose inferences are too slow, with its fastest latency; None if there is none."""
         for kind, taken_ns in self.fastest(self._usual_ns).items():
             if too_slow(taken_ns, self._usual_ns[kind], self.rollout.latency_factor_max):
                 return kind, taken_ns
         return None
 
     def update_usual(self, kind: Kind, taken_ns: int) -> None:
-        """Record a new measurement of the previous version: under load it takes longer, too."""
+        """Update the baseline with a new measurement of the previous version, which also slows under load."""
         self._usual_ns[kind] = max(taken_ns, self._usual_ns.get(kind, 0))
 
     def verdict(self, now_ns: int) -> HealthVerdict | None:
-        """Return the verdict, latency aside; None to keep watching."""
+        """Return the verdict on everything except latency (see `slow`); None while it is still open."""
         if self._lost:
             reason = NO_REPLY if self._lost.startswith(LATE) else "worker lost"
             return HealthVerdict(reason, self._lost)

@@ -1,7 +1,7 @@
 """Publishes a device's model status on `model-status/`, and counts failures.
 
-There is one status for each change. It includes the running version and how often each reason occurred. An unsigned
-manifest is counted, but not even its name is published.
+A status is published for each change. It includes the running version and how often each reason occurred. An unsigned
+manifest is counted, but none of its content, not even its name, is published.
 """
 
 from __future__ import annotations
@@ -34,16 +34,17 @@ __all__ = ["ModelStatusReporter"]
 logger = get_logger(__name__)
 
 STATUS_INTERVAL_S: Final = 5.0
-"""Any client of a broker can send invalid manifests without limit. The fleet need not receive a status for each."""
+"""Minimum interval between statuses about unverified manifests. Any client of a broker can send these without limit,
+and the fleet need not receive a status for each."""
 
 
 class ModelStatusReporter:
     """Publishes this device's model status.
 
     Args:
-        context: The device.
+        context: The device's services.
         running: Returns the manifest of the running version.
-        unverified: Counts messages about the model that no device believes, by reason.
+        unverified: Live counts of the model's messages that failed signature verification, by reason.
     """
 
     def __init__(
@@ -58,10 +59,11 @@ class ModelStatusReporter:
         self._reported_unverified = 0
         self.status: ModelStatus | None = None
         """The last published status."""
-        self._is_owed = False
-        """Whether the node has refused it."""
+        self._needs_republish = False
+        """Whether the node refused the last status, so that it must be published again."""
         self.resumed: AcceptedManifest | None = None
-        """The version that runs again after a restart or a rollback. Its states replace those of no other manifest."""
+        """The version that runs again after a restart or a rollback. Its state never overwrites the status of another
+        manifest."""
         self._refused: Counter[str] = Counter()
         self.last_refused = ""
         self.errors: Callable[[], dict[str, float]] = dict
@@ -72,9 +74,9 @@ class ModelStatusReporter:
         """Refusals and failures, counted by reason."""
         return self._refused + Counter(self._unverified)
 
-    def count(self, word: str, text: str = "") -> None:
+    def count(self, category: str, text: str = "") -> None:
         """Count a reason, and keep its text if there is one."""
-        self._refused[word] += 1
+        self._refused[category] += 1
         if text:
             self.last_refused = text[:REASON_CHARACTERS_MAX]
 
@@ -104,20 +106,20 @@ class ModelStatusReporter:
                 refused=dict(self.refused),
                 errors=self.errors(),
             )
-            self._is_owed = self._context.publish_status(self.status)
+            self._needs_republish = self._context.publish_status(self.status)
 
     def publish_stopped(self, reason: str) -> None:
-        """Publish that no version runs until inference begins anew. A running version no longer counts as healthy."""
+        """Publish that no version runs until inference restarts. A running version no longer counts as healthy."""
         if self.status is not None:
             state = "rolled-back" if self.status.state in RUNNING else self.status.state
             reason = reason[:REASON_CHARACTERS_MAX]
             self.status = msgspec.structs.replace(
                 self.status, state=state, reason=reason, running=None
             )
-            self._is_owed = self._context.publish_status(self.status)
+            self._needs_republish = self._context.publish_status(self.status)
 
     async def keep_current(self) -> None:
-        """Publish the status again after unverified messages, and if it was refused. Runs until cancelled."""
+        """Republish the status after unverified messages or a refused publish. Runs until cancelled."""
         while True:
             count = sum(self._unverified.values())
             if count > self._reported_unverified:
@@ -126,7 +128,7 @@ class ModelStatusReporter:
                     "a manifest without a valid operator signature, from a client or another device"
                 )
                 self.republish()
-            elif self._is_owed:
+            elif self._needs_republish:
                 self.republish()
             await asyncio.sleep(STATUS_INTERVAL_S)
 
@@ -161,7 +163,7 @@ class ModelStatusReporter:
             at_ms=self._context.clock_ms(),
             errors=self.errors(),
         )
-        self._is_owed = self._context.publish_status(self.status)
+        self._needs_republish = self._context.publish_status(self.status)
 
     def _running_version(self) -> str | None:
         running = self._running()

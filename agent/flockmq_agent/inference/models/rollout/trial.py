@@ -1,9 +1,9 @@
-"""Tries a new version beside the running one, before any result of it is used.
+"""The trial of a new version: tests it beside the running version, before any of its results is used.
 
 A version passes if its input and output have the shapes in its manifest, this device's features fit its input, the
 manifest's sample gives the expected output, and its inferences are not much slower than those of the running version.
-Both are measured in turns. The trial has its own worker, so a hang or crash affects only the new version. Half of the
-time is left to the running version. A version that fails raises `VersionRejected`.
+The two versions are measured alternately. The trial has its own worker, so a hang or crash affects only the new
+version. Half of the time is left to the running version. A failed trial raises `VersionRejectedError`.
 """
 
 from __future__ import annotations
@@ -48,19 +48,20 @@ __all__ = [
 ]
 
 INFERENCES: Final = 3
-"""Inferences of each version in one round, of which the fastest counts, since a busy machine slows others. More rounds
-follow only while the version looks too slow, since ten devices that share two cores wait for each other's trials."""
+"""Number of inferences of each version in one round. Only the fastest is compared, because a busy machine slows the
+others. Further rounds follow only while the version looks too slow, because ten devices that share two cores wait for
+each other's trials."""
 ROUNDS_MAX: Final = 9
 """Maximum number of rounds. Beside 24 computing threads on two cores, a 5 ms version that was as fast as the previous
 one looked too slow in 11 of 100 first rounds, and in 1 of 2,000 trials."""
 
 
 class VersionRejected(Exception):
-    """A version is not used, or not kept.
+    """A version has failed, and must not be used.
 
     Args:
-        reason: The word under which it is counted.
-        detail: More about the reason, for people.
+        reason: The category under which the failure is counted.
+        detail: A human-readable explanation.
     """
 
     def __init__(self, reason: str, detail: str) -> None:
@@ -69,7 +70,7 @@ class VersionRejected(Exception):
 
 
 class SettingsMisfit(VersionRejected):
-    """This device's features do not fit the version. A change of device.toml can mend that."""
+    """This device's features do not fit the version's input. A change of device.toml can fix that."""
 
 
 def sample_features(sample: Sample, shape: tuple[int, ...]) -> FloatArray:
@@ -85,27 +86,27 @@ async def run_trial(
     running: LoadedVersion | None,
     describe_misfit: Callable[[ModelInfo], str],
 ) -> int | None:
-    """Try a loaded version.
+    """Run the trial of a loaded version.
 
     Args:
         version: The version.
-        manifest: Its manifest.
-        running: The version that it would replace; None: there is none.
+        manifest: The version's manifest.
+        running: The version that it would replace; None if there is none.
         describe_misfit: Returns why this device's features do not fit a model; empty if they do.
 
     Returns:
-        The fastest inference of the running version on the processor, in nanoseconds; None if it was not measured.
+        The fastest inference of the running version on the CPU, in nanoseconds; None if it was not measured.
 
     Raises:
-        VersionRejected: It must not be used.
+        VersionRejectedError: The version must not be used.
         NoRoom: Memory ran out.
-        NoTime: An inference of it was late.
+        NoTime: An inference of the version timed out.
     """
     info = version.info
     wrong = shape_mismatch(manifest, info)
     if wrong:
         raise VersionRejected("wrong shape", wrong)
-    if running is None or _taken(running.info) != _taken(info):
+    if running is None or _input_signature(running.info) != _input_signature(info):
         misfit = describe_misfit(info)
         if misfit:
             raise SettingsMisfit("wrong shape", f"it takes {info.input.shape}: {misfit}")
@@ -129,9 +130,9 @@ def shape_mismatch(manifest: Draft, model: ModelInfo | Backend) -> str:
             ("takes", manifest.inputs, model.input),
             ("gives", manifest.outputs, model.output),
         ):
-            said = [tensor.shape for tensor in plain]
-            if said != [only.shape]:
-                return f"the model {what} {only.shape}, but its manifest says {', '.join(map(str, said))}"
+            declared = [tensor.shape for tensor in plain]
+            if declared != [only.shape]:
+                return f"the model {what} {only.shape}, but its manifest says {', '.join(map(str, declared))}"
         return ""
     for what, tensors, seen in (
         ("takes", manifest.tensors.inputs, model.inputs),
@@ -149,8 +150,8 @@ def _form(tensor: TensorInfo | TensorForm) -> str:
     return f"{tensor.name} ({', '.join(shape)})"
 
 
-def _taken(info: ModelInfo) -> list[tuple[str, tuple[int, ...]]]:
-    """Return what features must fit: the shape of the input, or names and shapes of several."""
+def _input_signature(info: ModelInfo) -> list[tuple[str, tuple[int, ...]]]:
+    """Return the input signature that features must fit: one shape, or the names and shapes of several inputs."""
     if info.plain:
         return [("", info.input.shape)]
     return [(tensor.name, tensor.shape) for tensor in info.inputs]
@@ -162,7 +163,7 @@ async def sample_mismatch(client: InferenceClient, sample: Sample, info: ModelIn
     Raises:
         InferenceError: The sample does not run.
     """
-    # In a thread, because a 12 MB picture takes 50 ms.
+    # In a thread, because a 12 MB image takes 50 ms.
     features = await asyncio.to_thread(sample_features, sample, info.input.shape)
     features = with_categories(features, info.inputs)
     output = (await client.infer(features)).output.ravel()
@@ -186,10 +187,10 @@ def accelerator_check(
 
 
 async def inference_ns(client: InferenceClient, info: ModelInfo, count: int) -> list[int]:
-    """Measure some inferences, in nanoseconds. An equal pause follows each.
+    """Run `count` inferences and return their latencies in nanoseconds. Each is followed by an equal pause.
 
-    When cancelled, it waits for the current inference. Interrupting one would cost the worker, which may be the one in
-    use, and would count against its version.
+    When cancelled, this waits for the current inference. Interrupting it would kill the worker, which may be the worker
+    in use, and would count against that worker's version.
 
     Raises:
         InferenceError: An inference failed.
@@ -205,10 +206,10 @@ async def inference_ns(client: InferenceClient, info: ModelInfo, count: int) -> 
 async def _compare_speed(
     version: LoadedVersion, running: LoadedVersion | None, factor_max: float
 ) -> int | None:
-    """Compare both versions. Return the fastest inference of the running one, in nanoseconds.
+    """Compare the speed of both versions. Return the running version's fastest inference, in nanoseconds.
 
     Raises:
-        VersionRejected: The new version is too slow.
+        VersionRejectedError: The new version is too slow.
         InferenceError: An inference of the new version failed.
     """
     taken: list[int] = []

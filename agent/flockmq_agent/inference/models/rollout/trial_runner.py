@@ -1,8 +1,9 @@
 """Loads and tries a version. Records each trial on disk first, because a version may crash the whole device.
 
-Repeated crashes of the device count against the version that was tried. Problems that are not the version's fault, such
-as too little memory or a worker that does not start, raise `RetryLater`. So does a version that is late: it then gets
-more time, and fails after LATE_TRIES_MAX such tries. `trial.py` decides whether a loaded version is good.
+Repeated crashes of the device count against the version that was being tried. Problems that are not the version's
+fault, such as too little memory or a worker that does not start, raise `RetryLaterError`. So does a timeout: the
+version then gets more time, and fails after LATE_TRIES_MAX such retries. `trial.py` decides whether a loaded version is
+good.
 """
 
 from __future__ import annotations
@@ -43,15 +44,19 @@ if TYPE_CHECKING:
 __all__ = ["TrialRunner"]
 
 WORKER_RETRY_S: Final = 5.0
-"""Pause after a worker problem that the model did not cause. The worker needs 0.1 s to restart. Guess."""
+"""Retry delay after a worker problem that the model did not cause. The worker needs 0.1 s to restart. The value is an
+estimate, not measured."""
 MEMORY_RETRY_S: Final = 60.0
-"""Pause after there was not enough memory for a file; another program may free some. Guess."""
+"""Retry delay after there was not enough memory for a file; another program may free some. The value is an estimate,
+not measured."""
 TRIAL_DELAY_MAX_S: Final = 0.9
-"""A replacement version is tried after a random delay of up to this, unless no other device is alive. Devices that
-fetch together finish together, and would otherwise all load and try it at once. With ten devices on two cores,
-obstacle messages took 1.2 to 1.7 times as long as without a new version, instead of 1.7 to 2.9 times (measured)."""
+"""Maximum random delay (jitter) before the trial of a replacement version; skipped if no other device is alive. Devices
+that fetch together finish together, and would otherwise all load and try the version at once. With ten devices on two
+cores, obstacle messages took 1.2 to 1.7 times as long as without a new version, instead of 1.7 to 2.9 times (measured).
+"""
 CRASHED_BOOTS_MAX: Final = 3
-"""A version fails after this many boots that ended uncleanly while it was tried. Two may be power cuts. Guess."""
+"""A version fails after this many boots that ended uncleanly while it was being tried. Two may be power cuts. The value
+is an estimate, not measured."""
 
 
 class TrialRunner:
@@ -78,7 +83,7 @@ class TrialRunner:
         self._begun: AcceptedManifest | None = None
         """The manifest whose trial is recorded on disk and has not ended."""
         self._late = ("", 0)
-        """The digest of the last manifest whose version was late, and how often it was."""
+        """The digest of the last manifest whose version timed out, and its number of timeouts."""
 
     async def load(
         self,
@@ -89,14 +94,14 @@ class TrialRunner:
         """Load a version without trying it.
 
         Args:
-            accepted: Its manifest.
-            files: Its files.
-            begin: Called once there is a worker; what it raises is passed on.
+            accepted: The version's manifest.
+            files: The version's files.
+            begin: Called once there is a worker; its exceptions are propagated.
 
         Raises:
-            ModelRejected: It does not load.
-            VersionRejected: It was late too often.
-            RetryLater: There is not enough memory, no worker, or it was late.
+            ModelRejected: The model does not load.
+            VersionRejectedError: The version has timed out too often.
+            RetryLaterError: There is not enough memory or no worker, or loading timed out.
         """
         self._check_memory(accepted)
         check = accelerator_check(accepted.manifest)
@@ -117,19 +122,19 @@ class TrialRunner:
         files: Mapping[Kind, ModelFile],
         running: LoadedVersion | None,
     ) -> tuple[LoadedVersion, int | None]:
-        """Load a version and try it.
+        """Load a version and run its trial.
 
         Args:
-            accepted: Its manifest.
-            files: Its files.
+            accepted: The version's manifest.
+            files: The version's files.
             running: The version that it would replace.
 
         Returns:
-            The loaded version, and the inference time of the running one in nanoseconds, if measured.
+            The loaded version, and the inference time of the running version in nanoseconds, if measured.
 
         Raises:
-            VersionRejected: It must not be used.
-            RetryLater: It could not be tried.
+            VersionRejectedError: The version must not be used.
+            RetryLaterError: A temporary problem prevented the trial.
         """
         if running is not None and self._context.fleet().alive:
             await asyncio.sleep(SystemRandom().uniform(0.0, TRIAL_DELAY_MAX_S))
@@ -157,25 +162,25 @@ class TrialRunner:
             raise
 
     def allow_more_time(self, accepted: AcceptedManifest) -> bool:
-        """Give a version that was late more time in its next try. Return False if it had the most already."""
+        """Extend the timeout for a version's next try. Return False if it already had the longest timeout."""
         tries = self._late_tries(accepted)
         self._late = (accepted.sha256, tries + 1)
         return tries < LATE_TRIES_MAX
 
     def finish(self, accepted: AcceptedManifest) -> None:
-        """End a trial: the disk records that the version proved itself or failed."""
+        """End a trial whose result, proven or failed, is recorded on disk."""
         if self._begun is not None and self._begun.sha256 == accepted.sha256:
             self._begun = None
 
     def cancel(self) -> None:
-        """End a trial without a result: this boot does not count against its version. Blocks while the disk writes."""
+        """End a trial without a result, so this boot does not count against the version. Blocks on the disk."""
         begun, self._begun = self._begun, None
         if begun is not None:
             with contextlib.suppress(SecretUnusable):
                 self._acceptance.cancel_trial(begun)
 
     def _check_memory(self, accepted: AcceptedManifest) -> None:
-        """Raise RetryLater if less memory is free than the manifest asks for."""
+        """Raise RetryLaterError if less memory is free than the manifest requires."""
         needed_mb, free_mb = needs_of(accepted.manifest).memory_mb, memory_free_mb()
         if free_mb < needed_mb:
             missing = NoRoom(
@@ -184,7 +189,7 @@ class TrialRunner:
             raise self._later(accepted, missing, MEMORY_RETRY_S)
 
     async def count_crashes(self, accepted: AcceptedManifest) -> int:
-        """Let a crash of the device count against a version from now on. Return how many already do."""
+        """Start counting crashes of the device against a version. Return how many are counted already."""
         if self._begun is not None and self._begun.sha256 == accepted.sha256:
             return 0
         boots = await asyncio.to_thread(self._acceptance.start_trial, accepted)
@@ -204,7 +209,7 @@ class TrialRunner:
     def _after_late(
         self, accepted: AcceptedManifest, error: NoTime
     ) -> RetryLater | VersionRejected:
-        """Return what follows when a version was late."""
+        """Return the exception to raise after a timeout: a retry, or the version's rejection."""
         if self.allow_more_time(accepted):
             return self._later(accepted, error, WORKER_RETRY_S)
         return VersionRejected(NO_REPLY, error.reason)

@@ -1,14 +1,14 @@
 """Receives the files of a new version from an operator, so that the whole fleet can fetch them.
 
-The operator's program is connected to some device of the fleet, which may be this one or one without models. It calls
-the service `offer` of a device that follows the model, with the signed manifest that it is going to publish. The device
-then fetches the missing files one after the other: deltas, and variants of all kinds. The program sends the chunks on
-`chunk/` under the name of the device that it is connected to, and queries the service `chunks` for progress. Neighbours
-that have some chunks are asked as usual.
+The operator's program is connected to any device of the fleet, which may be this device or one without models. The
+program calls the service `offer` of a device that tracks the model, with the signed manifest that it is going to
+publish. The device then fetches the missing files one after the other: deltas, and variants of all kinds. The program
+sends the chunks on `chunk/` under the name of the device that it is connected to, and queries the service `chunks` for
+progress. Neighbours that have some chunks are asked as usual.
 
 Only files in a manifest that this device would accept may be uploaded, so no byte is stored that an operator has not
-signed for. There is one upload at a time; a new one replaces it, and it ends after OFFER_IDLE_S without a new chunk.
-Received chunks are kept for the next attempt.
+signed for. There is one upload at a time: a new upload replaces the current one, and an upload ends after OFFER_IDLE_S
+without a new chunk. Received chunks are kept for the next attempt.
 
 The caller publishes the manifest afterwards. The running version is not affected by a refused offer.
 """
@@ -57,10 +57,10 @@ class UploadReceiver:
     """Receives uploads on one device.
 
     Args:
-        calls: The device's calls.
-        device: Its id.
+        calls: The device's call service.
+        device: The device's id.
         library: Stores the files.
-        check: Returns a manifest that this device would accept, or raises ManifestRefused.
+        check: Returns a manifest that this device would accept, or raises ManifestRefusedError.
     """
 
     def __init__(

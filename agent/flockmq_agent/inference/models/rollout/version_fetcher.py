@@ -1,9 +1,9 @@
 """Fetches the files of a version that a device needs.
 
-These are the file for the processor, that of the labels if the version has one, and the one compiled for the Edge TPU
-if the device has one. The latter is optional: if no device has it now, the version runs on the processor until it
-arrives. Missing and damaged files are reported on `model-status/`. Errors raise `RetryLater`; chunks already fetched
-are kept for the next attempt.
+These are the CPU variant, the labels file if the version has one, and the Edge TPU variant if the device has an Edge
+TPU. The last is optional: if no device has it now, the version runs on the CPU until it arrives. Missing and damaged
+files are reported on `model-status/`. Errors raise `RetryLaterError`; chunks already fetched are kept for the next
+attempt.
 """
 
 from __future__ import annotations
@@ -49,13 +49,13 @@ class VersionFetcher:
         self._client = client
         self._reporter = reporter
         self._compiled_problem = ""
-        """Why a file for the Edge TPU could not be fetched the last time; it is logged once."""
+        """Why the last fetch of an Edge TPU file failed, so that each reason is logged once."""
 
     async def fetch(self, accepted: AcceptedManifest) -> dict[Kind, ModelFile]:
         """Return the files that this device needs. Wait until they can be fetched.
 
         Raises:
-            RetryLater: They cannot be fetched or stored.
+            RetryLaterError: They cannot be fetched or stored.
         """
         file = await self._fetch(accepted, accepted.variant.content)
         await self.fetch_labels(accepted)
@@ -65,13 +65,13 @@ class VersionFetcher:
         """Fetch the version's file of labels, if it has one. Wait until it can be fetched.
 
         Raises:
-            RetryLater: It cannot be fetched or stored.
+            RetryLaterError: It cannot be fetched or stored.
         """
         if accepted.manifest.labels is not None:
             await self._fetch(accepted, accepted.manifest.labels)
 
     async def fetch_compiled(self, accepted: AcceptedManifest) -> dict[Kind, ModelFile]:
-        """Return the file for the Edge TPU; nothing if it cannot be fetched now, or would not be used."""
+        """Return the Edge TPU file by kind; empty if it cannot be fetched now, or would not be used."""
         compiled = accepted.manifest.variant(Kind.EDGETPU)
         if compiled is None or not self._client.wants_compiled:
             return {}
@@ -85,7 +85,7 @@ class VersionFetcher:
             problem = f"version {accepted.manifest.version}: {str(error) or 'no device has it'}"
             if problem != self._compiled_problem:
                 logger.warning(
-                    "the processor serves until the file for the Edge TPU arrives; %s", problem
+                    "inference runs on the CPU until the Edge TPU file arrives; %s", problem
                 )
             self._compiled_problem = problem
             return {}
@@ -93,7 +93,7 @@ class VersionFetcher:
         return {compiled.kind: file}
 
     async def _fetch(self, accepted: AcceptedManifest, content: Content) -> ModelFile:
-        """Return a file that the version needs as soon as it is here. Raises RetryLater."""
+        """Return a required file, waiting until it is fetched. Raises RetryLaterError."""
         if not await asyncio.to_thread(self._library.is_here, content):
             text = f"fetching {content.size_bytes:,} bytes from other devices"
             self._reporter.publish(accepted, "missing", text, logging.INFO)
@@ -105,7 +105,7 @@ class VersionFetcher:
             raise RetryLater(FETCH_RETRY_S) from None
 
     async def _read(self, accepted: AcceptedManifest, content: Content) -> ModelFile:
-        """Return a file as soon as it is here. Raises TransferError."""
+        """Return a file, waiting until it is fetched. Raises TransferError."""
         decayed = partial(self._decayed, accepted)
         data = await self._library.read(content, accepted.manifest.deltas, decayed)
         return ModelFile(data, content.sha256)

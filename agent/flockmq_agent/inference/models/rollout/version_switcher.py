@@ -1,11 +1,12 @@
-"""Switches between versions: the one in use, the previous one kept loaded, and the new one's health window.
+"""Switches between model versions, runs the new version's health window, and rolls back on failure.
 
-A switch happens between two inferences, and back again as soon as the new version is unhealthy. Until a version has
-proved itself, the last proven one stays loaded and answers when the new one fails; if none is proven, the first one
-that ran. If inferences are slow, the previous version is measured again first, because other load on the device slows
-both.
+A switch happens between two inferences, and is reverted as soon as the new version is unhealthy. Until a version is
+proven, the last proven version stays loaded as a fallback for failed inferences; if none is proven, the first version
+that ran does. If inferences are slow, the previous version is measured again before a rollback, because other load on
+the device slows both.
 
-The versions were tried before (`trial.py`). If the first version ever fails, nothing runs and there are no inferences.
+Every version has passed its trial before (`trial.py`). If the very first version fails, there is no fallback, and no
+inferences run.
 """
 
 from __future__ import annotations
@@ -40,17 +41,17 @@ CHECK_INTERVAL_S: Final = 0.25
 """Interval for checking for a lost worker, and whether the health window is over. A failed inference triggers a check
 at once."""
 NAMES_MAX: Final = 8
-"""Files whose version is remembered: four versions with an Edge TPU file each. Results in progress belong to the last
-two."""
+"""Number of files whose version name is remembered: four versions with an Edge TPU file each. Results in progress
+belong to the last two versions."""
 
 
 class Compared(NamedTuple):
-    """A version in its health window, and the one before it, whose forecasts are compared."""
+    """A version in its health window and the previous version, whose forecasts are being compared."""
 
     version: str
     previous: str
     clients: Mapping[str, InferenceClient]
-    """Run the two on the processor."""
+    """By version name: the client that runs that version on the CPU."""
     errors: ErrorComparison
 
 
@@ -83,7 +84,7 @@ class VersionSwitcher:
         self._rolled_back = rolled_back
         self._current: _InUse | None = None
         self._previous: _InUse | None = None
-        """The version before, while the current one is not proven."""
+        """The previous version, kept loaded until the current one is proven."""
         self._watching: asyncio.Task[None] | None = None
         self._woken = asyncio.Event()
         self._version_by_file: dict[str, str] = {}
@@ -111,7 +112,7 @@ class VersionSwitcher:
             return None
         names = now.accepted.manifest.version, before.accepted.manifest.version
         if names[0] == names[1]:
-            return None  # their forecasts cannot be told apart
+            return None  # the forecasts of equally named versions cannot be told apart
         clients = {names[0]: now.version.client, names[1]: before.version.client}
         return Compared(*names, clients, now.health.errors)
 
@@ -125,9 +126,9 @@ class VersionSwitcher:
         """Use a version from the next inference on.
 
         Args:
-            accepted: Its manifest.
+            accepted: The version's manifest.
             version: The version, loaded and tried.
-            usual_ns: Fastest inference of the running version on the processor.
+            usual_ns: Fastest inference of the running version on the CPU.
         """
         now, before = self._current, self._previous
         usual = {} if usual_ns is None else {version.info.kind: usual_ns}
@@ -144,13 +145,13 @@ class VersionSwitcher:
         self._start_watching(self._current)
 
     def resume(self, accepted: AcceptedManifest, version: LoadedVersion) -> None:
-        """Run a version that proved itself before the device restarted."""
+        """Run a version that was proven before the device restarted."""
         self._current = self._in_use(accepted, version, {})
         self._current.proved = True
         self._apply()
 
     async def continue_under(self, accepted: AcceptedManifest) -> bool:
-        """Continue under another manifest with the same files. Return whether the version has proved itself."""
+        """Keep the running version under a new manifest with the same files. Return whether it is proven."""
         assert self._current is not None, "a version is running"
         self._current.accepted = accepted
         self._current.health.rollout = accepted.manifest.rollout
@@ -161,7 +162,7 @@ class VersionSwitcher:
         return True
 
     def add_compiled(self, version: LoadedVersion, file: ModelFile) -> bool:
-        """Add a file for the Edge TPU that arrived late. Return whether its version runs and has proved itself."""
+        """Add an Edge TPU file that arrived late. Return whether its version is running and proven."""
         now = self._current
         if now is None or now.version is not version:
             return False
@@ -194,7 +195,7 @@ class VersionSwitcher:
 
     def _apply(self) -> None:
         now, before = self._current, self._previous
-        # Both may give results, whatever was tried since they were recorded.
+        # Record both again: either may still give results, whatever versions were tried in between.
         for each in (before, now):
             if each is not None:
                 self._record_version(each.accepted)

@@ -1,8 +1,8 @@
 """Limits how fast a file's chunks are requested, with a token bucket.
 
-An empty bucket gives nothing until it has tokens for BURST_CHUNKS, so a limited fetch sends few queries for several
-chunks each. The bucket is small, so a busy device that is late to ask does not catch up. A device that is much too late
-makes no requests for a multiple of the delay after the next burst. `now_ns` is an argument; there is no clock.
+An empty bucket allows no request until it has tokens for BURST_CHUNKS, so a rate-limited fetch sends few queries, each
+for several chunks. The bucket is small, so a busy device that requests late does not catch up. A device that is much
+too late backs off after the next burst, for a multiple of the delay. The time is passed in as `now_ns`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _S: Final = 1_000_000_000
 
 
 class ChunkRateLimit:
-    """The rate limit of one fetch, counted in nanoseconds of filling."""
+    """The token bucket of one fetch. Tokens are measured in nanoseconds of refill time."""
 
     __slots__ = ("_chunk_ns", "_empty_ns", "_rest_ns", "next_ns")
 
@@ -38,7 +38,7 @@ class ChunkRateLimit:
         self._empty_ns = now_ns - BURST_CHUNKS * self._chunk_ns
         """Time when the bucket was empty. It has been filling since."""
         self._rest_ns = 0
-        """How long it does not fill after the next request."""
+        """The back-off: how long refilling pauses after the next request."""
         self.next_ns = now_ns
         """Time when chunks may be requested again."""
 

@@ -1,8 +1,8 @@
-"""Rates one neighbour as a source of chunks: what it has, how fast it is, and whether to use it.
+"""Tracks one neighbour as a source of chunks: its bitmap, its speed, and whether to avoid it.
 
-The window follows the time that chunks take. Repeated time-outs lead to a pause, because they may pass. Wrong bytes
-cannot be a transmission error, since every hop checks its frames, so the neighbour is avoided for ten minutes. `now_ns`
-is an argument; there is no clock.
+The request window adapts to the chunk latency. Repeated timeouts cause a back-off, because the fault may be temporary.
+Corrupt data cannot be a transmission error, since every hop checks its frames, so its sender is avoided for ten
+minutes. The time is passed in as `now_ns`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _WEIGHT = 4
 
 
 class ChunkSource:
-    """A neighbour with a link."""
+    """The state of one neighbour, or distant device, within one fetch."""
 
     __slots__ = (
         "_asked_ns",
@@ -56,17 +56,17 @@ class ChunkSource:
 
     def __init__(self, now_ns: int) -> None:
         self.have = 0
-        """The chunks that it claims to have, as a bitmap."""
+        """The chunks that the neighbour claims to have, as a bitmap."""
         self.known = False
-        """Whether it knows this file."""
+        """Whether the neighbour knows this file."""
         self.have_sent = 0
-        """The chunks of this device that were announced to it."""
+        """The bitmap of this device's chunks that was last announced to the neighbour."""
         self.have_sent_ns = 0
         self.in_transit: dict[int, tuple[int, int]] = {}
         """For each requested chunk: when it was requested, and how many were then in transit."""
         self.window = 1
         self.awaiting_reply = False
-        """Whether a query is open."""
+        """Whether a query is awaiting its reply."""
         self._asked_ns = now_ns
         self.paused_until_ns = now_ns
         self.avoided_until_ns = now_ns
@@ -75,11 +75,11 @@ class ChunkSource:
         self._strikes = self._declined = self._avoided_times = self._asked_times = 0
 
     def usable(self, now_ns: int) -> bool:
-        """Return whether it is not avoided."""
+        """Return whether the neighbour may be used, that is, it is not being avoided."""
         return now_ns >= self.avoided_until_ns
 
     def cost_ns(self, everything: int, now_ns: int) -> int:
-        """Estimate the time for the next chunk. It is higher for a complete neighbour, to keep its uploads low."""
+        """Estimate the time for the next chunk. The estimate is inflated for a seed, to keep its uploads low."""
         cost_ns = (len(self.in_transit) + 1) * max(self._service_ns, SERVICE_MIN_NS)
         if self.in_transit:
             oldest_ns = next(iter(self.in_transit.values()))[0]
@@ -94,7 +94,7 @@ class ChunkSource:
 
     @property
     def due_ns(self) -> int:
-        """When to query its chunks, if nothing is requested before."""
+        """When to poll the neighbour's bitmap, unless chunks are requested earlier."""
         if not self._asked_times:
             return self._asked_ns
         if self.known:
@@ -103,7 +103,7 @@ class ChunkSource:
 
     @property
     def patience_ns(self) -> int:
-        """How long to wait for a chunk."""
+        """The timeout for a chunk from this neighbour."""
         if self._latency_ns is None:
             return PATIENCE_FIRST_NS
         usual_ns = PATIENCE_FACTOR * self._latency_ns
@@ -122,18 +122,21 @@ class ChunkSource:
         asked = self.in_transit.pop(index, None)
         if asked is None:
             return
-        asked_ns, company = asked
+        asked_ns, in_flight = asked
         latency_ns = now_ns - asked_ns
         past_ns = latency_ns if self._latency_ns is None else self._latency_ns
         self._latency_ns = past_ns + (latency_ns - past_ns) // _WEIGHT
-        self._service_ns += (latency_ns // company - self._service_ns) // _WEIGHT
+        self._service_ns += (latency_ns // in_flight - self._service_ns) // _WEIGHT
         if latency_ns <= QUEUE_NS:
             self.window = min(self.window + 1, ASK_CHUNKS_MAX)
         elif latency_ns > 2 * QUEUE_NS:
             self.window = max(1, self.window - 1)
 
     def on_declined(self, now_ns: int, *, claims: bool) -> None:
-        """Record a reply without any requested chunk. `claims`: its bitmap contains one of them."""
+        """Record a reply that declines all requested chunks.
+
+        `claims` is True if the neighbour's bitmap contains one of these chunks.
+        """
         pause_ns = PAUSE_NS << min(self._declined, 16)
         self.paused_until_ns = now_ns + min(pause_ns, PAUSE_MAX_NS)
         self._declined += 1
@@ -149,7 +152,7 @@ class ChunkSource:
             self._avoid(now_ns)
 
     def on_wrong_bytes(self, now_ns: int) -> None:
-        """Avoid it, because it sent wrong bytes."""
+        """Avoid the neighbour for the maximum time, because it sent corrupt data."""
         self.avoided_until_ns = now_ns + AVOID_MAX_NS
 
     def _avoid(self, now_ns: int) -> None:

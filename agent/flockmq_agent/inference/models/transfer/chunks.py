@@ -103,7 +103,7 @@ def decode_query(payload: bytes) -> ChunkQuery:
     """Decode a query.
 
     Raises:
-        ChunkInvalid: It is malformed.
+        ChunkInvalid: The message is malformed.
     """
     try:
         return _decode_query(payload)
@@ -115,7 +115,7 @@ def decode_reply(payload: bytes) -> ChunkReply:
     """Decode a reply.
 
     Raises:
-        ChunkInvalid: It is malformed.
+        ChunkInvalid: The message is malformed.
     """
     try:
         return _decode_reply(payload)
@@ -124,7 +124,7 @@ def decode_reply(payload: bytes) -> ChunkReply:
 
 
 def encode_chunk(index: int, have: int, count: int, data: bytes) -> bytes:
-    """Encode a chunk message. Without data it only contains which chunks this device has."""
+    """Encode a chunk message. With empty `data`, the message only announces this device's bitmap."""
     bits = have.to_bytes((count + 7) // 8, "little")
     return _HEAD.pack(VERSION, index, len(bits)) + bits + data
 
@@ -133,7 +133,7 @@ def decode_chunk(payload: bytes, count: int) -> Chunk:
     """Decode a chunk message for a file of `count` chunks.
 
     Raises:
-        ChunkInvalid: It is malformed.
+        ChunkInvalid: The message is malformed.
     """
     if len(payload) < _HEAD.size:
         raise ChunkInvalid(f"{len(payload)} bytes are too few for a chunk")

@@ -1,12 +1,12 @@
-"""Stores the bytes of models on a device, by digest.
+"""Content-addressed store for a device's model files, with LRU eviction.
 
-The directory contains `{sha256}` for each complete file, `{sha256}.part` for one in progress, and `{sha256}.json` for
-the digests of its chunks. `kept` lists the files that are never evicted: those of the running version and the previous
-one.
+The directory contains `{sha256}` for each complete file, `{sha256}.part` for a file in progress, and `{sha256}.json`
+for the digests of its chunks. The file `kept` lists the protected files, which are never evicted: those of the running
+and the previous version.
 
 A file becomes visible only when it is complete, correct and synced. If the store or the disk is full, the least
-recently used files are evicted, and protected ones never. A damaged file becomes a partial one, so only its bad chunks
-are fetched again; no failure removes good bytes.
+recently used unprotected files are evicted. A damaged file becomes a partial file, so only its bad chunks are fetched
+again; no failure removes good bytes.
 
 Only one process uses the directory, since the device's state directory is locked. `add`, `read`, `open` and `finish`
 block; call them in a thread. Between `open` and `release`, no other caller may use that file, except through `add`,
@@ -63,7 +63,7 @@ class ContentStore:
     """The model files on one device.
 
     Args:
-        directory: Its directory, which is created if missing.
+        directory: The store's directory, which is created if missing.
         limit_bytes: Maximum total size.
 
     Raises:
@@ -77,13 +77,13 @@ class ContentStore:
         self._adding = threading.Lock()
         """Held by `add`: two callers may add the same bytes at once."""
         self._opening = threading.Lock()
-        """Held by `open`, or another one could evict the file that is being opened."""
+        """Held by `open`, because a concurrent `open` could evict the file that is being opened."""
         self._entries: dict[str, _Entry] = {}
         self._contents: dict[str, Content] = {}
         self._open: set[str] = set()
         self._protected: tuple[tuple[str, ...], ...] = ()
         self._stored_protection: tuple[tuple[str, ...], ...] = ()
-        """What the disk knows of it."""
+        """The protected files as last written to disk."""
         try:
             self._create_directory()
             self._scan()
@@ -100,7 +100,7 @@ class ContentStore:
         return entry is not None and entry.whole
 
     def content(self, sha256: str) -> Content | None:
-        """Return the digests of a complete file; None if it or its description is missing."""
+        """Return the digests of a complete file; None if the file or its chunk digests are missing."""
         return self._contents.get(sha256) if self.holds(sha256) else None
 
     @property
@@ -112,9 +112,9 @@ class ContentStore:
         """Return the bytes of a file, checked against their digest.
 
         Raises:
-            ContentMissing: It is not here.
-            ContentDamaged: It is damaged; `open` finds the chunks that are still good.
-            DiskFailed: It cannot be read.
+            ContentMissingError: The file is not in the store.
+            ContentDamagedError: The file is damaged; `open` finds the chunks that are still good.
+            DiskFailed: The file cannot be read.
         """
         if not self.holds(sha256):
             raise ContentMissing(f"no content {sha256[:12]} in {self._directory}")
@@ -122,10 +122,10 @@ class ContentStore:
         try:
             data = path.read_bytes()
         except FileNotFoundError:
-            data = b""  # it was deleted
+            data = b""  # a deleted file is treated as damaged
         except OSError as error:
             raise self._failed(error) from None
-        with contextlib.suppress(OSError):  # a read-only disk evicts nothing
+        with contextlib.suppress(OSError):  # on a read-only disk nothing is evicted anyway
             os.utime(path)
         if sha256_of(data) != sha256:
             self._demote(sha256)
@@ -139,7 +139,7 @@ class ContentStore:
         """Return a chunk of a complete file, checked; None if it is missing or damaged.
 
         Raises:
-            DiskFailed: It cannot be read.
+            DiskFailed: The file cannot be read.
         """
         content = self.content(sha256)
         if content is None or not 0 <= index < content.count:
@@ -163,7 +163,7 @@ class ContentStore:
         """Check that a file of this size can be stored at all.
 
         Raises:
-            TooLarge: It cannot.
+            ContentTooLargeError: The file exceeds the limit of the store or of a model.
         """
         limit_bytes = min(self._limit_bytes, MODEL_BYTES_MAX)
         if content.size_bytes > limit_bytes:
@@ -173,8 +173,8 @@ class ContentStore:
         """Start or continue a file in progress. Call `release` afterwards.
 
         Raises:
-            TooLarge: It can never be stored here.
-            StoreFull: The protected files leave no room.
+            ContentTooLargeError: The file can never be stored here.
+            ContentStoreFullError: The protected files leave too little space.
             DiskFailed: The disk is full or cannot be written.
         """
         self.check(content)
@@ -186,10 +186,10 @@ class ContentStore:
         path = self._directory / f"{name}.part"
         try:
             self._create_directory()
-            self._make_room(content)
+            self._evict_for(content)
             self._write_digests(content)
             with contextlib.suppress(FileNotFoundError):
-                (self._directory / name).replace(path)  # it was damaged
+                (self._directory / name).replace(path)  # reuse a damaged complete file
             partial = PartialFile(path, content)
         except (OSError, DiskFailed) as error:
             if name not in self._entries:
@@ -211,15 +211,16 @@ class ContentStore:
             self._open.discard(partial.content.sha256)
 
     def finish(self, partial: PartialFile) -> None:
-        """Make a file visible that has all its chunks. `release` closes it.
+        """Commit a file that has all its chunks, which makes it visible. Call `release` to close it.
 
         Raises:
-            ContentDamaged: The whole file has another digest, so its manifest contradicts itself. It is removed.
+            ContentDamagedError: The whole file has another digest, so its manifest contradicts itself. The file is
+                removed.
             DiskFailed: The disk failed. The file stays in progress.
         """
         name = partial.content.sha256
         if self.holds(name):
-            return  # `add` was faster
+            return  # `add` has stored the file meanwhile
         try:
             partial.sync()
             found = partial.sha256()
@@ -237,14 +238,14 @@ class ContentStore:
         self._update_entry(name, whole=True)
 
     def add(self, data: bytes, chunk_bytes: int = 0) -> Content:
-        """Store bytes that were made on this device, or given to it.
+        """Store a complete file that was created on this device or imported from a package.
 
         Args:
-            data: The bytes.
-            chunk_bytes: The chunk size in the manifest; 0 for the best one.
+            data: The file's bytes.
+            chunk_bytes: The chunk size in the manifest; 0 chooses it automatically.
 
         Raises:
-            ValueError: There are no bytes, or too many.
+            ValueError: The file is empty or too large.
             TransferError: As `open` and `finish`.
         """
         content = content_of(data, chunk_bytes)
@@ -262,13 +263,13 @@ class ContentStore:
         return content
 
     def protect(self, versions: Sequence[Sequence[str]]) -> None:
-        """Never evict these files, even after a restart. Files protected before lose their protection.
+        """Protect these files from eviction, even across restarts. Replaces the previous set of protected files.
 
         Args:
             versions: The digests of each version's files.
 
         Raises:
-            DiskFailed: This cannot be stored; it holds until a restart.
+            DiskFailed: The list cannot be written; the protection holds until a restart.
         """
         self._protected = kept = tuple(tuple(names) for names in versions)
         if kept == self._stored_protection:
@@ -303,49 +304,49 @@ class ContentStore:
         described = self._directory.glob("*.json")
         unneeded += [path for path in described if path.stem not in self._entries]
         for path in unneeded:
-            with contextlib.suppress(OSError):  # they only take room
+            with contextlib.suppress(OSError):  # leftovers only waste space
                 path.unlink()
         with contextlib.suppress(OSError, ValueError, RecursionError):
             written = (self._directory / KEPT).read_bytes()
             self._protected = msgspec.json.decode(written, type=tuple[tuple[str, ...], ...])
             self._stored_protection = self._protected
 
-    def _make_room(self, content: Content) -> None:
+    def _evict_for(self, content: Content) -> None:
         """Evict the least recently used files, complete or partial, until the new one fits."""
         with self._lock:
-            stays = self._open.union({content.sha256}, *self._protected)
+            pinned = self._open.union({content.sha256}, *self._protected)
             used = sum(e.size_bytes for name, e in self._entries.items() if name != content.sha256)
-            spare = sorted(
-                (entry.used_ns, name) for name, entry in self._entries.items() if name not in stays
+            evictable = sorted(
+                (entry.used_ns, name) for name, entry in self._entries.items() if name not in pinned
             )
             over_bytes = used + content.size_bytes - self._limit_bytes
-            # If the disk is full of other data, nothing is evicted in vain.
+            # Evict for disk space only if that frees enough: the disk may be full of other data.
             lacking_bytes = self._lacking_bytes(content)
-            if lacking_bytes <= sum(self._entries[name].size_bytes for _, name in spare):
+            if lacking_bytes <= sum(self._entries[name].size_bytes for _, name in evictable):
                 over_bytes = max(over_bytes, lacking_bytes)
-            going = []
-            for _, name in spare:
+            evicted = []
+            for _, name in evictable:
                 if over_bytes <= 0:
                     break
-                going.append(name)
+                evicted.append(name)
                 over_bytes -= self._entries[name].size_bytes
         if over_bytes > 0:
             raise StoreFull(
                 f"{content.size_bytes:,} bytes do not fit beside the models that this device runs; all may have "
                 f"{self._limit_bytes:,} bytes together, so let it run fewer or smaller ones"
             )
-        for name in going:
+        for name in evicted:
             self._evict(name)
 
     def _lacking_bytes(self, content: Content) -> int:
-        """Return how much more space on the disk a file needs than there is. Raises OSError."""
+        """Return how many bytes of free disk space are lacking for a file. Raises OSError."""
         entry = self._entries.get(content.sha256)
         reserved_bytes = entry.size_bytes if entry is not None else 0
         disk = os.statvfs(self._directory)
         return content.size_bytes - reserved_bytes - disk.f_bavail * disk.f_frsize
 
     def _describe(self, content: Content) -> None:
-        """Write a lost description again, so that neighbours can fetch the chunks."""
+        """Rewrite a file's lost chunk digests, so that neighbours can fetch its chunks."""
         with contextlib.suppress(OSError):
             self._write_digests(content)
         with self._lock:
@@ -380,7 +381,7 @@ class ContentStore:
     def _write_digests(self, content: Content) -> None:
         """Write the digests of a file's chunks. Not synced, since they can be computed again."""
         path = self._directory / f"{content.sha256}.json"
-        unfinished = path.with_suffix(".json.new")  # `_scan` deletes it
+        unfinished = path.with_suffix(".json.new")  # `_scan` deletes leftovers
         unfinished.write_bytes(msgspec.json.encode(content))
         unfinished.replace(path)
 

@@ -14,9 +14,9 @@ listed as changed by 0 if that is shorter. Layout, integers big-endian:
     n bytes    gaps, deflated: a byte below 255 skips that many bytes to a listed one; 255 skips 255
     the rest   differences, deflated: one byte for each listed one
 
-A delta is decompressed step by step, so a malicious one costs no memory. A bad delta raises `DeltaRefused`, and the
-full file is fetched. Source: RFC 1951 for deflate; bsdiff (Percival, 2003) for adding differences instead of replacing
-bytes.
+A delta is decompressed step by step, so a malicious one costs no memory. A bad delta raises `DeltaRefusedError`, and
+the full file is fetched. Source: RFC 1951 for deflate; bsdiff (Percival, 2003) for adding differences instead of
+replacing bytes.
 """
 
 from __future__ import annotations
@@ -46,7 +46,8 @@ _HEAD: Final = struct.Struct(">4s32s32s7I")
 _MAGIC: Final = b"FMD2"
 _FAR: Final = 255
 _CLOSE: Final = 8
-"""Listing a few unchanged bytes costs less than the gaps around them. On int8 weights, 8 to 32 gave the same size."""
+"""Largest gap whose unchanged bytes are listed as changed by 0, which costs less than encoding the gap. On int8
+weights, 8 to 32 gave the same size."""
 
 
 def make_delta(base: bytes, target: bytes) -> bytes | None:
@@ -84,7 +85,7 @@ def _packed(digests: tuple[bytes, bytes], difference: Bytes, sorting: LayerOrder
 
 
 def _filled(at: Positions) -> Positions:
-    """Add the positions between two that are close together."""
+    """Return the positions with gaps of up to _CLOSE between them filled in."""
     before = np.diff(at, prepend=at[0] - 1) - 1
     close = before <= _CLOSE
     between = [at[close & (before >= step)] - step for step in range(1, _CLOSE + 1)]
@@ -101,7 +102,7 @@ def _steps(at: Positions) -> bytes:
 
 
 def _pack(data: bytes) -> bytes:
-    """Deflate with run lengths at most: weights have no other repetitions, and this takes a hundredth of the time."""
+    """Deflate without match search: weights repeat only in runs, and this takes a hundredth of the time."""
     packed = []
     for strategy in (zlib.Z_HUFFMAN_ONLY, zlib.Z_RLE):
         packer = zlib.compressobj(strategy=strategy)
@@ -113,7 +114,7 @@ def apply_delta(delta: bytes, base: bytes) -> bytes:
     """Make the target from the base, and check its digest. Blocks; call it in a thread.
 
     Raises:
-        DeltaRefused: The delta is damaged, or is for another base.
+        DeltaRefusedError: The delta is damaged, or is for another base.
     """
     try:
         magic, base_digest, target_digest, *counts = _HEAD.unpack_from(delta)

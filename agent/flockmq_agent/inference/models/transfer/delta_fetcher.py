@@ -31,7 +31,7 @@ __all__ = ["DeltaFetcher"]
 logger = get_logger(__name__)
 
 NO_BASE: Final = "no base"
-"""Counted when there was a delta but none of the bases is here."""
+"""The failure reason counted when there is a delta, but none of the bases is on this device."""
 
 
 class DeltaFetcher:
@@ -74,7 +74,7 @@ class DeltaFetcher:
         await self._transfers.fetch(content)
 
     def chunks_there(self, *contents: Content) -> int:
-        """Return how many chunks of files in progress are here."""
+        """Return how many chunks of these files in progress have arrived."""
         progress = self._transfers.progress()
         return sum(
             progress[each.sha256].chunks_there for each in contents if each.sha256 in progress

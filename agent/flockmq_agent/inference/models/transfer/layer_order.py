@@ -40,13 +40,13 @@ _SAMPLE: Final = 1 << 20
 """Number of weights used to find the stride. Rows up to a quarter of it are found."""
 _STRIDE_MIN: Final = 8
 _FAR: Final = 4
-"""Larger movements count as this many steps, or a few weights would hide the rest."""
+"""Larger movements are clipped to this many steps, or a few outliers would dominate the autocorrelation."""
 _CHANCE: Final = 8.0
-"""Minimum significance. For random weights, the autocorrelation deviates by 1/sqrt(n), and never by this many times
-it."""
+"""Minimum significance, in standard deviations. For random weights, the autocorrelation deviates by 1/sqrt(n), and
+never by this many times that."""
 _SHARES: Final = (1.0, 0.8, 0.4)
-"""The shortest distance with this share of the largest autocorrelation is tried. A row may have its own periods, like
-the positions of a kernel, and its multiples resemble each other, too."""
+"""For each of these shares of the largest autocorrelation, the shortest distance that reaches it is tried as the
+stride. A row may have periods of its own, like the positions of a kernel, and multiples of the stride correlate too."""
 _LEVELS: Final = 127
 """Highest level, so that the sum of two stays below 256."""
 _OCTAVE: Final = 4

@@ -1,8 +1,8 @@
-"""A file in progress, whose chunks arrive in any order.
+"""A partially downloaded file, whose chunks arrive in any order.
 
-No list of chunks is stored beside the file. Opening it digests each chunk, at 1 ms a megabyte, and counts the correct
-ones. So the result is right after a kill, a torn write or a power cut, and nothing on disk is fetched twice. There is
-one writer. Errors raise `DiskFailed`; chunks written before are kept.
+No list of chunks is stored beside the file. Opening the file hashes each chunk, at 1 ms a megabyte, and keeps the
+correct ones. So the state is right after a kill, a torn write or a power cut, and nothing on disk is fetched twice.
+There is one writer. Errors raise `DiskFailed`; chunks written before are kept.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class PartialFile:
         """Write a chunk whose digest was checked.
 
         Raises:
-            DiskFailed: It cannot be written; the chunk counts as missing.
+            DiskFailed: The file cannot be written; the chunk counts as missing.
         """
         begin, length = self.content.span(index)
         assert len(data) == length, "the digest was checked, so the length is right"
@@ -84,7 +84,7 @@ class PartialFile:
         """Return a chunk, checked; None if it is missing or damaged.
 
         Raises:
-            DiskFailed: It cannot be read.
+            DiskFailed: The file cannot be read.
         """
         if not self.have >> index & 1:
             return None
@@ -102,7 +102,7 @@ class PartialFile:
         """Sync the file, so that its chunks survive a power cut. Do nothing once it is closed. Blocks; use a thread.
 
         Raises:
-            DiskFailed: It cannot be written.
+            DiskFailed: The file cannot be written.
         """
         file = self._file
         if file < 0:
@@ -118,7 +118,7 @@ class PartialFile:
         """Return the digest of the whole file, in hex. Blocks; call it in a thread.
 
         Raises:
-            DiskFailed: It cannot be read.
+            DiskFailed: The file cannot be read.
         """
         digest = hashlib.sha256()
         try:

@@ -1,16 +1,18 @@
-"""Fetches one file from neighbours: decides which chunk to request from which neighbour. Sans-I/O.
+"""BitTorrent-style chunk scheduler: decides which chunk of a file to request from which neighbour.
 
-Neighbours send each other which chunks they have, in every query, reply and chunk, or in a note if there is nothing
-else to send. A device has requests open with several neighbours at once. The window of each follows the time that its
-chunks take. It requests the rarest chunks first, in an order of its own, so devices fetch different chunks from the
-first source and the rest from each other. A chunk that several neighbours have is requested from the one that will
-finish first. A neighbour with the complete file is asked mainly for the chunks that only it has. So a chain works as a
-pipeline, and a publisher in a full mesh uploads little more than one copy. The rate is limited, because models are not
-urgent.
+Neighbours exchange bitmaps of their chunks in every query, reply and chunk, or in a separate announcement if there is
+nothing else to send. A device has requests open with several neighbours at once, and the window of each adapts to its
+chunk latency. The rarest chunks are requested first, in an order specific to the device, so devices fetch different
+chunks from the first source and the rest from each other. A chunk that several neighbours have is requested from the
+neighbour that will finish first. A seed, which has the complete file, is asked mainly for the chunks that only it has.
+So a chain works as a pipeline, and a publisher in a full mesh uploads little more than one copy. The rate is limited,
+because models are not urgent.
 
-A chunk is used if its digest is right. `chunk_source.py` handles wrong bytes, silence, slowness and false claims. An
-unrequested chunk is accepted if it is missing and right: it may have been in transit when this device restarted.
+A chunk is used if its digest matches. `chunk_source.py` handles corrupt data, silence, slowness and false claims. An
+unrequested chunk is accepted if it is missing and valid: it may have been in transit when this device restarted.
 Without a usable neighbour, the fetch waits for one.
+
+This module does no I/O.
 
 Sources: rarest first, BitTorrent (Cohen, 2003); delay as the sign of a queue, LEDBAT.
 """
@@ -46,18 +48,18 @@ class ChunkRequest(NamedTuple):
 
     peer: str
     want: tuple[int, ...]
-    """Requested chunks; empty to ask only which chunks it has."""
+    """The requested chunks; empty to ask only for the neighbour's bitmap."""
 
 
 class PullStatistics(NamedTuple):
     """Counts since the fetch started in this process."""
 
     fetched: int
-    """Chunks that arrived, were right and were missing."""
+    """Chunks that arrived, were valid and were missing."""
     twice: int
     """Chunks that arrived but were already here."""
     wrong: int
-    """Chunks with wrong bytes."""
+    """Chunks whose digest did not match."""
     late: int
     """Chunks that timed out."""
     avoided: tuple[str, ...]
@@ -78,17 +80,17 @@ class Puller:
         self.content = content
         self.have = have
         self.waits = False
-        """Whether to ask only which chunks neighbours have, and request none."""
+        """Whether the fetch is queued: it only polls the neighbours' bitmaps, and requests no chunks."""
         self._everything = (1 << content.count) - 1
         self._digests = content.digests()
         self._order = list(range(content.count))
         Random(f"{device} {content.sha256}").shuffle(self._order)  # noqa: S311 - an order, nothing secret
         self._sources: dict[str, ChunkSource] = {}
         self._rate_limit = ChunkRateLimit(content, now_ns)
-        self._left_alone: dict[str, int] = {}
-        """Avoided devices that are no longer queried, and until when they are avoided."""
+        self._avoided_until: dict[str, int] = {}
+        """Removed sources that are still being avoided, with the time until which they are avoided."""
         self._masked = self._paced = False
-        """Why available chunks were not requested the last time."""
+        """Why available chunks were last not requested: a faster neighbour has them, or the rate limit applies."""
         self._fetched = self._twice = self._wrong = self._late = 0
 
     @property
@@ -121,17 +123,17 @@ class Puller:
         """Add a neighbour, or a distant device that is to be queried like one."""
         if peer not in self._sources and len(self._sources) < SOURCES_MAX:
             source = self._sources[peer] = ChunkSource(now_ns)
-            source.avoided_until_ns = self._left_alone.pop(peer, now_ns)
+            source.avoided_until_ns = self._avoided_until.pop(peer, now_ns)
 
     def link_down(self, peer: str, now_ns: int) -> None:
         """Remove a neighbour or a distant device. Its open requests go to others."""
         source = self._sources.pop(peer, None)
         if source is None or source.usable(now_ns):
             return
-        avoided = {name: until for name, until in self._left_alone.items() if until > now_ns}
+        avoided = {name: until for name, until in self._avoided_until.items() if until > now_ns}
         if len(avoided) < SOURCES_MAX:
-            avoided[peer] = source.avoided_until_ns  # a new link does not reset this
-        self._left_alone = avoided
+            avoided[peer] = source.avoided_until_ns  # reconnecting does not reset the avoidance
+        self._avoided_until = avoided
 
     def on_have(self, peer: str, have: int | None) -> None:
         """Record which chunks a neighbour has; None if it does not know the file."""
@@ -143,7 +145,7 @@ class Puller:
     def on_reply(
         self, peer: str, want: tuple[int, ...], coming: Collection[int], now_ns: int
     ) -> None:
-        """Handle a reply: these chunks will follow. Call `on_have` before."""
+        """Handle a reply that lists the chunks that will follow. Call `on_have` first."""
         source = self._sources.get(peer)
         if source is None:
             return
@@ -174,7 +176,7 @@ class Puller:
             self._release_if_avoided(source, now_ns)
 
     def on_chunk(self, peer: str, index: int, data: bytes, now_ns: int) -> bool:
-        """Handle a chunk from a neighbour. Return True if it is right and was missing, so write it."""
+        """Handle a chunk from a neighbour. Return True if it is valid and was missing; the caller must write it."""
         source = self._sources.get(peer)
         if source is None or not source.usable(now_ns):
             return False
@@ -195,7 +197,7 @@ class Puller:
         return source is not None and index in source.in_transit
 
     def add_chunk(self, index: int, data: bytes) -> bool:
-        """Check a chunk from any source. Return True if it is right and was missing, so write it."""
+        """Check a chunk from any source. Return True if it is valid and was missing; the caller must write it."""
         if self.have >> index & 1:
             self._twice += 1
             return False
@@ -261,8 +263,8 @@ class Puller:
             if want or now_ns >= source.due_ns:
                 source.on_query(now_ns)
                 self._rate_limit.spend(len(want), now_ns)
-                company = len(source.in_transit) + len(want)
-                source.in_transit.update(dict.fromkeys(want, (now_ns, company)))
+                in_flight = len(source.in_transit) + len(want)
+                source.in_transit.update(dict.fromkeys(want, (now_ns, in_flight)))
                 self.on_have_sent(peer, now_ns)
                 requests.append(ChunkRequest(peer, want))
         self._paced = not self._rate_limit.chunks(now_ns)
@@ -285,22 +287,22 @@ class Puller:
         return source.known and bool(self.have & ~source.have_sent & ~source.have)
 
     def _wanted(self, source: ChunkSource, now_ns: int) -> tuple[int, ...]:
-        """Return the chunks to request from a neighbour, if its window has room for at least half a window."""
+        """Return the chunks to request from a neighbour; none unless at least half of its window is free."""
         window = source.window
-        if source.have == self._everything and self._has_company(source):
+        if source.have == self._everything and self._has_other_fetchers(source):
             window = min(window, SEED_WINDOW)
-        room = window - len(source.in_transit)
+        free_slots = window - len(source.in_transit)
         allowed = self._rate_limit.chunks(now_ns)
-        if self.waits or not allowed or room < max(1, window // 2):
+        if self.waits or not allowed or free_slots < max(1, window // 2):
             return ()
         taken = [index for each in self._sources.values() for index in each.in_transit]
-        room = min(room, IN_TRANSIT_MAX - len(taken), allowed)
+        free_slots = min(free_slots, IN_TRANSIT_MAX - len(taken), allowed)
         open_ = source.have & ~self.have
         for index in taken:
             open_ &= ~(1 << index)
-        if not open_ or room <= 0:
+        if not open_ or free_slots <= 0:
             return ()
-        elsewhere, own_ns = 0, source.cost_ns(self._everything, now_ns)
+        at_faster_sources, own_ns = 0, source.cost_ns(self._everything, now_ns)
         held_once = held_more = 0
         for each in self._sources.values():
             if not each.usable(now_ns):
@@ -308,22 +310,22 @@ class Puller:
             held_more |= held_once & each.have
             held_once |= each.have
             if each is not source and each.cost_ns(self._everything, now_ns) < own_ns:
-                elsewhere |= each.have
-        self._masked |= bool(open_ & elsewhere)
-        open_ &= ~elsewhere
+                at_faster_sources |= each.have
+        self._masked |= bool(open_ & at_faster_sources)
+        open_ &= ~at_faster_sources
         rare, rest = open_ & ~held_more, open_ & held_more
         wanted = chain(
             (index for index in self._order if rare >> index & 1),
             (index for index in self._order if rest >> index & 1),
         )
-        return tuple(islice(wanted, room))
+        return tuple(islice(wanted, free_slots))
 
-    def _has_company(self, source: ChunkSource) -> bool:
-        """Return whether another neighbour knows this file, so that both may request the same chunk."""
+    def _has_other_fetchers(self, source: ChunkSource) -> bool:
+        """Return whether another neighbour knows this file, and so may request the same chunks from `source`."""
         return any(each.known and each is not source for each in self._sources.values())
 
     def _expire(self, now_ns: int) -> None:
-        """Give up overdue chunks, so that others are asked. One silence counts once, whatever its chunks."""
+        """Time out overdue chunks, so that other sources are asked. Chunks that expire together are one strike."""
         for source in self._sources.values():
             late_ns = source.late_ns
             if late_ns is None or now_ns < late_ns:

@@ -109,10 +109,10 @@ class Transfers:
 
     Args:
         node: The device's node.
-        calls: Its calls.
-        store: Its store.
+        calls: The device's call service.
+        store: The device's store.
         site: The site in the topics.
-        holders: Returns the devices that claim to have a file, by digest. They are asked if no neighbour has it.
+        holders: Returns the devices that claim to have a file, by digest. They are asked if no neighbour has the file.
     """
 
     def __init__(
@@ -131,7 +131,7 @@ class Transfers:
         self._prefix = f"flock/v1/{site}/chunk/{node.device}/"
         self._pulls: dict[str, _Pull] = {}
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        """One for each file with waiting callers, so that it is fetched once."""
+        """A lock for each file with waiting callers, so that the file is fetched only once."""
         self._tasks: set[asyncio.Task[None]] = set()
         self.uploader = node.device
         """The device in whose name an operator may upload chunks, besides this one: `rollout/upload_receiver.py`."""
@@ -139,15 +139,16 @@ class Transfers:
         """Bytes sent to other devices, by file."""
         self._random = Random(node.device)  # noqa: S311 - selects devices to ask, not security
         self._listen = cache(lambda: node.subscribe(self._on_messages))
-        """Called before each fetch. Until the first one, no message concerns it."""
+        """Subscribes to the node's messages on its first call. Before the first fetch, no message is relevant."""
         node.watch_links(self._on_link)
         calls.serve(SERVICE, self._serve)
 
     async def fetch(self, content: Content) -> None:
-        """Fetch a file into the store. Return at once if it is there.
+        """Fetch a file into the store. Return at once if it is already there.
 
         Raises:
-            TransferError: It is too large, there is no room, the disk failed, or its digests contradict each other.
+            TransferError: The file is too large, the store is full, the disk failed, or the digests contradict each
+                other.
         """
         name = content.sha256
         lock = self._locks.setdefault(name, asyncio.Lock())
@@ -170,7 +171,7 @@ class Transfers:
         }
 
     async def close(self) -> None:
-        """Cancel all tasks. Cancel callers of `fetch` before."""
+        """Cancel all tasks. Cancel the callers of `fetch` first."""
         tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
@@ -197,14 +198,14 @@ class Transfers:
             del self._pulls[content.sha256]
             self._store.release(partial)
             for other in self._pulls.values():
-                self._schedule(other)  # it may have waited for this one
+                self._schedule(other)  # it may have been queued behind this fetch
 
     def _step(self, pull: _Pull) -> None:
         """Send what the fetch needs now, and schedule the next step."""
         if pull.whole.done():
             return
         puller = pull.puller
-        if self._store.holds(puller.content.sha256):  # it was copied from a folder meanwhile
+        if self._store.holds(puller.content.sha256):  # imported from a package meanwhile
             pull.whole.set_result(None)
             return
         now_ns = time.monotonic_ns()
@@ -223,7 +224,10 @@ class Transfers:
         pull.timer = asyncio.get_running_loop().call_later(delay_s, self._step, pull)
 
     def _is_behind(self, pull: _Pull, now_ns: int) -> bool:
-        """Return whether PULLS_MAX earlier fetches have a source. Those without one hold up nobody."""
+        """Return whether a fetch must queue, because PULLS_MAX earlier fetches have a source.
+
+        Fetches without a source do not block others.
+        """
         if len(self._pulls) <= PULLS_MAX:
             return False
         earlier = takewhile(lambda each: each is not pull, self._pulls.values())
@@ -265,7 +269,7 @@ class Transfers:
             puller.on_have(request.peer, bits)
             coming = reply.coming
         except Refused:
-            coming = ()  # a local limit, which will pass
+            coming = ()  # a temporary local limit
         except CallFailed as error:
             if error.kind == "no-service":
                 puller.on_have(request.peer, None)
@@ -387,7 +391,7 @@ class Transfers:
         return data
 
     def _send_chunk(self, peer: str, content: Content, index: int, have: int, data: bytes) -> bool:
-        """Send a chunk, or a note without data. Return False if too much is in transit."""
+        """Send a chunk, or only the bitmap if `data` is empty. Return False if too much is in transit."""
         topic = chunk_topic(
             site=self._site,
             to=peer,

@@ -1,4 +1,4 @@
-"""What a device asks others for, and why nobody helps; for `flockmq status`."""
+"""Offloading diagnostics for `flockmq status`: which models a device wants to offload, and why it does not."""
 
 from __future__ import annotations
 
@@ -18,29 +18,29 @@ __all__ = ["Wanted", "describe", "wanted_by"]
 
 
 class Wanted(NamedTuple):
-    """A model or a stage that a device asks others for."""
+    """A model or stage that this device wants to offload."""
 
     name: str
-    """As in offers."""
+    """The name, as it appears in offers."""
     id: str
-    """Under which it asks: an id, or the name for any version."""
+    """The key under which the target is requested: an id, or the name if any version will do."""
     devices: int = 1
-    """How many other devices must share it."""
+    """Number of remote workers that are needed."""
     own_ms: float | None = None
-    """How long this device's own model takes, if that matters."""
+    """Run time of the device's own model, if the plan offloads only to faster workers."""
     dtype: str = ""
-    """The type of the tensors that leave this device for it; empty if unknown."""
+    """The type of the tensors that this device sends for the target; empty if unknown."""
     why_not: str = ""
-    """Why this device cannot ask others for it, whoever they are; empty if it can."""
+    """Why the target cannot be offloaded to any device; empty if it can."""
 
 
 def wanted_by(ask: AskConfig, manifest: Manifest | None, own_ms: float) -> list[Wanted]:
-    """Return what a device asks others for.
+    """Return the models and stages that `[ask]` offloads.
 
     Args:
-        ask: `[ask]`.
+        ask: `[ask]` of device.toml.
         manifest: The manifest of the version that the device runs; None if none runs.
-        own_ms: How long that usually takes.
+        own_ms: Typical run time of that version on this device.
     """
     if manifest is not None and not manifest.plain:
         return [Wanted(manifest.name, "", why_not=NOT_SHARED)]
@@ -60,11 +60,13 @@ def wanted_by(ask: AskConfig, manifest: Manifest | None, own_ms: float) -> list[
         if first not in ask.stages:
             why_not = f"stages in [ask] must name {first}, the first stage of this version"
             return [Wanted(manifest.name, "", why_not=why_not)]
-        elsewhere = [stage for stage in manifest.stages if stage.name not in ask.stages]
+        remote_stages = [stage for stage in manifest.stages if stage.name not in ask.stages]
         return [
-            # Only the first of them gets its input from here.
-            Wanted(status_name(manifest.name, stage.name), stage.id, dtype=elsewhere[0].input.dtype)
-            for stage in elsewhere
+            # Only the first remote stage gets its input from this device.
+            Wanted(
+                status_name(manifest.name, stage.name), stage.id, dtype=remote_stages[0].input.dtype
+            )
+            for stage in remote_stages
         ]
     version = manifest.variants[0].content.sha256
     if ask.voters > 1:
@@ -72,27 +74,27 @@ def wanted_by(ask: AskConfig, manifest: Manifest | None, own_ms: float) -> list[
     return [Wanted(manifest.name, version, own_ms=own_ms, dtype=dtype)]
 
 
-def describe(wanted: Wanted, ranked: Callable[[str], list[Helper]]) -> WantedStatus:
-    """Return which devices could help, in how many milliseconds, and why they do not.
+def describe(target: Wanted, ranked: Callable[[str], list[Helper]]) -> WantedStatus:
+    """Return a target's remote workers with their expected latencies, and the reason if none is used.
 
     Args:
-        wanted: What is asked for.
-        ranked: Returns the devices that offer an id or a name, soonest answer first.
+        target: The model or stage.
+        ranked: Returns the remote workers that offer an id or a name, lowest expected latency first.
     """
-    if wanted.why_not:
-        return WantedStatus(devices={}, why_not=wanted.why_not)
-    helpers = ranked(wanted.id)
+    if target.why_not:
+        return WantedStatus(devices={}, why_not=target.why_not)
+    workers = ranked(target.id)
     why_not = ""
-    if len(helpers) < wanted.devices:
-        other_versions = len(ranked(wanted.name)) >= wanted.devices
+    if len(workers) < target.devices:
+        other_versions = len(ranked(target.name)) >= target.devices
         few = (
             "one other device shares it, and two are needed"
-            if helpers
+            if workers
             else "no device that answers shares it"
         )
         why_not = "others run another version" if other_versions else few
-    elif wanted.own_ms is not None and helpers[0].expected_ms >= wanted.own_ms:
-        first = helpers[0]
-        why_not = f"this device needs {wanted.own_ms:.1f} ms, and {first.device} {first.expected_ms:.1f} ms"
-    devices = {helper.device: round(helper.expected_ms, 2) for helper in helpers}
+    elif target.own_ms is not None and workers[0].expected_ms >= target.own_ms:
+        first = workers[0]
+        why_not = f"this device needs {target.own_ms:.1f} ms, and {first.device} {first.expected_ms:.1f} ms"
+    devices = {worker.device: round(worker.expected_ms, 2) for worker in workers}
     return WantedStatus(devices=devices, why_not=why_not)

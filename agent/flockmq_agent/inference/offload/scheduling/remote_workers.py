@@ -1,12 +1,12 @@
-"""Chooses the device that can answer a request soonest.
+"""Load balancing for offloading: selects the remote worker (another device) that can answer soonest.
 
-The expected time is the round trip with transfer, the queue, and the inference, plus penalties for a low battery and
-for heat. Offers come every few seconds, which is too seldom to balance by, so each answer says how many requests wait
-there. Of the two best devices the less busy one is taken; otherwise all devices would ask the same one at once.
+The expected latency is the sum of the round trip with data transfer, the queueing time and the inference time, plus
+penalties for a low battery and for heat. Offers arrive every few seconds, too rarely for load balancing, so each answer
+also reports the sender's queue length. The less busy of the two best workers is chosen; otherwise all devices would
+pick the same worker at once.
 
-A device that fails is not asked for a while, doubled each time, and one that gave a wrong answer for longer.
-
-Pure: time and the world's offers are arguments.
+A worker that fails is suspended with exponential back-off, and a worker that gives a wrong answer is suspended for
+longer. This module does no I/O: the time and the offers are arguments.
 """
 
 from __future__ import annotations
@@ -37,73 +37,73 @@ if TYPE_CHECKING:
 __all__ = ["Helper", "Helpers", "Penalties"]
 
 WEIGHT: Final = 0.2
-"""Weight of the newest request in the usual overhead."""
+"""Weight of the newest sample in the moving average of the overhead."""
 
 
 class Penalties(NamedTuple):
-    """Milliseconds that count against a device."""
+    """Penalties, in milliseconds, that are added to a remote worker's expected latency."""
 
     battery_ms: float = 50.0
-    """With an empty battery; in proportion below half a charge."""
+    """Penalty for an empty battery. It rises linearly from 0 at half charge."""
     heat_ms: float = 50.0
-    """At HOT_C; in proportion from WARM_C."""
+    """Penalty at HOT_C. It rises linearly from 0 at WARM_C."""
 
 
 RECENT_S: Final = 1.0
-"""How long the queue that an answer reported counts more than the one in the device's offer."""
+"""Time for which the queue length in an answer overrides the queue length in the worker's offer."""
 WARM_C: Final = 70.0
 HOT_C: Final = 85.0
-"""A Raspberry Pi slows down from 80 degrees, and more at 85."""
+"""A Raspberry Pi throttles from 80 degrees Celsius, and more strongly at 85."""
 
 
 class Helper(NamedTuple):
-    """A device that can answer a request."""
+    """A device that can answer a request, with its expected latency."""
 
     device: str
     offer: Offer
     expected_ms: float
     waiting: int
     is_timed: bool = True
-    """Whether anything is known about the time that it takes."""
+    """Whether `expected_ms` is based on any measurement."""
 
 
 @dataclass(slots=True)
-class _Known:
-    """What this device has learned about another one."""
+class _WorkerStats:
+    """Observed latency, load and failures of one remote worker."""
 
     overhead: dict[str, UsualTime] = field(default_factory=dict)
-    """By name of the model: the usual time of a request without queue and inference."""
+    """Typical request latency without queueing and inference, by model name."""
     waiting: int = 0
-    """Requests that waited there at the last answer."""
+    """Queue length that the worker reported in its last answer."""
     waiting_s: float = -math.inf
-    """When that was."""
-    asked: int = 0
-    """Requests from here that are not answered."""
+    """When `waiting` was reported."""
+    in_flight: int = 0
+    """Requests from this device that are in flight."""
     answered: int = 0
     failures: int = 0
-    """Failures in a row."""
+    """Number of consecutive failures."""
     wrong: int = 0
-    """Wrong answers."""
+    """Number of wrong answers."""
     banned_until_s: float = 0.0
     reason: str = ""
-    """Why it is not asked."""
+    """Why the worker is suspended."""
 
 
 class Helpers:
-    """The other devices, as one device sees them.
+    """Tracks the offers, latency and failures of remote workers, and ranks them for a request.
 
     Args:
-        penalties: What counts against a device.
+        penalties: Penalties for a low battery and for heat.
     """
 
     def __init__(self, penalties: Penalties) -> None:
         self._penalties = penalties
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _WorkerStats] = {}
         self._offers: dict[str, dict[str, tuple[Offer, float]]] = {}
-        """By id and by name, and by device: its offer and its penalty. Each device counts once, and so votes once."""
+        """Offer and penalty, keyed by model id or name and then by device. A device appears once, so it votes once."""
 
     def update(self, resources: Iterable[tuple[str, Resources]]) -> None:
-        """Take note of what the devices offer that are alive."""
+        """Replace all offers with the offers in the resource reports of the live devices."""
         self._offers = {}
         for device, each in resources:
             penalty_ms = self._penalty_ms(each)
@@ -121,103 +121,103 @@ class Helpers:
         round_trips_ms: Mapping[str, float],
         without: Collection[str] = (),
     ) -> list[Helper]:
-        """Return the devices that offer something, soonest answer first.
+        """Return the remote workers that offer a model or stage, lowest expected latency first.
 
         Args:
             wanted: The id of a version or stage, or the name of a model.
             size_bytes: The size of the input.
-            now_s: The time.
-            round_trips_ms: The round trip to each neighbour.
-            without: Devices that are not to be asked.
+            now_s: The current monotonic time.
+            round_trips_ms: The round-trip time to each neighbour.
+            without: Devices to exclude.
         """
-        found = []
+        candidates = []
         for device, (offer, penalty_ms) in self._offers.get(wanted, {}).items():
-            known = self._known.get(device)
-            if device in without or (known is not None and now_s < known.banned_until_s):
+            stats = self._known.get(device)
+            if device in without or (stats is not None and now_s < stats.banned_until_s):
                 continue
-            overhead = known.overhead.get(offer.name) if known is not None else None
+            overhead = stats.overhead.get(offer.name) if stats is not None else None
             overhead_ms = overhead.ms(now_s) if overhead is not None else 0.0
             is_timed = bool(overhead_ms or offer.ms)
-            if not overhead_ms:  # unknown
+            if not overhead_ms:  # not measured yet
                 overhead_ms = FIRST_OVERHEAD_MS + size_bytes / FIRST_BYTES_PER_MS
                 overhead_ms += round_trips_ms.get(device, 0.0)
             waiting = offer.waiting
-            if known is not None:
-                recent = now_s - known.waiting_s < RECENT_S
-                waiting = max(known.asked, known.waiting if recent else offer.waiting)
+            if stats is not None:
+                recent = now_s - stats.waiting_s < RECENT_S
+                waiting = max(stats.in_flight, stats.waiting if recent else offer.waiting)
             expected_ms = overhead_ms + offer.ms * (waiting + 1) + penalty_ms
-            found.append(Helper(device, offer, expected_ms, waiting, is_timed))
-        return sorted(found, key=lambda helper: (helper.expected_ms, helper.device))
+            candidates.append(Helper(device, offer, expected_ms, waiting, is_timed))
+        return sorted(candidates, key=lambda worker: (worker.expected_ms, worker.device))
 
     @staticmethod
     def choose(ranked: list[Helper]) -> Helper | None:
-        """Return the less busy one of the two best devices, or None."""
+        """Return the less busy of the two best workers; None if `ranked` is empty."""
         if len(ranked) < 2 or ranked[1].expected_ms > SECOND_BEST_MAX * ranked[0].expected_ms:
             return ranked[0] if ranked else None
-        return min(ranked[:2], key=lambda helper: helper.waiting)
+        return min(ranked[:2], key=lambda worker: worker.waiting)
 
     def on_asked(self, device: str) -> None:
-        """Count a request that is sent to a device."""
+        """Record that a request was sent to a device."""
         if device not in self._known and len(self._known) >= HELPERS_MAX:
-            idle = (name for name, known in self._known.items() if not known.asked)
+            idle = (name for name, stats in self._known.items() if not stats.in_flight)
             self._known.pop(next(idle, next(iter(self._known))))
-        self._known.setdefault(device, _Known()).asked += 1
+        self._known.setdefault(device, _WorkerStats()).in_flight += 1
 
     def on_answer(
         self, device: str, name: str, overhead_ms: float, waiting: int, now_s: float
     ) -> None:
-        """Learn from an answer."""
-        known = self._known.setdefault(device, _Known())
-        known.asked = max(0, known.asked - 1)
-        known.waiting, known.waiting_s = waiting, now_s
-        known.answered += 1
-        known.failures = 0
-        if name not in known.overhead and len(known.overhead) >= SERVED_MAX:
-            known.overhead.pop(next(iter(known.overhead)))
-        known.overhead.setdefault(name, UsualTime(WEIGHT, forgets=True)).add(overhead_ms, now_s)
+        """Record an answer: update the worker's overhead and queue length, and reset its failure count."""
+        stats = self._known.setdefault(device, _WorkerStats())
+        stats.in_flight = max(0, stats.in_flight - 1)
+        stats.waiting, stats.waiting_s = waiting, now_s
+        stats.answered += 1
+        stats.failures = 0
+        if name not in stats.overhead and len(stats.overhead) >= SERVED_MAX:
+            stats.overhead.pop(next(iter(stats.overhead)))
+        stats.overhead.setdefault(name, UsualTime(WEIGHT, forgets=True)).add(overhead_ms, now_s)
 
     def on_refusal(self, device: str, waiting: int, now_s: float) -> None:
-        """Note that a device is too busy, or has just changed its version."""
-        known = self._known.setdefault(device, _Known())
-        known.asked = max(0, known.asked - 1)
-        known.waiting, known.waiting_s = max(1, waiting), now_s
+        """Record a refusal by a device that is too busy or has just changed its version."""
+        stats = self._known.setdefault(device, _WorkerStats())
+        stats.in_flight = max(0, stats.in_flight - 1)
+        stats.waiting, stats.waiting_s = max(1, waiting), now_s
 
     def on_cancelled(self, device: str) -> None:
-        """Forget a request whose answer is no longer needed."""
-        known = self._known.setdefault(device, _Known())
-        known.asked = max(0, known.asked - 1)
+        """Record the end of a request whose answer is no longer needed."""
+        stats = self._known.setdefault(device, _WorkerStats())
+        stats.in_flight = max(0, stats.in_flight - 1)
 
     def on_failure(self, device: str, reason: str, now_s: float) -> None:
-        """Ask a device no more for a while, since it failed or did not answer."""
-        known = self._known.setdefault(device, _Known())
-        known.asked = max(0, known.asked - 1)
-        if now_s < known.banned_until_s:
-            return  # requests that were on their way together count as one
-        known.failures += 1
-        pause_s = min(BAN_MAX_S, BAN_FIRST_S * 2.0 ** min(known.failures - 1, 16))
-        known.banned_until_s, known.reason = now_s + pause_s, reason
+        """Suspend a device that failed or did not answer, with exponential back-off."""
+        stats = self._known.setdefault(device, _WorkerStats())
+        stats.in_flight = max(0, stats.in_flight - 1)
+        if now_s < stats.banned_until_s:
+            return  # failures of concurrent requests count as one
+        stats.failures += 1
+        pause_s = min(BAN_MAX_S, BAN_FIRST_S * 2.0 ** min(stats.failures - 1, 16))
+        stats.banned_until_s, stats.reason = now_s + pause_s, reason
 
     def on_wrong_answer(self, device: str, now_s: float) -> None:
-        """Trust a device less whose answer was wrong."""
-        known = self._known.setdefault(device, _Known())
-        known.wrong += 1
-        pause_s = min(SUSPECT_MAX_S, SUSPECT_FIRST_S * 2.0 ** min(known.wrong - 1, 16))
-        known.banned_until_s = max(known.banned_until_s, now_s + pause_s)
-        known.reason = "its answer differed from that of the others"
+        """Suspend a device that gave a wrong answer, with exponential back-off."""
+        stats = self._known.setdefault(device, _WorkerStats())
+        stats.wrong += 1
+        pause_s = min(SUSPECT_MAX_S, SUSPECT_FIRST_S * 2.0 ** min(stats.wrong - 1, 16))
+        stats.banned_until_s = max(stats.banned_until_s, now_s + pause_s)
+        stats.reason = "its answer differed from that of the others"
 
     def report(self, now_s: float) -> dict[str, HelperStatus]:
-        """Return how each device has answered, and why some are not asked."""
+        """Return the statistics of each remote worker, including any suspension and its reason."""
         return {
             device: HelperStatus(
-                answered=known.answered,
-                wrong=known.wrong,
+                answered=stats.answered,
+                wrong=stats.wrong,
                 overhead_ms={
-                    name: round(usual.ms(now_s), 2) for name, usual in known.overhead.items()
+                    name: round(usual.ms(now_s), 2) for name, usual in stats.overhead.items()
                 },
-                left_alone_s=max(0, math.ceil(known.banned_until_s - now_s)),
-                reason=known.reason if now_s < known.banned_until_s else "",
+                left_alone_s=max(0, math.ceil(stats.banned_until_s - now_s)),
+                reason=stats.reason if now_s < stats.banned_until_s else "",
             )
-            for device, known in self._known.items()
+            for device, stats in self._known.items()
         }
 
     def _penalty_ms(self, resources: Resources) -> float:

@@ -1,1 +1,1 @@
-"""What a device runs for itself and for others: a model or stage, its queue, and the answers it keeps."""
+"""Model serving: runs a model or stage for local and remote requests, with a queue and an answer cache."""

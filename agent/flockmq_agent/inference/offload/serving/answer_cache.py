@@ -1,4 +1,4 @@
-"""Keeps answers to inputs that repeat, and turns itself off where they do not; no I/O."""
+"""LRU cache of inference answers that disables itself while its hit rate is low. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -24,23 +24,27 @@ OBJECT_BYTES = 200
 
 
 class AnswerCache:
-    """The last answers of one model or stage."""
+    """The most recently used answers of one model or stage."""
 
     def __init__(self) -> None:
         self._answers: OrderedDict[bytes, bytes] = OrderedDict()
         self._size_bytes = 0
-        self._asked = 0
-        """Requests since the cache was turned on or off."""
+        self._requests = 0
+        """Number of requests since the cache was enabled or disabled."""
         self._hits = 0
         self.on = True
 
     def key(self, tensor: Packed, caller: str = "") -> bytes:
-        """Return the key of an input: its bytes, what they mean, and who asks. Empty while the cache is off."""
-        self._asked += 1
-        if self.on and self._asked > CACHE_TRIAL and self._hits < CACHE_SHARE_MIN * self._asked:
+        """Count a request, and return a digest of its tensor and caller; empty while the cache is disabled."""
+        self._requests += 1
+        if (
+            self.on
+            and self._requests > CACHE_TRIAL
+            and self._hits < CACHE_SHARE_MIN * self._requests
+        ):
             self.clear()
             self.on = False
-        elif not self.on and self._asked > CACHE_REST:
+        elif not self.on and self._requests > CACHE_REST:
             self.clear()
             self.on = True
         if not self.on:
@@ -58,16 +62,16 @@ class AnswerCache:
         return answer
 
     def put(self, key: bytes, answer: bytes) -> None:
-        """Keep an answer. Those that were not used for longest go."""
+        """Store an answer, and evict the least recently used answers if the cache is full."""
         if not key or key in self._answers:
             return
         self._answers[key] = answer
         self._size_bytes += len(answer) + OBJECT_BYTES
         while self._size_bytes > CACHE_BYTES_MAX:
-            _, gone = self._answers.popitem(last=False)
-            self._size_bytes -= len(gone) + OBJECT_BYTES
+            _, evicted = self._answers.popitem(last=False)
+            self._size_bytes -= len(evicted) + OBJECT_BYTES
 
     def clear(self) -> None:
-        """Forget all answers, since another version runs, and count anew."""
+        """Discard all answers and reset the hit statistics, for example after a version change."""
         self._answers.clear()
-        self._size_bytes = self._asked = self._hits = 0
+        self._size_bytes = self._requests = self._hits = 0

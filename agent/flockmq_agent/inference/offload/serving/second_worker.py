@@ -1,4 +1,4 @@
-"""Runs the version of `[model]` once more, for other devices, so that this device's decisions do not wait for them."""
+"""Runs `[model]` in a second worker for remote requests, so that they do not delay the device's own decisions."""
 
 from __future__ import annotations
 
@@ -22,17 +22,18 @@ __all__ = ["SecondWorker"]
 logger = get_logger(__name__)
 
 CHECK_S: Final = 1.0
-"""How often the running version is compared. Until then others get the version before, which they still ask for."""
+"""Interval at which the main version is checked. Until the next check, this worker serves the previous version, which
+other devices are still requesting."""
 RETRY_S: Final = 30.0
-"""Pause after the version could not be loaded, for lack of memory, say."""
+"""Back-off after the version could not be loaded, for example for lack of memory."""
 
 
 class SecondWorker:
-    """Follows the version that `[model]` runs.
+    """Keeps a second worker on the same version as `[model]`.
 
     Args:
-        client: Runs it for others.
-        library: Provides its file.
+        client: Runs the model for other devices.
+        library: Provides the model file.
         main: Returns the manifest of the version that `[model]` runs.
     """
 
@@ -46,10 +47,10 @@ class SecondWorker:
         self._library = library
         self._main = main
         self.running: AcceptedManifest | None = None
-        """The manifest of the version that runs here."""
+        """The manifest of the version that the second worker runs."""
 
     async def run(self) -> None:
-        """Follow the version until cancelled."""
+        """Mirror the main version until cancelled."""
         loaded: LoadedVersion | None = None
         late_tries = 0
         self.running = None
@@ -78,9 +79,9 @@ class SecondWorker:
         """Load a version.
 
         Raises:
-            InferenceError: There is no memory for it, or it was late.
-            OSError: The same, or there are too many processes or files.
-            TransferError: Its file cannot be read.
+            InferenceError: There is not enough memory, or loading timed out.
+            OSError: There is not enough memory, or there are too many processes or open files.
+            TransferError: The model file cannot be read.
         """
         variant = wanted.variant
         data = await self._library.read(variant.content, wanted.manifest.deltas)

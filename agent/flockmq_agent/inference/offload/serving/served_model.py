@@ -1,4 +1,4 @@
-"""A model, or a stage of one, that a device runs for itself and for others, one inference at a time."""
+"""Serves one model or stage to local and remote callers, one inference at a time."""
 
 from __future__ import annotations
 
@@ -34,19 +34,19 @@ if TYPE_CHECKING:
 __all__ = ["Refusal", "ServedModel"]
 
 
-class _Inferred(NamedTuple):
-    """An inference, and how long it took with the way to the worker."""
+class _TimedInference(NamedTuple):
+    """An inference result, and its duration including the IPC with the worker process."""
 
     inference: InferenceResult
     ran_ms: float
 
 
 class Refusal(Exception):
-    """A request has no answer.
+    """A job could not be answered.
 
     Args:
-        failure: Why, as in `Answer.failure`.
-        reason: More about it, for people.
+        failure: The failure code, as in `InferenceAnswer.failure`.
+        reason: A human-readable explanation.
     """
 
     def __init__(self, failure: Failure, reason: str) -> None:
@@ -55,21 +55,21 @@ class Refusal(Exception):
         self.reason = reason
 
     def answer(self, waiting: int = 0) -> Answer:
-        """Return the answer that reports it."""
+        """Return the wire answer that reports this failure."""
         return Answer(failure=self.failure, reason=self.reason[:500], waiting=waiting)
 
 
 class ServedModel:
-    """One model or stage.
+    """A model or stage that this device serves.
 
     Args:
         device: This device's id.
         model: The model's name.
         stage: The stage's name; empty for the whole model.
-        client: Runs it.
+        client: Runs the inferences.
         running: Returns the manifest of the version that `client` runs.
-        waiting_max: How many requests of others may wait.
-        shared: Whether other devices may use it.
+        waiting_max: Maximum number of queued requests from other devices.
+        shared: Whether other devices may use the model.
     """
 
     def __init__(
@@ -94,12 +94,12 @@ class ServedModel:
         self._cache = AnswerCache()
         self._cached_id = ""
         self._usual = UsualTime(forgets=True)
-        self._inferring: asyncio.Task[_Inferred | Refusal] | None = None
-        """The inference that runs now, or the last one."""
+        self._inferring: asyncio.Task[_TimedInference | Refusal] | None = None
+        """The current or most recent inference task."""
         self.served = 0
-        """Requests of others that were answered."""
+        """Number of answered requests from other devices."""
         self.refused: dict[Failure, int] = {}
-        """Requests of others that were not."""
+        """Number of refused requests from other devices, by failure code."""
 
     @property
     def manifest(self) -> Manifest | None:
@@ -115,23 +115,23 @@ class ServedModel:
 
     @property
     def expected_ms(self) -> float:
-        """The time that a new request would take here."""
+        """The expected latency of a new request, including queueing."""
         return self._usual.ms(time.monotonic()) * (self._queue.waiting + 1)
 
     @property
     def waiting(self) -> int:
-        """The number of requests that wait or run."""
+        """The number of queued and running requests."""
         return self._queue.waiting
 
     @property
     def runtime(self) -> str:
-        """What the model runs on."""
+        """Name of the runtime that runs the model."""
         info = self._client.in_use
         return info.runtime if info is not None else ""
 
     @property
     def why_not(self) -> str:
-        """Why other devices do not get the running version from here; empty if they do."""
+        """Why the running version is not offered to other devices; empty if it is offered."""
         manifest, info = self.manifest, self._client.in_use
         if manifest is None or info is None:
             return "no version runs"
@@ -149,7 +149,7 @@ class ServedModel:
         return ""
 
     def offer(self) -> Offer | None:
-        """Return what this device offers to others; None if nothing."""
+        """Return this device's offer for the model; None if the model is not offered."""
         manifest = self.manifest
         if manifest is None or self.why_not:
             return None
@@ -165,13 +165,13 @@ class ServedModel:
             packed: The input.
             due_s: When the answer is due, on the monotonic clock.
             own: Whether the request is this device's own.
-            caller: Who asks. Each gets only earlier answers to its own questions, or it could test what others asked.
+            caller: The requester. The cache is partitioned by caller, or one caller could probe the inputs of others.
 
         Returns:
-            The output, how long it took, and whether it is an earlier answer.
+            The output, the timings, and whether the output came from the cache.
 
         Raises:
-            Refusal: It cannot be run, or not in time.
+            JobRefusedError: The inference cannot run, or cannot finish in time.
         """
         try:
             answer = await self._run(packed, due_s, own=own, caller=caller)
@@ -185,10 +185,10 @@ class ServedModel:
     async def run_named(
         self, inputs: Mapping[str, Array], due_s: float
     ) -> tuple[InferenceResult, Step]:
-        """Run one inference for a program of this device, with inputs by name.
+        """Run one inference on named inputs, for a program that uses this device.
 
         Raises:
-            Refusal: It cannot be run, or not in time.
+            JobRefusedError: The inference cannot run, or cannot finish in time.
         """
         manifest = self.manifest
         if manifest is None:
@@ -211,10 +211,10 @@ class ServedModel:
             )
         version = _id(manifest)
         key = self._key(packed, version, caller)
-        known = self._cache.get(key) if key else None
-        if known is not None:
+        cached = self._cache.get(key) if key else None
+        if cached is not None:
             step = Step(self._device, self.name, manifest.version, 0.0, 0.0, self.runtime)
-            return Packed(output, known), step, True
+            return Packed(output, cached), step, True
         inference, step = await self._in_time(
             partial(self._infer, packed), manifest, due_s, own=own
         )
@@ -226,11 +226,11 @@ class ServedModel:
     async def _in_time(
         self, infer: Infer, manifest: Manifest, due_s: float, *, own: bool
     ) -> tuple[InferenceResult, Step]:
-        """Run one inference when it is its turn. Raises Refusal."""
-        asked_s = time.monotonic()
+        """Queue for the worker, then run one inference before the deadline. Raises JobRefusedError."""
+        queued_s = time.monotonic()
         await self._wait_for_worker(due_s, own=own)
-        waited_ms = (time.monotonic() - asked_s) * 1000
-        # Cancelling an inference kills the worker. So one that has begun goes on if its caller gives up.
+        waited_ms = (time.monotonic() - queued_s) * 1000
+        # Cancelling an inference kills the worker, so an inference that has started continues if its caller gives up.
         self._inferring = asyncio.create_task(self._use_worker(infer))
         done, _ = await asyncio.wait({self._inferring}, timeout=max(0.0, due_s - time.monotonic()))
         if not done:
@@ -247,20 +247,23 @@ class ServedModel:
         )
 
     def _key(self, packed: Packed, version: str, caller: str) -> bytes:
-        """Return the cache's key of an input; empty if it is off."""
+        """Return the cache key of an input; empty if the cache is disabled."""
         if version != self._cached_id:
             self._cache.clear()
             self._cached_id = version
         return self._cache.key(packed, caller)
 
-    async def _use_worker(self, infer: Infer) -> _Inferred | Refusal:
-        """Run an inference, and pass the turn on. Return a refusal, since nobody may be left to catch it."""
+    async def _use_worker(self, infer: Infer) -> _TimedInference | Refusal:
+        """Run an inference and release the worker. Errors are returned, since the caller may have given up."""
         begun_s = time.monotonic()
         try:
             _, inference = await infer()
         except Refusal as refusal:
             return refusal
-        except (InputRefused, OutputNotFinite) as error:  # the sample's output was finite
+        except (
+            InputRefused,
+            OutputNotFinite,
+        ) as error:  # the model's sample gave a finite output, so blame the input
             return Refusal("invalid", error.reason)
         except WorkerLost as error:
             return Refusal("failed", f"the worker of {self.name} {error.reason}")
@@ -271,7 +274,7 @@ class ServedModel:
         now_s = time.monotonic()
         ran_ms = (now_s - begun_s) * 1000
         self._usual.add(ran_ms, now_s)
-        return _Inferred(inference, ran_ms)
+        return _TimedInference(inference, ran_ms)
 
     async def _wait_for_worker(self, due_s: float, *, own: bool) -> None:
         usual_s = self._usual.ms(time.monotonic()) / 1000

@@ -1,4 +1,4 @@
-"""Gives requests their turn at a worker: the device's own first, then those of others, and none after its deadline."""
+"""Priority queue for one worker: the device's own requests run first, and expired requests are dropped."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class QueueFull(Exception):
 
 
 class TooLate(Exception):
-    """The deadline passed before the request had its turn."""
+    """The deadline passed before the request reached the worker."""
 
 
 class _Waiter(NamedTuple):
@@ -27,10 +27,10 @@ class _Waiter(NamedTuple):
 
 
 class WorkerQueue:
-    """The turns at one worker. Use `take`, and `end` afterwards.
+    """Grants exclusive use of one worker. Acquire it with `take`, and release it with `end`.
 
     Args:
-        waiting_max: How many requests of others may wait.
+        waiting_max: Maximum number of queued requests from other devices.
     """
 
     def __init__(self, waiting_max: int) -> None:
@@ -41,19 +41,19 @@ class WorkerQueue:
 
     @property
     def waiting(self) -> int:
-        """The number of requests that wait or run."""
+        """The number of queued and running requests."""
         return len(self._own) + len(self._others) + self._taken
 
     async def take(self, due_s: float, *, own: bool) -> None:
-        """Wait for a turn.
+        """Wait for exclusive use of the worker.
 
         Args:
             due_s: The latest time to begin, on the monotonic clock.
             own: Whether the request is this device's own.
 
         Raises:
-            QueueFull: Too many requests are waiting.
-            TooLate: That time has passed.
+            WorkerQueueFullError: Too many requests are waiting.
+            QueueDeadlineError: `due_s` has passed.
         """
         left_s = due_s - time.monotonic()
         if left_s < 0:
@@ -72,21 +72,21 @@ class WorkerQueue:
         except (asyncio.CancelledError, TimeoutError) as error:
             turn = waiter.turn
             if turn.done() and not turn.cancelled() and turn.exception() is None:
-                self.end()  # it had its turn already
-            with contextlib.suppress(ValueError):  # it was taken out
+                self.end()  # the worker had already been granted to this request
+            with contextlib.suppress(ValueError):  # `end` has already removed the waiter
                 queue.remove(waiter)
             if isinstance(error, TimeoutError):
                 raise TooLate from None
             raise
 
     def end(self) -> None:
-        """Pass the turn on."""
+        """Release the worker, and grant it to the next request that has not expired."""
         now_s = time.monotonic()
         for queue in (self._own, self._others):
             while queue:
                 turn, due_s = queue.popleft()
                 if turn.done():
-                    continue  # it was cancelled
+                    continue  # the request was cancelled
                 if now_s <= due_s:
                     turn.set_result(None)
                     return

@@ -1,1 +1,1 @@
-"""The ways in which a device uses others for a decision. `[ask]` of device.toml chooses one."""
+"""Offloading plans: strategies for using other devices in a decision. `[ask]` of device.toml selects one."""

@@ -1,7 +1,7 @@
-"""Lets a small model here, the gate, choose experts: models on other devices, whose answers are added by its weights.
+"""Mixture of experts: a small local model, the gate, selects and weights expert models on other devices.
 
-The gate takes the same input as the device's model, and returns a weight for each expert. An expert that is late or
-fails is left out, and the other weights count for more.
+The gate gets the same input as the device's model, and returns a weight for each expert. The result is the weighted
+mean of the experts' answers. An expert that is late or fails is omitted, and the remaining weights are renormalised.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ __all__ = ["Experts"]
 
 
 class Experts(Plan):
-    """Asks the experts that the gate chooses.
+    """Queries the experts with the highest gate weights.
 
     Args:
-        runner: Asks them.
-        gate: The name of the gate, which this device runs.
+        runner: Runs the gate and sends the requests.
+        gate: The name of the gate model, which this device runs.
         experts: The names of the experts, in the order of the gate's output.
-        at_once: How many of them are asked.
+        at_once: Number of experts that are queried for each input.
     """
 
     def __init__(self, runner: Runner, gate: str, experts: Sequence[str], at_once: int) -> None:
@@ -43,47 +43,45 @@ class Experts(Plan):
         self._experts = experts
         self._at_once = at_once
 
-    async def answer(self, question: Question) -> InferenceResult:
-        """See `Plan.answer`. The device's own model answers if no expert does."""
-        return await answer_in_time(question, self._ask(question))
+    async def answer(self, query: Question) -> InferenceResult:
+        """See `OffloadPlan.answer`. The device's own model answers if no expert does."""
+        return await answer_in_time(query, self._ask(query))
 
-    async def _ask(self, question: Question) -> InferenceResult:
-        job = question.job(model=self._gate)._replace(here=1, purpose=None)
+    async def _ask(self, query: Question) -> InferenceResult:
+        job = query.job(model=self._gate)._replace(here=1, purpose=None)
         gate = await self._runner.run(job)
         weights = gate.values().ravel()
         if len(weights) != len(self._experts):
             text = f"the gate {self._gate} returns {len(weights)} weights for {len(self._experts)} experts"
             raise Refusal("failed", text)
         chosen = [int(i) for i in np.argsort(-weights)[: self._at_once] if weights[i] > 0]
-        asked = {
-            asyncio.ensure_future(self._ask_expert(question, job, self._experts[i])): float(
-                weights[i]
-            )
+        requests = {
+            asyncio.ensure_future(self._ask_expert(query, job, self._experts[i])): float(weights[i])
             for i in chosen
         }
-        if not asked:
+        if not requests:
             raise Refusal("failed", f"the gate {self._gate} chose no expert")
-        # The device's own model begins a little later.
-        latest_s = own_begins_s(question) - MARGIN_MS / 1000
+        # Stop waiting just before the local fallback would start.
+        latest_s = own_begins_s(query) - MARGIN_MS / 1000
         now_s = time.monotonic()
-        if latest_s <= now_s:  # it runs already
-            latest_s = question.due_s
+        if latest_s <= now_s:  # the fallback is already running
+            latest_s = query.due_s
         try:
-            done, _ = await asyncio.wait(asked, timeout=max(0.0, latest_s - now_s))
+            done, _ = await asyncio.wait(requests, timeout=max(0.0, latest_s - now_s))
         finally:
-            for task in asked:
+            for task in requests:
                 task.cancel()
-        answers = [(asked[task], task.result()) for task in done if task.exception() is None]
+        answers = [(requests[task], task.result()) for task in done if task.exception() is None]
         if not answers:
             raise Refusal("late", "no expert has answered")
         return _combined(answers)
 
-    async def _ask_expert(self, question: Question, job: Job, name: str) -> InferenceResult:
-        return question.result(await self._runner.run(job._replace(model=name, here=0)))
+    async def _ask_expert(self, query: Question, job: Job, name: str) -> InferenceResult:
+        return query.result(await self._runner.run(job._replace(model=name, here=0)))
 
 
 def _combined(answers: list[tuple[float, InferenceResult]]) -> InferenceResult:
-    """Return the mean of answers by their weights. The one with the greatest weight gives its name."""
+    """Return the weighted mean of the answers, with the provenance of the answer that has the largest weight."""
     total = sum(weight for weight, _ in answers)
     output: FloatArray = np.asarray(
         sum(result.output * np.float32(weight / total) for weight, result in answers), np.float32

@@ -1,4 +1,4 @@
-"""Runs the complete model wherever it answers soonest: here, or on another device."""
+"""Default offloading plan: runs the whole model on the device with the lowest expected latency."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ __all__ = ["Soonest"]
 
 
 class Soonest(Plan):
-    """Asks another device if it is likely to answer before this one."""
+    """Offloads a query if a remote worker is expected to answer before the local model."""
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
 
-    async def answer(self, question: Question) -> InferenceResult:
-        """See `Plan.answer`."""
-        wanted = question.manifest.variants[0].content.sha256
-        ranked = self._runner.ranked(wanted, question.size_bytes)
-        if not ranked or ranked[0].expected_ms >= question.own_ms:
-            return await question.own()
-        return await answer_in_time(question, self._ask(question, wanted))
+    async def answer(self, query: Question) -> InferenceResult:
+        """See `OffloadPlan.answer`."""
+        wanted = query.manifest.variants[0].content.sha256
+        ranked = self._runner.ranked(wanted, query.size_bytes)
+        if not ranked or ranked[0].expected_ms >= query.own_ms:
+            return await query.own()
+        return await answer_in_time(query, self._ask(query, wanted))
 
-    async def _ask(self, question: Question, wanted: str) -> InferenceResult:
-        return question.result(await self._runner.run_elsewhere(question.job(wanted)))
+    async def _ask(self, query: Question, wanted: str) -> InferenceResult:
+        return query.result(await self._runner.run_elsewhere(query.job(wanted)))

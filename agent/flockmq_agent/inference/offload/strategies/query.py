@@ -1,4 +1,4 @@
-"""What a device wants to know, and the rule that it answers itself if no other device does in time."""
+"""The interface of offloading plans, the query that they answer, and the fallback to the local model."""
 
 from __future__ import annotations
 
@@ -31,17 +31,17 @@ logger = get_logger(__name__)
 
 
 class Question:
-    """One input, for which an answer is wanted.
+    """One model input that needs an answer by a deadline.
 
     Args:
         manifest: The manifest of the version that this device runs.
-        info: Its model.
-        values: The input, float32.
-        own: Runs the device's own model on it.
-        own_ms: How long that usually takes.
+        info: Description of that version's model.
+        values: The input, as float32.
+        own: Runs the device's own model on the input.
+        own_ms: Typical run time of the device's own model.
         captured_s: When the reading was captured, on the monotonic clock.
-        due_s: When the answer is due.
-        purpose: What another device publishes if it decides.
+        due_s: The deadline, on the same clock.
+        purpose: Set if another device is to publish the decision.
     """
 
     def __init__(
@@ -67,93 +67,94 @@ class Question:
 
     @property
     def size_bytes(self) -> int:
-        """The size of the input as it travels."""
+        """The size of the input on the wire."""
         return self.values.size * np.dtype(self.manifest.inputs[0].dtype).itemsize
 
     def own(self) -> asyncio.Future[InferenceResult]:
-        """Return the answer of this device's own model, which runs once however often it is needed."""
+        """Start the device's own model unless it was already started, and return the future of its result."""
         if self._own is None:
             self._own = asyncio.ensure_future(self._run_own())
             self._own.add_done_callback(_log_defect)
         return self._own
 
     def job(self, *stages: str, model: str = "") -> Job:
-        """Return the request for some stages, or for the current version of another model."""
+        """Return a job for the given stages, or for the current version of another model."""
         form = Form.of(self.manifest.inputs[0])
         packed = Packed(form, values=self.values)
         job = Job(packed, self.due_s, self.captured_s, stages, model, purpose=self.purpose)
         return job._replace(output_shape=self.info.output.shape) if stages else job
 
-    def result(self, answered: Result) -> InferenceResult:
-        """Return the answer of another device as a result.
+    def result(self, job_result: Result) -> InferenceResult:
+        """Convert a job's result to an `InferenceResult`.
 
         Raises:
-            Refusal: It has another shape than the answers of this device's model.
+            JobRefusedError: The output's shape differs from that of this device's model.
         """
-        output = answered.values(self.info.output.shape)
-        last = answered.steps[-1]
+        output = job_result.values(self.info.output.shape)
+        last = job_result.steps[-1]
         published = self.purpose is not None and last.device == self.purpose.at
-        provenance = Provenance(last.device, last.version, answered.kind, published)
-        ran_ns = int(sum(step.ran_ms for step in answered.steps) * 1e6)
+        provenance = Provenance(last.device, last.version, job_result.kind, published)
+        ran_ns = int(sum(step.ran_ms for step in job_result.steps) * 1e6)
         return InferenceResult(output, ran_ns, self.info, provenance)
 
 
 class Plan(Protocol):
-    """A way to answer questions."""
+    """A strategy for answering queries with the help of other devices."""
 
-    async def answer(self, question: Question) -> InferenceResult:
-        """Return an answer by the deadline, from this device if from nobody else.
+    async def answer(self, query: Question) -> InferenceResult:
+        """Return an answer by the deadline, from the device's own model if no other device answers.
 
         Raises:
-            InferenceError: There is none.
+            InferenceError: Neither another device nor the local model produced an answer.
         """
 
 
-def own_begins_s(question: Question) -> float:
-    """Return when this device's own model must begin if nobody else has answered.
+def own_begins_s(query: Question) -> float:
+    """Return the time at which the local model must start if no other device has answered.
 
-    One that is too slow for the deadline begins there. Earlier it would run for every question, mostly in vain.
+    A model that is too slow to meet the deadline starts at the deadline. If it started earlier, it would run for every
+    query, mostly in vain.
     """
-    if time.monotonic() + question.own_ms / 1000 > question.due_s:
-        return question.due_s
-    return question.due_s - (question.own_ms + MARGIN_MS) / 1000
+    if time.monotonic() + query.own_ms / 1000 > query.due_s:
+        return query.due_s
+    return query.due_s - (query.own_ms + MARGIN_MS) / 1000
 
 
 async def answer_in_time(
-    question: Question, asking: Coroutine[None, None, InferenceResult]
+    query: Question, remote_request: Coroutine[None, None, InferenceResult]
 ) -> InferenceResult:
-    """Return the answer of other devices, or this device's own if they fail or take too long.
+    """Return the remote answer, or the local model's answer if the remote request fails or takes too long.
 
     Args:
-        question: The question.
-        asking: Asks them.
+        query: The input and its deadline.
+        remote_request: Obtains the answer from other devices.
 
     Raises:
-        InferenceError: This device's own model failed, too.
+        InferenceError: The local model failed too.
     """
-    others = asyncio.ensure_future(asking)
-    others.add_done_callback(_log_defect)
-    if not question.own_ms:
-        question.own()  # nobody knows yet when it must begin
+    remote = asyncio.ensure_future(remote_request)
+    remote.add_done_callback(_log_defect)
+    if not query.own_ms:
+        query.own()  # its run time is unknown, so start the fallback now
     try:
-        left_s = own_begins_s(question) - time.monotonic()
-        await asyncio.wait({others}, timeout=max(0.0, left_s))
-        if not _answered(others):
-            waiting = {question.own(), others}
-            while waiting and not _answered(others) and not _answered(question.own()):
+        left_s = own_begins_s(query) - time.monotonic()
+        await asyncio.wait({remote}, timeout=max(0.0, left_s))
+        if not _answered(remote):
+            waiting = {query.own(), remote}
+            while waiting and not _answered(remote) and not _answered(query.own()):
                 _, waiting = await asyncio.wait(waiting, return_when="FIRST_COMPLETED")
-        return others.result() if _answered(others) else question.own().result()
+        return remote.result() if _answered(remote) else query.own().result()
     finally:
-        others.cancel()
+        remote.cancel()
 
 
 def _answered(task: asyncio.Future[InferenceResult]) -> bool:
-    """Return whether a task has a result."""
+    """Return whether a task has finished successfully."""
     return task.done() and not task.cancelled() and task.exception() is None
 
 
 def _log_defect(task: asyncio.Future[InferenceResult]) -> None:
-    """Log an unexpected error. Expected ones may not matter, since others can answer."""
+    """Log a task's unexpected exception. Expected errors are ignored, since another source may still answer."""
     error = None if task.cancelled() else task.exception()
     if error is not None and not isinstance(error, Refusal | InferenceError):
         logger.error("an inference failed unexpectedly", exc_info=error)

@@ -1,4 +1,7 @@
-"""Runs a model in stages on several devices, for raw data that must stay here or a result that is needed elsewhere."""
+"""Split inference: runs a model in stages on several devices.
+
+Use it if raw data must not leave this device, or if another device needs the result.
+"""
 
 from __future__ import annotations
 
@@ -18,26 +21,26 @@ __all__ = ["InStages"]
 
 
 class InStages(Plan):
-    """Runs the first stages here, and hands the rest on. The complete model answers if nobody takes it.
+    """Runs the first stages locally and offloads the rest. The whole model runs locally as the fallback.
 
     Args:
-        runner: Runs them.
-        names: The stages that run here. What they take never leaves the device.
+        runner: Runs the stages.
+        names: The stages that must run locally. Their inputs never leave the device.
     """
 
     def __init__(self, runner: Runner, names: Collection[str]) -> None:
         self._runner = runner
         self._names = names
 
-    async def answer(self, question: Question) -> InferenceResult:
-        """See `Plan.answer`."""
-        stages = question.manifest.stages
+    async def answer(self, query: Question) -> InferenceResult:
+        """See `OffloadPlan.answer`."""
+        stages = query.manifest.stages
         here = list(takewhile(lambda stage: stage.name in self._names, stages))
         if not here or any(self._runner.served(stage.id) is None for stage in here):
-            return await question.own()  # this version was not cut, or its stages are not here yet
+            return await query.own()  # this version has no stages, or they are not loaded yet
         ids = [stage.id for stage in stages]
-        return await answer_in_time(question, self._ask(question, ids, len(here)))
+        return await answer_in_time(query, self._ask(query, ids, len(here)))
 
-    async def _ask(self, question: Question, stages: list[str], here: int) -> InferenceResult:
-        job = question.job(*stages)._replace(here=here)
-        return question.result(await self._runner.run(job))
+    async def _ask(self, query: Question, stages: list[str], here: int) -> InferenceResult:
+        job = query.job(*stages)._replace(here=here)
+        return query.result(await self._runner.run(job))

@@ -1,4 +1,4 @@
-"""Lets the device's own small model answer, and asks a larger one only where the small one is least sure."""
+"""Model cascade: a small local student model answers, and a larger teacher handles the most uncertain inputs."""
 
 from __future__ import annotations
 
@@ -27,55 +27,53 @@ __all__ = ["StudentFirst", "Unsure", "margin_doubt"]
 
 logger = get_logger(__name__)
 
-REMEMBERED: Final = 256
-"""Answers with which the doubt about a new one is compared: some minutes at one a second."""
+HISTORY_MAX: Final = 256
+"""Number of recent answers against which a new answer's uncertainty is ranked: a few minutes at one per second."""
 
 
 def margin_doubt(output: FloatArray) -> float:
-    """Return how unsure a classifier is, from 0 to 1: how close its two best classes are."""
+    """Return a classifier's uncertainty from 0 to 1: one minus the margin between its two best classes."""
     values = np.sort(output.ravel())
     return 1.0 - float(values[-1] - values[-2]) if len(values) > 1 else 0.0
 
 
 class Unsure:
-    """Picks the given share of answers: those with the most doubt, compared with recent ones.
+    """Selects the answers that are most uncertain compared with recent answers, up to a fixed fraction.
 
     Args:
-        share: From 0 to 1.
+        share: The fraction of answers to select, from 0 to 1.
     """
 
     def __init__(self, share: float) -> None:
         self._share = share
         self._recent: deque[float] = deque()
         self._sorted: list[float] = []
-        self._picks_left = 1.0
-        """Picks that are left; each answer adds `share`."""
+        self._tokens = 1.0
+        """Token bucket that limits the selections: each answer adds `share`, and each selection costs 1."""
 
     def picks(self, doubt: float) -> bool:
-        """Return whether an answer with this doubt is picked."""
+        """Record an answer's uncertainty, and return whether the answer is selected."""
         self._recent.append(doubt)
         bisect.insort(self._sorted, doubt)
-        if len(self._recent) > REMEMBERED:
+        if len(self._recent) > HISTORY_MAX:
             del self._sorted[bisect.bisect_left(self._sorted, self._recent.popleft())]
-        self._picks_left = min(
-            self._picks_left + self._share, max(1.0, REMEMBERED * self._share / 4)
-        )
+        self._tokens = min(self._tokens + self._share, max(1.0, HISTORY_MAX * self._share / 4))
         rank = bisect.bisect_left(self._sorted, doubt) + 1
-        if self._picks_left < 1 or rank <= (1 - self._share) * len(self._sorted):
+        if self._tokens < 1 or rank <= (1 - self._share) * len(self._sorted):
             return False
-        self._picks_left -= 1
+        self._tokens -= 1
         return True
 
 
 class StudentFirst(Plan):
-    """Asks the teacher for some answers.
+    """Answers with the local student model, and sends the most uncertain inputs to the teacher.
 
     Args:
         device: This device's id.
-        runner: Asks it.
+        runner: Sends the requests to the teacher.
         teacher: The name of the larger model.
-        share: The largest share of answers for which it is asked.
-        doubt: Returns how unsure an answer is; larger is less sure.
+        share: The maximum fraction of inputs that are sent to the teacher.
+        doubt: Returns the uncertainty of an output; larger is less certain.
     """
 
     def __init__(
@@ -89,23 +87,23 @@ class StudentFirst(Plan):
         self._device = device
         self._runner = runner
         self._teacher = teacher
-        self._unsure = Unsure(share)
+        self._sampler = Unsure(share)
         self._doubt = doubt
 
-    async def answer(self, question: Question) -> InferenceResult:
-        """See `Plan.answer`. The student's answer counts if the teacher does not answer in time."""
-        own = await question.own()
+    async def answer(self, query: Question) -> InferenceResult:
+        """See `OffloadPlan.answer`. The student's answer is used if the teacher does not answer in time."""
+        own = await query.own()
         student = own._replace(
-            provenance=Provenance(self._device, question.manifest.version, "student")
+            provenance=Provenance(self._device, query.manifest.version, "student")
         )
         if not self._is_unsure(own.output):
             return student
-        ranked = self._runner.ranked(self._teacher, question.size_bytes)
-        if not ranked or ranked[0].expected_ms > (question.due_s - time.monotonic()) * 1000:
+        ranked = self._runner.ranked(self._teacher, query.size_bytes)
+        if not ranked or ranked[0].expected_ms > (query.due_s - time.monotonic()) * 1000:
             return student
         try:
-            answered = await self._runner.run_elsewhere(question.job(model=self._teacher))
-            return question.result(answered)
+            answered = await self._runner.run_elsewhere(query.job(model=self._teacher))
+            return query.result(answered)
         except Refusal:
             return student
 
@@ -114,7 +112,7 @@ class StudentFirst(Plan):
         try:
             doubt = float(self._doubt(output))
         except Exception:
-            # Users' features may raise anything; the student's answer is good.
+            # The user's features may raise anything; the student's answer is still valid.
             logger.exception("%s: the doubt method of the features has failed", self._device)
             return False
-        return math.isfinite(doubt) and self._unsure.picks(doubt)
+        return math.isfinite(doubt) and self._sampler.picks(doubt)

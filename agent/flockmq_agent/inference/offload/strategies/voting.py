@@ -1,7 +1,7 @@
-"""Asks several devices for the same answer, and takes what most of them agree on.
+"""Majority voting: runs the same input on several devices, and uses the answer on which most of them agree.
 
-Devices with different runtimes give slightly different answers, so two agree if they differ by at most the tolerance of
-the manifest's sample. A device whose answer contradicts the majority is trusted less.
+Different runtimes give slightly different answers, so two answers agree if they differ by at most the tolerance of the
+manifest's sample. A device whose answer contradicts the majority is suspended for a while.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ logger = get_logger(__name__)
 
 
 def majority(answers: Sequence[FloatArray], tolerance: float, voters: int) -> list[int]:
-    """Return the index of an answer that more than half of all voters agree with, then theirs; empty if none yet."""
+    """Return the indices of a majority: one answer, then those that agree with it. Empty if there is none yet."""
     for index, answer in enumerate(answers):
         agreeing = [
             other
@@ -44,46 +44,44 @@ def majority(answers: Sequence[FloatArray], tolerance: float, voters: int) -> li
 
 
 class Voting(Plan):
-    """Lets this device and others vote.
+    """Takes a majority vote among this device and remote workers.
 
     Args:
-        runner: Asks the others.
-        helpers: Learns whose answers were wrong.
-        voters: How many devices vote, this one included.
-        combine: `vote` returns one of the answers that agree, `median` their median for each value.
+        runner: Sends the requests.
+        selector: Is told which workers gave wrong answers.
+        voters: Number of voting devices, including this device.
+        combine: `vote` returns one of the agreeing answers, `median` their element-wise median.
     """
 
     def __init__(
-        self, runner: Runner, helpers: Helpers, voters: int, combine: Literal["vote", "median"]
+        self, runner: Runner, selector: Helpers, voters: int, combine: Literal["vote", "median"]
     ) -> None:
         self._runner = runner
-        self._helpers = helpers
+        self._selector = selector
         self._voters = voters
         self._combine = combine
         self._votes: set[asyncio.Future[InferenceResult]] = set()
-        """Requests on their way; some outlast the decision."""
+        """Requests in flight; some finish after the decision."""
 
-    async def answer(self, question: Question) -> InferenceResult:
-        """See `Plan.answer`. Without a majority in time this device's own answer counts."""
-        wanted = question.manifest.variants[0].content.sha256
-        helpers = self._runner.ranked(wanted, question.size_bytes)[: self._voters - 1]
-        if len(helpers) < 2:
-            return await question.own()  # one other device cannot tell who is wrong
-        return await answer_in_time(question, self._vote(question, wanted, helpers))
+    async def answer(self, query: Question) -> InferenceResult:
+        """See `OffloadPlan.answer`. Without a majority by the deadline, the local model's answer is used."""
+        wanted = query.manifest.variants[0].content.sha256
+        workers = self._runner.ranked(wanted, query.size_bytes)[: self._voters - 1]
+        if len(workers) < 2:
+            return await query.own()  # two voters cannot determine which of them is wrong
+        return await answer_in_time(query, self._vote(query, wanted, workers))
 
-    async def _vote(
-        self, question: Question, wanted: str, helpers: list[Helper]
-    ) -> InferenceResult:
-        job = question.job(wanted)
+    async def _vote(self, query: Question, wanted: str, workers: list[Helper]) -> InferenceResult:
+        job = query.job(wanted)
         chosen: asyncio.Future[FloatArray] = asyncio.get_running_loop().create_future()
-        votes = {question.own(), *(self._ask(question, each, job, chosen) for each in helpers)}
+        votes = {query.own(), *(self._ask(query, each, job, chosen) for each in workers)}
         waiting = votes
         results: list[InferenceResult] = []
         while waiting:
             done, waiting = await asyncio.wait(waiting, return_when="FIRST_COMPLETED")
             results += [vote.result() for vote in done if vote.exception() is None]
             outputs = [result.output for result in results]
-            agreeing = majority(outputs, question.manifest.sample.tolerance, len(votes))
+            agreeing = majority(outputs, query.manifest.sample.tolerance, len(votes))
             if agreeing:
                 output = outputs[agreeing[0]]
                 if self._combine == "median":
@@ -94,16 +92,16 @@ class Voting(Plan):
         raise Refusal("failed", f"{len(results)} of {len(votes)} devices answered, and disagree")
 
     def _ask(
-        self, question: Question, helper: Helper, job: Job, chosen: asyncio.Future[FloatArray]
+        self, query: Question, worker: Helper, job: Job, chosen: asyncio.Future[FloatArray]
     ) -> asyncio.Future[InferenceResult]:
-        """Ask one device. Its answer is compared with the chosen one, even if it comes later."""
+        """Request one worker's vote. It is checked against the majority even if it arrives after the decision."""
 
         def judge(chosen: asyncio.Future[FloatArray]) -> None:
             # Each answer may be off by the tolerance, in either direction.
-            tolerance = 2 * question.manifest.sample.tolerance
+            tolerance = 2 * query.manifest.sample.tolerance
             if not _agree(vote.result().output, chosen.result(), tolerance):
-                logger.warning("%s gave a wrong answer; it is not asked for now", helper.device)
-                self._helpers.on_wrong_answer(helper.device, time.monotonic())
+                logger.warning("%s gave a wrong answer; it is not asked for now", worker.device)
+                self._selector.on_wrong_answer(worker.device, time.monotonic())
 
         def compare(vote: asyncio.Future[InferenceResult]) -> None:
             self._votes.discard(vote)
@@ -111,7 +109,7 @@ class Voting(Plan):
                 chosen.add_done_callback(judge)
 
         async def ask() -> InferenceResult:
-            return question.result(await self._runner.ask(helper, job))
+            return query.result(await self._runner.ask(worker, job))
 
         vote = asyncio.ensure_future(ask())
         self._votes.add(vote)

@@ -1,7 +1,7 @@
-"""The requests and answers of the service `infer`.
+"""Wire messages of the `infer` service: requests and answers.
 
-A request names the stages that are still to run, or a model. The device that gets it runs the first one and hands the
-rest on, so the answer comes back the same way. A failure is an answer without a tensor.
+A request names either the remaining stages or a model. The receiving device runs the first stage and forwards the rest,
+so the answer returns along the same path. A failure is an answer without a tensor.
 """
 
 from typing import Annotated, Final, Literal, TypeAlias
@@ -26,30 +26,30 @@ __all__ = [
 SERVICE: Final = "infer"
 
 AnswerKind: TypeAlias = Literal["full", "student", "cached"]
-"""Who answered: the model itself, a smaller one, or an earlier answer to the same input."""
+"""The source of an answer: the full model, a smaller student model, or the cache."""
 Failure: TypeAlias = Literal["", "unknown", "busy", "late", "invalid", "failed", "unreachable"]
-"""Why there is no answer. `unknown`: the device does not run that model or stage. `late`: the deadline passed.
-`unreachable`: the device that was to go on failed, or did not answer."""
+"""Why a request failed. `unknown`: the device does not run that model or stage. `late`: the deadline passed.
+`unreachable`: the device for the next stage failed or did not answer."""
 
 
 class Purpose(msgspec.Struct, frozen=True):
-    """A decision that another device needs: what that device publishes on `inference/` besides the output."""
+    """Asks another device to publish the decision; holds the fields of the `inference/` message besides the output."""
 
     at: Id
-    """The device that needs the result, and runs the last stage."""
+    """The device that needs the result. It runs the last stage and publishes the decision."""
     tick_s: SensorSecond
     horizon_s: Annotated[float, Meta(ge=0, le=86_400)]
     state_age_ms: DurationMs
 
 
 class InferenceRequest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A request to infer."""
+    """Header of an inference request; the input tensor follows it."""
 
     tensor: Form
     left_ms: DurationMs
     """Time until the deadline."""
     stages: Annotated[tuple[Sha256, ...], Meta(max_length=STAGES_MAX)] = ()
-    """The ids of the stages or of the whole model (`Stage.id`). Empty: the current version of `model`."""
+    """The ids of the stages or of the whole model (`Stage.id`). If empty, the current version of `model` runs."""
     model: str = ""
     age_ms: DurationMs = 0.0
     """Time since the capture of the reading."""
@@ -57,7 +57,7 @@ class InferenceRequest(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Step(msgspec.Struct, frozen=True):
-    """One part of an answer: who ran it, and how long that took."""
+    """Report on one stage of an answer: the device that ran it, and its timings."""
 
     device: Id
     model: str
@@ -69,12 +69,12 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An answer. Without a tensor it is a failure."""
+    """Header of an answer; the output tensor follows it. An answer without a tensor reports a failure."""
 
     tensor: Form | None = None
     steps: Annotated[tuple[Step, ...], Meta(max_length=STAGES_MAX)] = ()
     kind: AnswerKind = "full"
     waiting: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
-    """Requests that wait at the first device."""
+    """Queue length at the device that ran the first stage."""
     failure: Failure = ""
     reason: Annotated[str, Meta(max_length=500)] = ""

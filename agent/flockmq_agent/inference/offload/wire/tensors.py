@@ -1,7 +1,8 @@
-"""Tensors as they travel between devices: the model's own integers where it has them, else float32.
+"""Wire format of tensors between devices: the model's quantised integers if it has them, otherwise float32.
 
-The bytes are in row-major order, little-endian. A body is the length of its description (4 bytes, little-endian), the
-description in JSON, and the tensor's bytes. It is the binary form of the Open Inference Protocol, with shorter names.
+Tensor bytes are in row-major order, little-endian. A message body consists of the header's length (4 bytes,
+little-endian), the JSON header, and the tensor's bytes. This is the binary format of the Open Inference Protocol, with
+shorter names.
 """
 
 from __future__ import annotations
@@ -33,17 +34,17 @@ DTYPES: Final[dict[str, np.dtype[Any]]] = {
     "uint8": np.dtype("u1"),
 }
 VALUES_MAX: Final = 4 * 1024 * 1024
-"""As in a manifest: 16 MiB as float32."""
+"""Maximum number of values in a tensor, as in a manifest: 16 MiB as float32."""
 
 HeadT = TypeVar("HeadT", bound=msgspec.Struct)
 
 
 class TensorInvalid(ValueError):
-    """A body or its tensor cannot be read; the text is one line with the reason."""
+    """A message body or its tensor cannot be decoded. The error's text is one line with the reason."""
 
 
 class Form(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Shape and type of a tensor. Integers stand for `(integer - zero_point) * scale`."""
+    """Shape, type and quantisation of a tensor on the wire. Integers stand for `(integer - zero_point) * scale`."""
 
     shape: Annotated[tuple[Annotated[int, Meta(ge=1, le=VALUES_MAX)], ...], Meta(max_length=8)]
     dtype: Literal["float32", "int8", "uint8"] = "float32"
@@ -52,19 +53,19 @@ class Form(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @classmethod
     def of(cls, tensor: Tensor | TensorInfo) -> Form:
-        """Return the form of a model's input or output."""
+        """Return the wire description of a model's input or output."""
         dtype = tensor.dtype
         assert dtype in {"float32", "int8", "uint8"}, dtype
         return cls(tensor.shape, dtype, tensor.scale, tensor.zero_point)  # type: ignore[arg-type]  # checked above
 
 
 class Packed:
-    """A tensor that other devices can get. It is packed when it first leaves this one.
+    """A tensor that converts lazily between float32 values and wire bytes.
 
     Args:
-        form: Its form.
-        data: Its bytes, if it comes from another device.
-        values: Its float32 values, if it was made here. Nobody may change them any more.
+        form: The tensor's shape, type and quantisation.
+        data: The wire bytes, if the tensor comes from another device.
+        values: The float32 values, if the tensor was created locally. They must not be modified afterwards.
     """
 
     __slots__ = ("_data", "_values", "form")
@@ -79,7 +80,7 @@ class Packed:
 
     @property
     def data(self) -> bytes:
-        """Its bytes."""
+        """The wire bytes, encoded on first use."""
         if self._data is None:
             assert self._values is not None
             self._data = pack(self._values, self.form)
@@ -87,26 +88,26 @@ class Packed:
 
     @property
     def size_bytes(self) -> int:
-        """The size of its bytes."""
+        """The size of the wire bytes."""
         if self._data is not None:
             return len(self._data)
         return math.prod(self.form.shape) * DTYPES[self.form.dtype].itemsize
 
     def values(self) -> FloatArray:
-        """Return its float32 values.
+        """Return the float32 values, decoded on first use.
 
         Raises:
-            TensorInvalid: The bytes do not fit the form, or there is NaN or infinity among them.
+            InvalidTensorError: The bytes do not match `form`, or contain NaN or infinity.
         """
         if self._values is None:
             self._values = unpack(self.data, self.form)
         return self._values
 
     def write(self, into: npt.NDArray[Any]) -> None:
-        """Write its values into an array of its shape.
+        """Write the values into an array of the tensor's shape.
 
         Raises:
-            TensorInvalid: As `values`.
+            InvalidTensorError: The bytes do not match `form`, or contain NaN or infinity.
         """
         if self._values is None:
             unpack(self.data, self.form, into)
@@ -115,7 +116,7 @@ class Packed:
 
 
 def pack(values: FloatArray, form: Form) -> bytes:
-    """Return the bytes of float32 values. Those outside the range of an integer type saturate."""
+    """Encode float32 values as wire bytes. Values outside the range of an integer type saturate."""
     if form.dtype == "float32":
         return np.ascontiguousarray(values, DTYPES[form.dtype]).tobytes()
     integers = np.empty(values.shape, DTYPES[form.dtype])
@@ -125,10 +126,10 @@ def pack(values: FloatArray, form: Form) -> bytes:
 
 
 def unpack(data: bytes, form: Form, into: npt.NDArray[Any] | None = None) -> FloatArray:
-    """Return the float32 values of a tensor, written to `into` if it is given.
+    """Decode wire bytes to float32 values, written to `into` if it is given.
 
     Raises:
-        TensorInvalid: The bytes do not fit the form, or there is NaN or infinity among them.
+        InvalidTensorError: The bytes do not match `form`, or contain NaN or infinity.
     """
     dtype = DTYPES[form.dtype]
     if len(data) != math.prod(form.shape) * dtype.itemsize:
@@ -149,16 +150,16 @@ def unpack(data: bytes, form: Form, into: npt.NDArray[Any] | None = None) -> Flo
 
 
 def join(head: msgspec.Struct, data: bytes = b"") -> bytes:
-    """Return a body."""
+    """Encode a message body from its header and the tensor's bytes."""
     description = msgspec.json.encode(head)
     return LENGTH.pack(len(description)) + description + data
 
 
 def split(body: bytes, kind: type[HeadT]) -> tuple[HeadT, bytes]:
-    """Return the description and the bytes of the tensor.
+    """Split a message body into its decoded header and the tensor's bytes.
 
     Raises:
-        TensorInvalid: The description cannot be read.
+        InvalidTensorError: The header cannot be decoded.
     """
     if len(body) < LENGTH.size:
         raise TensorInvalid(f"a body of {len(body)} bytes")

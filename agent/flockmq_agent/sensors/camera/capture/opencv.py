@@ -1,12 +1,13 @@
-"""Reads pictures with OpenCV. Only imported if a camera is configured, since OpenCV takes 40 MB.
+"""Reads frames with OpenCV. Only imported if a camera is configured, since OpenCV takes 40 MB.
 
-FFmpeg's own messages are off, since they may contain a stream's address. Each source has one thread: OpenCV releases
-the interpreter lock while it waits and decodes. A file that crashes FFmpeg ends the device; only read trusted files.
+FFmpeg's own log messages are off, since they may contain a stream's address. Each source has one thread: OpenCV
+releases the interpreter lock while it waits and decodes. A file that crashes FFmpeg ends the device; only read trusted
+files.
 
-Memory, measured at 1080p: a decoder holds one picture for MJPEG, else three to six, of 3 to 5 MB each, and OpenCV one
-of 6 MB. Each further thread takes 3 to 8 MB, so cameras share the threads, as they share the processor. OpenCV lets us
-set only the number of threads. Large blocks go back to the kernel when they are freed: glibc keeps them for later
-otherwise, for each camera its own, up to 15 MB.
+Memory, measured at 1080p: a decoder holds one frame for MJPEG and otherwise three to six, of 3 to 5 MB each, and OpenCV
+holds one of 6 MB. Each further decoder thread takes 3 to 8 MB, so the cameras divide a fixed number of threads between
+them, just as they share the CPU. The number of threads is the only setting that OpenCV offers. Large blocks are
+returned to the kernel when they are freed; glibc would otherwise cache up to 15 MB of them per camera.
 """
 
 from __future__ import annotations
@@ -35,23 +36,25 @@ if TYPE_CHECKING:
 __all__ = ["OpenCvSource", "prepared"]
 
 OPEN_MS: Final = 5_000
-"""A camera on the same network answers within a second, or after a few attempts while it starts. Guess."""
+"""Time-out for opening a stream. A camera on the same network answers within a second, or after a few attempts while it
+starts. An estimate."""
 READ_MS: Final = 5_000
-"""A stream without a picture for this time has ended silently. Guess."""
+"""Read time-out: a stream without a frame for this long has ended silently. An estimate."""
 PORTS: Final = {"rtsp": 554, "rtsps": 322, "http": 80, "https": 443}
-"""Of addresses without one."""
+"""The default port of each URL scheme."""
 PIXELS_MAX: Final = 3840 * 2160
-"""4K: 25 MB a picture."""
+"""Maximum frame size: 4K, which takes 25 MB per frame."""
 FILE_FPS: Final = 25.0
-"""For a file without a frame rate."""
+"""The frame rate assumed for a file that does not state a plausible one."""
 FPS_RANGE: Final = (1.0, 240.0)
 """Plausible frame rates of a file."""
 THREADS_MAX: Final = 4
-"""Threads that decode, of all cameras together unless there are more. Four decode 4K on small boards. Guess."""
+"""Decoder threads for all cameras together, though each camera gets at least one. Four threads decode 4K on small
+boards. An estimate."""
 M_MMAP_THRESHOLD: Final = -3
 """An option of glibc; see mallopt(3)."""
 LARGE_BYTES: Final = 400_000
-"""A picture of 640 x 480 pixels, as decoders hold it, has more, and what the broker reads at once less."""
+"""glibc's mmap threshold: below a decoded frame of 640 x 480 pixels, and above what the broker reads at once."""
 
 cv2.utils.logging.setLogLevel(cv2.utils.logging.LOG_LEVEL_SILENT)
 _mallopt = getattr(ctypes.CDLL(None), "mallopt", None)  # other C libraries have none
@@ -63,15 +66,15 @@ class OpenCvSource:
     """An open source.
 
     Args:
-        source: What to read.
-        width: Width of the returned pictures.
-        height: Height of the returned pictures.
-        placing: How they fill this size; one side is shorter if they stay undistorted.
-        whole_side: Pixels of the longer side of pictures for people; 0: none are wanted.
-        cameras: Cameras that share the processor, this one included.
+        source: The source to read.
+        width: Width of the returned frames.
+        height: Height of the returned frames.
+        placing: How frames are fitted to this size; one side is shorter if they stay undistorted.
+        whole_side: Length in pixels of the longer side of the frames for display; 0: none are wanted.
+        cameras: The number of cameras that share the CPU, including this one.
 
     Raises:
-        SourceLost: It cannot be opened.
+        SourceLost: The source cannot be opened.
     """
 
     def __init__(
@@ -87,11 +90,11 @@ class OpenCvSource:
         self.aspect = 1.0
         self.whole: Picture | None = None
         self._whole_side = whole_side
-        self._room = (height, width)
+        self._input_size = (height, width)
         self._placing = placing
         if source.kind is SourceKind.DEVICE:
             self._capture = cv2.VideoCapture(source.where, cv2.CAP_V4L2)
-            # Deliver the newest picture, not four old ones.
+            # Deliver the newest frame, not four old ones.
             self._capture.set(cv2.CAP_PROP_BUFFERSIZE, 1)
         else:
             limits = [
@@ -104,19 +107,19 @@ class OpenCvSource:
             ]
             self._capture = cv2.VideoCapture(source.where, cv2.CAP_FFMPEG, limits)
         if not self._capture.isOpened():
-            raise SourceLost(_refusal(source))
-        self.period_s = self._pace() if source.kind is SourceKind.FILE else 0.0
+            raise SourceLost(_diagnose_open_failure(source))
+        self.period_s = self._frame_period_s() if source.kind is SourceKind.FILE else 0.0
         pixels = self._number(cv2.CAP_PROP_FRAME_WIDTH) * self._number(cv2.CAP_PROP_FRAME_HEIGHT)
         if pixels > PIXELS_MAX:
             self.close()
             raise SourceLost(f"its pictures have {pixels:.0f} pixels; the limit is {PIXELS_MAX}")
 
     def grab(self) -> bool:
-        """Wait for the next picture. Return False if the source has ended."""
+        """Wait for the next frame. Return False if the source has ended."""
         return bool(self._capture.grab())
 
     def picture(self) -> Picture | None:
-        """Return the grabbed picture, RGB; None if it is damaged."""
+        """Return the grabbed frame, RGB; None if it is damaged."""
         whole, picture = self._capture.retrieve()
         if not whole or picture is None or picture.ndim != 3 or picture.shape[2] != 3:
             return None
@@ -126,13 +129,13 @@ class OpenCvSource:
             side = min(self._whole_side, max(taken.shape[:2]))
             size = fitted((taken.shape[0], taken.shape[1]), (side, side), Placing.CENTRED)
             self.whole = _scaled(taken, size, is_smooth=True)
-        return prepared(taken, self._room, self._placing)
+        return prepared(taken, self._input_size, self._placing)
 
     def close(self) -> None:
         """Close the source."""
         self._capture.release()
 
-    def _pace(self) -> float:
+    def _frame_period_s(self) -> float:
         fps = self._number(cv2.CAP_PROP_FPS)
         return 1 / (fps if FPS_RANGE[0] <= fps <= FPS_RANGE[1] else FILE_FPS)
 
@@ -140,8 +143,8 @@ class OpenCvSource:
         return float(self._capture.get(name))
 
 
-def _refusal(source: Source) -> str:
-    """Return why a source cannot be opened."""
+def _diagnose_open_failure(source: Source) -> str:
+    """Diagnose why a source cannot be opened, and return the error text."""
     try:
         if source.kind is SourceKind.ADDRESS:
             parts = urlsplit(source.shown)
@@ -159,23 +162,23 @@ def _refusal(source: Source) -> str:
 
 
 def _threads(cameras: int) -> int:
-    """Return how many threads decode the pictures of each camera."""
+    """Return the number of decoder threads for each camera."""
     return max(1, min(len(os.sched_getaffinity(0)), THREADS_MAX) // cameras)
 
 
-def prepared(picture: Picture, room: tuple[int, int], placing: Placing) -> Picture:
-    """Return a picture as the camera's model wants it, RGB.
+def prepared(picture: Picture, input_size: tuple[int, int], placing: Placing) -> Picture:
+    """Resize a frame for the camera's model, with the filter that the model was trained with, and return RGB.
 
-    YOLO, YOLOX and RF-DETR were trained with pictures that are not smoothed when they shrink. Smoothed ones make them
-    miss objects, and find others in boxes that are off by a quarter. DETR, RT-DETR and D-FINE were trained with
-    Pillow's pictures; other filters move the boxes of small objects by up to a sixth.
+    YOLO, YOLOX and RF-DETR were trained on images that were shrunk without anti-aliasing. With anti-aliasing they miss
+    objects, and find others in boxes that are off by a quarter. DETR, RT-DETR and D-FINE were trained on images resized
+    by Pillow; other filters move the boxes of small objects by up to a sixth.
 
     Args:
-        picture: As OpenCV reads it, with blue first.
-        room: Height and width of the model's pictures.
-        placing: How it fills them.
+        picture: The frame as OpenCV reads it, BGR.
+        input_size: Height and width of the model's input.
+        placing: How the frame is fitted into the input.
     """
-    size = fitted((picture.shape[0], picture.shape[1]), room, placing)
+    size = fitted((picture.shape[0], picture.shape[1]), input_size, placing)
     if placing is Placing.STRETCHED_AS_PILLOW:
         height, width = size
         columns = with_rows(cast("Picture", cv2.transpose(picture)), width)
@@ -185,7 +188,7 @@ def prepared(picture: Picture, room: tuple[int, int], placing: Placing) -> Pictu
 
 
 def _scaled(picture: Picture, size: tuple[int, int], *, is_smooth: bool) -> Picture:
-    """Return a picture with another height and width, RGB. If it is smooth, all pixels count when it shrinks."""
+    """Resize a BGR image and return RGB. With `is_smooth`, shrinking averages over all pixels."""
     height, width = size
     grows = height > picture.shape[0] or width > picture.shape[1]
     # INTER_AREA repeats pixels when it enlarges.

@@ -1,7 +1,7 @@
-"""Reads pictures from a Raspberry Pi's camera module with picamera2. Only imported if such a camera is configured.
+"""Reads frames from a Raspberry Pi's camera module with picamera2. Only imported if such a camera is configured.
 
-picamera2 and the libcamera below it belong to Raspberry Pi OS and are not on PyPI as a whole, so the environment needs
-access to the system's packages. The camera itself scales the pictures, and shows its whole field of view in them.
+picamera2 and the underlying libcamera belong to Raspberry Pi OS and are not fully on PyPI, so the environment needs
+access to the system's packages. The camera itself scales the frames, which show its whole field of view.
 """
 
 from __future__ import annotations
@@ -26,22 +26,22 @@ if TYPE_CHECKING:
 __all__ = ["PiCameraSource"]
 
 SILENT_S: Final = 5.0
-"""A camera without a picture for this time is opened again; as for streams (`opencv.py`)."""
+"""Read time-out after which the camera is reopened; the same as for streams (`opencv.py`)."""
 RGB: Final = "BGR888"
-"""libcamera names the bytes from the last to the first."""
+"""The pixel format for RGB: libcamera names the bytes in reverse order."""
 
 
 class PiCameraSource:
     """An open camera module.
 
     Args:
-        source: What to read; `where` is the camera's number.
-        width: Width of the returned pictures.
-        height: Height of the returned pictures.
-        placing: How they fill this size; one side is shorter if they stay undistorted.
+        source: The source to read; `where` is the camera's number.
+        width: Width of the returned frames.
+        height: Height of the returned frames.
+        placing: How frames are fitted to this size; one side is shorter if they stay undistorted.
 
     Raises:
-        SourceLost: It cannot be opened.
+        SourceLost: The camera cannot be opened.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class PiCameraSource:
 
     def _start(self, width: int, height: int) -> None:
         camera = self._camera
-        # At half its resolution a sensor reads all of its pixels, but at less, many read only those in the middle.
+        # At half resolution an image sensor still reads all its pixels; below that, many crop to the centre.
         whole_width, whole_height = camera.sensor_resolution
         self.aspect = whole_width / whole_height
         height, width = fitted((whole_height, whole_width), (height, width), self._placing)
@@ -88,7 +88,7 @@ class PiCameraSource:
         camera.start()
 
     def grab(self) -> bool:
-        """Wait for the next picture. Return False if there is none for SILENT_S."""
+        """Wait for the next frame. Return False if there is none for SILENT_S."""
         self._release()
         try:
             self._request = self._camera.capture_request(wait=SILENT_S)
@@ -97,7 +97,7 @@ class PiCameraSource:
         return True
 
     def picture(self) -> Picture:
-        """Return the grabbed picture, RGB."""
+        """Return the grabbed frame, RGB."""
         picture = cast("Picture", self._request.make_array("main"))
         if picture.shape == self._shape:
             return picture
@@ -112,20 +112,20 @@ class PiCameraSource:
     def close(self) -> None:
         """Close the camera."""
         self._release()
-        self._camera.cancel_all_and_flush()  # a request without an answer
+        self._camera.cancel_all_and_flush()  # a request may still be pending
         self._camera.close()
 
     def _release(self) -> None:
-        """Give the picture's buffer back to the camera, which has four."""
+        """Return the frame's buffer to the camera, which has only four."""
         if self._request is not None:
             self._request.release()
             self._request = None
 
 
 class _Camera(Picamera2):  # type: ignore[misc]  # it has no types
-    """A camera that closes its files if it cannot be opened.
+    """A camera that closes its file descriptors if it cannot be opened.
 
-    picamera2 leaves a pipe open, of which a device that tries again for hours would have too many.
+    picamera2 leaks a pipe in that case, so a device that retries for hours would run out of descriptors.
     """
 
     def __init__(self, number: int) -> None:

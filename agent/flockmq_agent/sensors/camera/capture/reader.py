@@ -1,15 +1,15 @@
 """Reads frames from a camera in a thread, passes the newest to the event loop, and reopens a lost source.
 
 One frame waits at a time, and a newer one replaces it. Frames beyond `frames_per_s` are skipped before they are
-decoded. A source that cannot be opened, ends or delivers no frames is closed and opened again, after pauses that grow
-until a frame arrives. A file starts again at its end, and an address that gives a single picture gives a new one. If
-the driver blocks the thread for HANG_S, another thread replaces it. A blocked thread cannot be ended, so at most
-ABANDONED_MAX may exist; then the camera is away until one of them returns.
+decoded. A source that cannot be opened, ends or delivers no frames is closed and reopened, with a back-off that grows
+until a frame arrives. A file restarts at its end, and an address that serves a single image is fetched again. If the
+driver blocks the thread for HANG_S, another thread replaces it. A blocked thread cannot be killed, so at most
+ABANDONED_MAX may exist; the camera is then `away` until one of them returns.
 
-A live source that repeats one picture hangs, too, since real pictures differ by noise. It is closed and opened again,
-and away until another picture comes.
+A live source that repeats the same frame also counts as hung, since real frames differ by noise. It is reopened, and is
+`away` until a different frame arrives.
 
-`open_source` and the object that it returns are only called from one thread, and may block or raise. `statistics` has
+`open_source` and the object that it returns are called from only one thread, and may block or raise. `statistics` has
 the state and the last problem; each new problem is logged once.
 """
 
@@ -40,25 +40,27 @@ Picture: TypeAlias = npt.NDArray[np.uint8]
 State: TypeAlias = Literal["opening", "delivering", "away"]
 
 PAUSE_S: Final = 0.5
-"""Pause before a source is opened again; doubles each time. Covers a short network failure."""
+"""Initial back-off before a source is reopened; doubles each time. Covers a short network failure."""
 PAUSE_MAX_S: Final = 15.0
-"""How long somebody who plugs in a camera waits for a picture. Guess."""
+"""Maximum back-off, and so the longest wait for a frame after a camera is plugged in. An estimate."""
 HANG_S: Final = 20.0
-"""Twice the time-outs of OpenCV to open a stream and to read from it (`opencv.py`)."""
+"""Time after which a blocked driver counts as hung: twice OpenCV's time-outs to open and read a stream (`opencv.py`).
+"""
 FROZEN_S: Final = 60.0
-"""Encoders may repeat a picture until the next complete one, which most send every few seconds. Guess."""
+"""Time after which an unchanged stream counts as frozen. Encoders may repeat a frame until the next key frame, which
+most send every few seconds. An estimate."""
 FROZEN_SINGLE_S: Final = 3_600.0
-"""The same for an address that gives single pictures: some cameras renew theirs every few minutes. Guess."""
+"""`FROZEN_S` for an address that serves single images, which some cameras renew every few minutes. An estimate."""
 WATCH_S: Final = 1.0
 """Interval of the checks for a blocked thread."""
 ABANDONED_MAX: Final = 2
-"""Each holds a stream's memory, tens of MB. Guess."""
+"""Maximum abandoned threads. Each holds a stream's memory, tens of MB. An estimate."""
 JOIN_S: Final = 1.0
 """How long `close` waits for the thread, which has nothing to save."""
 
 
 class SourceLost(Exception):
-    """A source cannot be opened or delivers no more frames. The text has the reason and no secret."""
+    """A source cannot be opened or delivers no more frames. The message gives the reason and contains no secret."""
 
 
 class Opened(Protocol):
@@ -67,9 +69,9 @@ class Opened(Protocol):
     period_s: float
     """Time between the frames of a recording; 0 for a live source."""
     aspect: float
-    """Width of its pictures as a share of their height, before they were resized."""
+    """Aspect ratio (width / height) of the frames before they were resized."""
     whole: Picture | None
-    """The last picture for people, RGB; None unless it was asked for."""
+    """The last frame for display, RGB; None unless it was requested."""
 
     def grab(self) -> bool:
         """Wait for the next frame. Return False if there are no more."""
@@ -82,7 +84,7 @@ class Opened(Protocol):
 
 
 class Frame(NamedTuple):
-    """One picture."""
+    """One captured image."""
 
     picture: Picture
     captured_ns: int
@@ -99,12 +101,12 @@ class CaptureStatistics:
 
     Attributes:
         state: The current state.
-        last_problem: Why the source was lost last; empty if it never was.
+        last_problem: Why the source was last lost; empty if it never was.
         frames: Frames passed on.
         superseded: Frames replaced by a newer one.
         damaged: Frames that could not be decoded.
         opened: How often the source was opened.
-        lost: How often it was lost or could not be opened.
+        lost: How often the source was lost or could not be opened.
         hung: Threads abandoned because the driver blocked them.
     """
 
@@ -123,8 +125,8 @@ class Capture:
 
     Args:
         name: Name of the source in the log, without secrets.
-        open_source: Opens it; raises SourceLost.
-        frames_per_s: The most frames per second to pass on.
+        open_source: Opens the source; raises SourceLost.
+        frames_per_s: Maximum frames per second to pass on.
         take: Called in the event loop with each frame.
         hang_s: See HANG_S.
     """
@@ -151,9 +153,9 @@ class Capture:
         self._state: State = "opening"
         self._last_problem = ""
         self._picture, self._picture_ns = 0, 0
-        """A checksum of the newest picture that differed from the one before, and when it came."""
+        """The checksum and arrival time of the newest frame that differed from its predecessor."""
         self._is_stream = False
-        """Whether the source has given several pictures in a row."""
+        """Whether the source has delivered several frames in a row."""
         self._frames = self._superseded = self._damaged = 0
         self._opened = self._lost = self._hung = 0
         self._reader = _CaptureThread(self)
@@ -183,7 +185,7 @@ class Capture:
             hung=self._hung,
         )
 
-    # In the event loop.
+    # These methods run in the event loop.
 
     async def _watch(self) -> None:
         while True:
@@ -211,7 +213,7 @@ class Capture:
             self._frames += 1
             self._take(frame)
 
-    # In the thread.
+    # These methods run in the capture thread.
 
     def offer(self, reader: _CaptureThread, frame: Frame) -> None:
         """Pass a new frame to the event loop; called by the thread."""
@@ -239,15 +241,15 @@ class Capture:
         self._damaged += 1
 
     def frozen(self, picture: Picture, now_ns: int, number: int) -> str:
-        """Return what is wrong if there has been no other picture for too long; empty if there was.
+        """Return a problem text if the frames have not changed for too long; otherwise an empty string.
 
         Args:
-            picture: The newest one of a live source.
-            now_ns: When it came.
-            number: Its number since the source was opened.
+            picture: The newest frame of a live source.
+            now_ns: When the frame arrived.
+            number: The frame's number since the source was opened.
         """
         self._is_stream = self._is_stream or number > 1
-        checksum = zlib.crc32(picture[::4].tobytes())  # a quarter has noise enough
+        checksum = zlib.crc32(picture[::4].tobytes())  # every fourth row has enough noise
         if checksum != self._picture or not self._picture_ns:
             self._picture, self._picture_ns = checksum, now_ns
         limit_s = FROZEN_S if self._is_stream else FROZEN_SINGLE_S
@@ -273,10 +275,10 @@ class Capture:
         return now_ns - before_ns >= self._gap_ns
 
     def planned_ns(self, before_ns: int, now_ns: int) -> int:
-        """Return the time that counts for a frame that is passed on now.
+        """Return the nominal time, for rate limiting, of a frame that is passed on now.
 
-        It is earlier than now if the frame is slightly late. Otherwise a camera with just the configured rate would
-        lose every other frame.
+        The time is earlier than now if the frame is slightly late. Otherwise a camera with exactly the configured rate
+        would lose every other frame.
         """
         return max(before_ns + self._gap_ns, now_ns - self._gap_ns // 2)
 
@@ -289,7 +291,7 @@ class _CaptureThread(threading.Thread):
         self._capture = capture
         self.ended = threading.Event()
         self.waits_since_ns: int | None = None
-        """When the current call of the driver began; None if there is none."""
+        """When the current driver call began; None if no call is in progress."""
         self._delivered = False
 
     def run(self) -> None:
@@ -314,7 +316,7 @@ class _CaptureThread(threading.Thread):
             self.ended.wait(pause_s)
 
     def _read(self) -> str:
-        """Read until the source ends. Return the problem; empty after a recording or a single picture."""
+        """Read until the source ends. Return the problem; empty after a recording or a single image."""
         self.waits_since_ns = time.monotonic_ns()
         source = self._capture.open_source()
         self._capture.opened()

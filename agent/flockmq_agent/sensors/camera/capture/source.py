@@ -1,9 +1,10 @@
 """Parses the `source` of a camera.
 
-A number or a path under /dev is a camera of this machine, `picamera` a Raspberry Pi's camera module, text with `://` an
-address, and anything else a file, also in /dev/shm, which is memory.
-Only scheme, host and port of an address are ever shown, in errors too: it contains name and password, and many cameras
-have a secret path.
+A number or a path under /dev is a camera of this machine, `picamera` is a Raspberry Pi's camera module, and text with
+`://` is an address. Anything else is a file, including a path in /dev/shm, which is memory.
+
+Only the scheme, host and port of an address are ever shown, in errors too: an address may contain a user name and
+password, and many cameras have a secret path.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ PI_CAMERA: Final = "picamera"
 
 
 class SourceKind(StrEnum):
-    """What a camera reads from."""
+    """The type of a camera's source."""
 
     DEVICE = "device"
     PI_CAMERA = "pi-camera"
@@ -32,7 +33,7 @@ class SourceKind(StrEnum):
 
 
 class Source(NamedTuple):
-    """One source. Show `shown`, never `where`."""
+    """A parsed source. Display only `shown`: `where` may contain secrets."""
 
     kind: SourceKind
     where: int | str
@@ -66,7 +67,7 @@ def source_of(where: int | str) -> Source:
             f"source in [sensor]: there is no file {where}; write a path, the number of a camera, "
             f"{PI_CAMERA}, or an address like rtsp://192.0.2.40/stream"
         )
-    # FFmpeg takes what is before a colon for a protocol, as in 10:30.mp4, unless a slash comes first.
+    # FFmpeg treats the text before a colon as a protocol, as in 10:30.mp4, unless a slash comes first.
     return Source(SourceKind.FILE, str(Path(where).absolute()), where)
 
 

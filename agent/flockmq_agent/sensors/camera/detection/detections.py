@@ -1,9 +1,8 @@
 """Turns the output rows of a detection model into named detections.
 
-A row counts if its box is finite and not empty, its score is at least `score_min` and its kind is wanted. Of rows
-with nearly the same box only the best counts, since models give one object several names (car and truck). Pure.
-
-At most DETECTIONS_MAX are returned, the best first. Invalid rows are skipped.
+A row is used if its box is finite and not empty, its score is at least `score_min` and its kind is wanted; invalid rows
+are skipped. Of rows with nearly the same box only the best is used, since models give one object several names (car and
+truck). At most DETECTIONS_MAX are returned, the best first. The conversion does no I/O.
 """
 
 from __future__ import annotations
@@ -43,11 +42,12 @@ __all__ = [
 ]
 
 DETECTIONS_MAX: Final = KEPT_MAX
-"""As many as detection models return. The overlaps are computed for each pair."""
+"""Maximum detections per frame: as many as detection models return. Overlaps are computed for each pair."""
 SAME_MIN: Final = 0.8
-"""Boxes with at least this overlap are the same object. Two objects beside or behind each other stay below. Guess."""
+"""Boxes with at least this overlap (IoU) are the same object. Two objects beside or behind each other overlap less. An
+estimate."""
 LABELS_BYTES_MAX: Final = 64 * 1024
-"""The names of ImageNet's thousand classes have 22 KB."""
+"""Maximum size of a label file. The names of ImageNet's thousand classes take 22 KB."""
 
 _NAMELESS: Final = re.compile(r"class-\d{1,9}")
 
@@ -60,7 +60,7 @@ class Detection(NamedTuple):
     kind: str
     score: float
     box: Box
-    """Top, left, bottom, right, as shares of the picture's height and width."""
+    """Top, left, bottom, right, as fractions of the image's height and width."""
 
 
 def detections_of(
@@ -72,14 +72,14 @@ def detections_of(
         rows: Shape (1, rows, COLUMNS), see `agent.infer.detection`.
         labels: Class number to name; an unnamed class is called by its number.
         kinds: Wanted names; empty: all.
-        score_min: The lowest score that counts.
+        score_min: Minimum score of a detection.
     """
-    found = rows[0][np.isfinite(rows[0]).all(axis=1)]
-    found[:, BOX] = np.clip(found[:, BOX], 0.0, 1.0)
-    tall, wide = found[:, 2] > found[:, 0], found[:, 3] > found[:, 1]
-    found = found[tall & wide & (found[:, SCORE] >= score_min)]
+    candidates = rows[0][np.isfinite(rows[0]).all(axis=1)]
+    candidates[:, BOX] = np.clip(candidates[:, BOX], 0.0, 1.0)
+    tall, wide = candidates[:, 2] > candidates[:, 0], candidates[:, 3] > candidates[:, 1]
+    candidates = candidates[tall & wide & (candidates[:, SCORE] >= score_min)]
     seen: list[Detection] = []
-    for row in found[np.argsort(-found[:, SCORE], kind="stable")].tolist():
+    for row in candidates[np.argsort(-candidates[:, SCORE], kind="stable")].tolist():
         kind = labels.get(int(row[KIND])) or f"class-{int(row[KIND])}"[:KIND_CHARACTERS_MAX]
         if (not kinds or kind in kinds) and len(seen) < DETECTIONS_MAX:
             seen.append(Detection(kind, row[SCORE], tuple(row[BOX])))
@@ -118,24 +118,24 @@ def read_label_file(path: Path) -> Labels:
 def match_names(
     names: Iterable[str], labels: Mapping[int, str]
 ) -> tuple[dict[str, str], list[str]]:
-    """Match names that a person typed with the labels. Return name to label, and the unknown names.
+    """Match names that a user typed against the labels. Return name to label, and the unknown names.
 
     Args:
-        names: In upper or lower case.
+        names: The typed names, in upper or lower case.
         labels: Class number to label.
     """
     known = {label.casefold(): label for label in labels.values()}
     known |= {label: label for label in labels.values()}
-    meant, unknown = {}, []
+    matched, unknown = {}, []
     for name in names:
         typed = clean_name(name)
         short = (shortened(typed, KIND_CHARACTERS_MAX), typed[:KIND_CHARACTERS_MAX])
-        found = (known.get(each) or known.get(each.casefold()) for each in short)
-        label = next(filter(None, found), None)
+        candidates = (known.get(each) or known.get(each.casefold()) for each in short)
+        label = next(filter(None, candidates), None)
         if label is None and _NAMELESS.fullmatch(typed) and int(typed[6:]) not in labels:
             label = typed
         if label is None:
             unknown.append(name)
         else:
-            meant[name] = label
-    return meant, unknown
+            matched[name] = label
+    return matched, unknown

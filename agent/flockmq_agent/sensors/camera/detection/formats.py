@@ -1,7 +1,8 @@
-"""The formats of detection models: what picture each takes, and what its outputs mean. Pure.
+"""The formats of detection models: the input image that each expects, and how to decode its outputs.
 
-Several formats have outputs of the same shape, so the user names the format. `classes_of` refuses outputs that cannot
-be of it. `decode` returns rows as `agent.infer.detection` describes them, in shares of the model's picture.
+Several formats have outputs of the same shape, so the user names the format. `classes_of` rejects outputs that cannot
+belong to that format. `decode` returns rows as `agent.infer.detection` describes them, in fractions of the model's
+input size. This module does no I/O.
 
 Sources: the papers and the exporters of YOLOv5 and later, YOLOX, DETR, RF-DETR, RT-DETR and D-FINE.
 """
@@ -36,15 +37,15 @@ __all__ = [
 ]
 
 CLASSES_MAX: Final = 1_500
-"""LVIS has 1,203. More are no classes, but the boxes of another format."""
+"""Maximum plausible classes; LVIS has 1,203. A larger dimension holds the boxes of another format."""
 STRIDES: Final = (8, 16, 32)
 """Pixels between the cells of the three grids of YOLOX."""
 EXPONENT_MAX: Final = 20.0
-"""Keeps the size of a box finite if the model is of another format."""
+"""Clamp for exponents, which keeps the size of a box finite if the model has another format."""
 JOINED: Final = "joined"
-"""The name of an output that has all others."""
+"""The name of the single output into which several outputs are concatenated."""
 TARGET_SIZE: Final = "orig_target_sizes"
-"""The second input of D-FINE: width and height of the picture that its boxes refer to."""
+"""The second input of D-FINE: width and height of the image that its boxes refer to."""
 HUB_PARTS: Final = ("pred_boxes", "logits")
 """The outputs of all detectors that Hugging Face exports."""
 IMAGENET: Final = ((123.675, 116.28, 103.53), (58.395, 57.12, 57.375))
@@ -59,9 +60,9 @@ class Format(StrEnum):
     YOLO = "yolo"
     """YOLOv8, v9, 11 and 12."""
     YOLO5 = "yolo5"
-    """YOLOv5, and others with a score for the object itself."""
+    """YOLOv5, and others with an objectness score."""
     YOLO_END2END = "yolo-end2end"
-    """YOLOv10, 26, and others that suppress overlaps themselves."""
+    """YOLOv10, 26, and others that need no separate non-maximum suppression."""
     YOLOX = "yolox"
     DETR = "detr"
     RFDETR = "rfdetr"
@@ -74,52 +75,52 @@ class Format(StrEnum):
 
 
 class Placing(Enum):
-    """How a picture fills the model's picture, which has another shape."""
+    """How an image is fitted into a model's input, which has another aspect ratio."""
 
     STRETCHED = "stretched"
     STRETCHED_SHARP = "stretched and sharp"
-    """Not smoothed when it shrinks. The same holds for those that stay undistorted."""
+    """Stretched, and shrunk without anti-aliasing. The undistorted modes do not anti-alias either."""
     STRETCHED_AS_PILLOW = "stretched as Pillow does"
-    """With the same pixels, to the bit."""
+    """Stretched with exactly the same result as Pillow, to the bit."""
     CENTRED = "centred"
-    """Undistorted, with grey at two sides."""
+    """Undistorted (letterboxed), with grey padding on two sides."""
     TOP_LEFT = "top left"
-    """Undistorted, with grey below or on the right."""
+    """Undistorted, with grey padding below or on the right."""
 
     @property
     def distorts(self) -> bool:
-        """Whether the picture fills the model's whole one."""
+        """Whether the image is stretched to fill the whole input."""
         return self not in {Placing.CENTRED, Placing.TOP_LEFT}
 
 
 class FormatMisfit(ValueError):
-    """A model's outputs are not those of a format. The text says what the format has."""
+    """A model's outputs do not match a format. The message says what the format expects."""
 
 
 class Traits(NamedTuple):
-    """What is special about a format."""
+    """The preprocessing and decoding of one format."""
 
     placing: Placing
     classes_of: Callable[[Shapes, tuple[int, int]], int | None]
-    """Returns the number of classes from the outputs' shapes and the picture's height and width; None if these do not
-    show it. Raises FormatMisfit."""
+    """Returns the number of classes, given the outputs' shapes and the input's height and width; None if these do not
+    show it. Raises FormatMismatchError."""
     decode: Callable[[Arrays, tuple[int, int], float], FloatArray]
-    """Returns the rows with at least a score, from the outputs and the picture's height and width."""
+    """Returns the rows that reach a minimum score, given the outputs and the input's height and width."""
     mean: tuple[float, float, float] = (0.0, 0.0, 0.0)
     deviation: tuple[float, float, float] = (255.0, 255.0, 255.0)
     """The model takes (pixel - mean) / deviation, with pixels from 0 to 255."""
     is_bgr: bool = False
-    """Whether blue comes first."""
+    """Whether the channel order is BGR rather than RGB."""
     may_name_nothing: bool = False
-    """Whether the last column of the scores is a class only if labels have a name for it."""
+    """Whether the last column of the scores means "no object" unless the labels have a name for it."""
     parts: tuple[str, ...] = ()
-    """Names of several outputs, boxes first. They are joined in this order, since devices share only models with one
-    output."""
+    """Names of the outputs if there are several, boxes first. They are concatenated in this order, since devices share
+    only models with one output."""
     other_parts: tuple[str, ...] = ()
-    """Their names in files of other exporters."""
+    """Alternative names for `parts`, used by other exporters."""
 
     def split(self, outputs: Arrays) -> Arrays:
-        """Return the outputs of a model by their own names, also if they were joined."""
+        """Return a model's outputs under their own names, splitting them if they were concatenated."""
         if JOINED not in outputs or not self.parts:
             return outputs
         whole, (boxes, *others) = outputs[JOINED], self.parts
@@ -131,10 +132,10 @@ class Traits(NamedTuple):
 
 
 def main_output(outputs: Shapes) -> str:
-    """Return the output of a YOLO with its boxes, if others are only there for its training; empty if not.
+    """Return the name of a YOLO's box output if its other outputs are only for training; otherwise an empty string.
 
-    YOLOv5 up to v6.1 adds the raw values of its three grids, which have five dimensions. A YOLOv9 with two heads begins
-    with the boxes of the auxiliary one.
+    YOLOv5 up to v6.1 adds the raw values of its three grids, which have five dimensions. A YOLOv9 with two heads
+    outputs the boxes of the auxiliary head first.
     """
     boxes = [name for name, shape in outputs.items() if len(shape) == 3]
     grids = [name for name, shape in outputs.items() if len(shape) == 5]
@@ -186,12 +187,12 @@ def _end2end_classes(shapes: Shapes, _: tuple[int, int]) -> None:
 def _queries_of(
     scores: str, boxes: str, nothing: int = 1
 ) -> Callable[[Shapes, tuple[int, int]], int]:
-    """Return what finds the classes of a DETR with outputs of these names.
+    """Return the `classes_of` function for a DETR whose outputs have these names.
 
     Args:
         scores: The output with the scores.
         boxes: The output with the boxes.
-        nothing: Columns of the scores that are no classes.
+        nothing: The number of "no object" columns in the scores.
     """
 
     def classes_of(shapes: Shapes, _: tuple[int, int]) -> int:
@@ -233,28 +234,28 @@ def _corners(centres: FloatArray) -> FloatArray:
     return np.concatenate((centres[:, :2] - half, centres[:, :2] + half), axis=1)
 
 
-def _in_shares(corners: FloatArray, size: tuple[int, int]) -> FloatArray:
-    """Convert boxes from pixels to shares of the picture."""
+def _to_fractions(corners: FloatArray, size: tuple[int, int]) -> FloatArray:
+    """Convert boxes from pixels to fractions of the image."""
     height, width = size
     return np.asarray(corners / np.array((width, height, width, height)), np.float32)
 
 
 def _best(centres: FloatArray, scores: FloatArray, size: tuple[int, int]) -> FloatArray:
-    """Return one row for each object.
+    """Return one row for each object, after non-maximum suppression.
 
     Args:
         centres: Centre, width and height in pixels, shape (n, 4).
         scores: Shape (n, classes).
-        size: The picture's height and width.
+        size: The input's height and width.
     """
-    corners, kinds, best = _in_shares(_corners(centres), size), scores.argmax(1), scores.max(1)
+    corners, kinds, best = _to_fractions(_corners(centres), size), scores.argmax(1), scores.max(1)
     return _rows(corners, kinds, best)[suppress(corners, kinds, best)]
 
 
 def _decode_yolo(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
     ((values,),) = outputs.values()
-    found = values[:, values[4:].max(axis=0) >= score_min].T
-    return _best(found[:, :4], found[:, 4:], size)
+    selected = values[:, values[4:].max(axis=0) >= score_min].T
+    return _best(selected[:, :4], selected[:, 4:], size)
 
 
 def _decode_yolo5(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
@@ -263,7 +264,7 @@ def _decode_yolo5(outputs: Arrays, size: tuple[int, int], score_min: float) -> F
 
 
 def _best_objects(values: FloatArray, size: tuple[int, int], score_min: float) -> FloatArray:
-    """Return the rows of boxes with a score for the object itself in column 4."""
+    """Decode boxes that have an objectness score in column 4."""
     scores = values[:, 5:] * values[:, 4:5]
     enough = scores.max(axis=1, initial=0.0) >= score_min
     return _best(values[enough, :4], scores[enough], size)
@@ -271,8 +272,8 @@ def _best_objects(values: FloatArray, size: tuple[int, int], score_min: float) -
 
 def _decode_yolox(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
     ((values,),) = outputs.values()
-    found = np.flatnonzero(values[:, 4] >= score_min)
-    near, cells = values[found].copy(), _cells(size)[found]
+    selected = np.flatnonzero(values[:, 4] >= score_min)
+    near, cells = values[selected].copy(), _cells(size)[selected]
     near[:, :2] = (near[:, :2] + cells[:, :2]) * cells[:, 2:]
     near[:, 2:4] = np.exp(np.minimum(near[:, 2:4], EXPONENT_MAX)) * cells[:, 2:]
     return _best_objects(near, size, score_min)
@@ -289,8 +290,8 @@ def _cells(size: tuple[int, int]) -> FloatArray:
 
 def _decode_end2end(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
     ((values,),) = outputs.values()
-    found = values[values[:, 4] >= score_min]
-    return _rows(_in_shares(found[:, :4], size), found[:, 5], found[:, 4])
+    selected = values[values[:, 4] >= score_min]
+    return _rows(_to_fractions(selected[:, :4], size), selected[:, 5], selected[:, 4])
 
 
 def _decode_detr(outputs: Arrays, _: tuple[int, int], score_min: float) -> FloatArray:
@@ -313,9 +314,9 @@ def _decode_rtdetr_yolo(outputs: Arrays, _: tuple[int, int], score_min: float) -
     centres, scores = values[:, :4], values[:, 4:]
     if scores.shape[1] != 2 or np.any(scores[:, 1] % 1):
         return _of_queries(scores, centres, score_min)
-    # Since 8.4.60 the last two columns are the best score and its class.
-    found = scores[:, 0] >= score_min
-    return _rows(_corners(centres[found]), scores[found, 1], scores[found, 0])
+    # Since Ultralytics 8.4.60 the last two columns are the best score and its class.
+    selected = scores[:, 0] >= score_min
+    return _rows(_corners(centres[selected]), scores[selected, 1], scores[selected, 0])
 
 
 def _sigmoid(logits: FloatArray) -> FloatArray:
@@ -325,15 +326,15 @@ def _sigmoid(logits: FloatArray) -> FloatArray:
 
 def _of_queries(scores: FloatArray, centres: FloatArray, score_min: float) -> FloatArray:
     best = scores.max(axis=1)
-    found = best >= score_min
-    return _rows(_corners(centres[found]), scores[found].argmax(axis=1), best[found])
+    selected = best >= score_min
+    return _rows(_corners(centres[selected]), scores[selected].argmax(axis=1), best[selected])
 
 
 def _decode_dfine(outputs: Arrays, size: tuple[int, int], score_min: float) -> FloatArray:
     scores = outputs["scores"][0]
-    found = scores >= score_min
-    corners = _in_shares(outputs["boxes"][0][found], size)
-    return _rows(corners, outputs["labels"][0][found], scores[found])
+    selected = scores >= score_min
+    corners = _to_fractions(outputs["boxes"][0][selected], size)
+    return _rows(corners, outputs["labels"][0][selected], scores[selected])
 
 
 FORMATS: Final = {

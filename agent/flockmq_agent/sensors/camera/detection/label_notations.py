@@ -1,11 +1,11 @@
-"""Reads the names of a model's classes in the notations that people and programs use. Pure.
+"""Parses label files, which name a model's classes, in the many notations that people and programs use.
 
-One name per line, whose number is the line's; or a number and a name on each line, in either order, as a table has
-them. Then a heading above is skipped. Spreadsheets add empty columns, and people dashes. `label_structures.py` reads
-JSON, YAML and label maps.
+A file has one name per line, numbered by line; or a number and a name on each line, in either order, as in a table. A
+table's heading is skipped, as are the empty columns that spreadsheets add and the dashes that people add.
+`label_structures.py` parses JSON, YAML and label maps. This module does no I/O.
 
-`30 km/h` and `2-wheeler` are names: a number before a space or a hyphen is that of the class only if none comes twice,
-and if what follows tells the classes apart. In a list with dashes, one of the numbers must also be 0.
+`30 km/h` and `2-wheeler` are names: a number before a space or a hyphen is a class number only if no number occurs
+twice, and if the rest of the line distinguishes the classes. In a list with dashes, one of the numbers must also be 0.
 """
 
 from __future__ import annotations
@@ -27,25 +27,27 @@ from flockmq_agent.sensors.camera.detection.label_structures import (
 __all__ = ["Labels", "clean_name", "labels_of", "names_by_number"]
 
 KIND_CHARACTERS_MAX: Final = 32
-"""The limit of the topic contract."""
+"""Maximum length of a class name: the topic contract's limit for an obstacle's kind."""
 
 COCO_LAST: Final = 90
-"""The last class of COCO, which counts from 1. Models trained on it have a column for 0, and some lists of its names
-begin with the first class."""
+"""The last class number of COCO, which counts from 1. Models trained on COCO have a column for 0, but some lists of its
+names begin with class 1."""
 COCO_ENDS: Final = ("person", "toothbrush")
 COCO_UNUSED: Final = frozenset({12, 26, 29, 30, 45, 66, 68, 69, 71, 83})
-"""Classes of COCO without pictures. Lists of 80 names leave them out."""
+"""Class numbers of COCO that have no images. Lists of 80 names leave them out."""
 
-_FIRST: Final = re.compile(
+_NUMBER_FIRST: Final = re.compile(
     r"""["']?(?P<number>\d{1,9})(?:\.0+)?["']?(?P<between>\s*[:;,=|]\s*|\s*[.)\u2013-]\s*(?!\d)|\s+)(?P<name>.*\S)"""
 )
 """A number and a name: `0 person`, `0: person`, `0) person`, `0 - person`, `"0","person"`."""
-_LAST: Final = re.compile(
+_NUMBER_LAST: Final = re.compile(
     r"""(?P<name>.*\S)(?P<between>\s*[;,|\t]\s*)["']?(?P<number>\d{1,9})(?:\.0+)?["']?"""
 )
 """A name and a number, as in a table: `person,0`."""
-_FRAME: Final = re.compile(r"\A(\s*(//|#).*\n|sep=.?[ \t]*\r?\n)+|^[ \t]*```.*$\n?", re.MULTILINE)
-"""What exports and chats put around a list: comments above, Excel's `sep=;`, and Markdown's fence."""
+_WRAPPERS: Final = re.compile(
+    r"\A(\s*(//|#).*\n|sep=.?[ \t]*\r?\n)+|^[ \t]*```.*$\n?", re.MULTILINE
+)
+"""Wrappers that exports and chat programs put around a list: leading comments, Excel's `sep=;`, Markdown fences."""
 _LABEL_MAP: Final = re.compile(r"\A(\s*#.*\n)*\s*item\s*\{")
 _NAMELESS: Final = re.compile(r"^\d+[;,|\t]+$", re.MULTILINE)
 """A row of a table whose column of names is empty."""
@@ -54,8 +56,8 @@ _ROUNDED: Final = re.compile(
 )
 """A number as spreadsheets shorten it: `1E+00`."""
 _BULLET: Final = re.compile(r"[-*\u2022]\s+")
-_BESIDE: Final = " \t,;|"
-"""What is left of the empty columns of a table."""
+_TRAILING_SEPARATORS: Final = " \t,;|"
+"""Trailing characters left by the empty columns of a table."""
 _HEADING: Final = re.compile(r"\b(id|index|number|class|name|names|label)\b", re.IGNORECASE)
 
 
@@ -63,19 +65,19 @@ class Labels(NamedTuple):
     """The names of a model's classes."""
 
     names: dict[int, str]
-    """By class number."""
+    """The names by class number."""
     counts_background: bool = False
-    """Whether number 0 is the background, which detectors of TensorFlow do not count."""
+    """Whether number 0 is the background, which TensorFlow's detectors do not count."""
 
     def fit(self, classes: int | None, *, may_name_nothing: bool = False) -> dict[int, str]:
         """Return class number to name for a model.
 
         Args:
-            classes: The number of its classes; None if unknown.
-            may_name_nothing: Whether one more name does no harm.
+            classes: The number of the model's classes; None if unknown.
+            may_name_nothing: Whether the labels may have one extra name, for a "no object" class.
 
         Raises:
-            ValueError: They are more or fewer than the classes.
+            ValueError: There are more or fewer names than classes.
         """
         without_background = {number - 1: name for number, name in self.names.items() if number}
         if classes is None:
@@ -99,12 +101,12 @@ class Labels(NamedTuple):
 
 
 def labels_of(text: str) -> Labels:
-    """Return the names in a file, in any notation.
+    """Parse the text of a label file, in any notation.
 
     Raises:
-        ValueError: There are no names, or they are in an unknown notation. The text says why, for people.
+        ValueError: There are no names, or their notation is unknown. The message is meant for the user.
     """
-    text = _FRAME.sub("", text)
+    text = _WRAPPERS.sub("", text)
     if _LABEL_MAP.match(text):
         labels = Labels(in_label_map(text), counts_background=True)
     else:
@@ -133,10 +135,10 @@ def _structured_names(text: str) -> dict[int, str]:
 
 
 def names_by_number(text: str) -> dict[int, str]:
-    """Return class number to name from lines.
+    """Parse line-based labels into class number to name.
 
     Raises:
-        ValueError: There are no names, or they are in another notation. The text says which, for people.
+        ValueError: There are no names, or they are in another notation. The message is meant for the user.
     """
     if text.lstrip().startswith("<"):
         raise ValueError("it is not a list of names; write one name on each line")
@@ -144,7 +146,7 @@ def names_by_number(text: str) -> dict[int, str]:
         raise ValueError(f"{nameless[0]!r} has no name; write one on each line")
     if rounded := _ROUNDED.search(text):
         raise ValueError(f"{rounded[0]!r} is no class number; write it as a whole number")
-    lines = [line.strip().rstrip(_BESIDE) for line in text.splitlines()]
+    lines = [line.strip().rstrip(_TRAILING_SEPARATORS) for line in text.splitlines()]
     lines = [line for line in lines if not line.startswith("#")]
     filled = [line for line in lines if line]
     if filled and filled[0].endswith(":"):
@@ -155,7 +157,9 @@ def names_by_number(text: str) -> dict[int, str]:
         raise ValueError("it has class numbers, but no names; write one on each line")
     _check_columns(filled)
     names = (
-        _numbered(filled, _FIRST, is_list=is_list) or _numbered(filled, _LAST) or _in_order(lines)
+        _numbered(filled, _NUMBER_FIRST, is_list=is_list)
+        or _numbered(filled, _NUMBER_LAST)
+        or _in_order(lines)
     )
     if not names:
         raise ValueError("it has no names; write one on each line")
@@ -163,7 +167,7 @@ def names_by_number(text: str) -> dict[int, str]:
 
 
 def _check_columns(lines: list[str]) -> None:
-    """Raise ValueError for a table with more than two columns. Names may have commas, which a space follows."""
+    """Raise ValueError for a table with more than two columns. A comma followed by a space is part of a name."""
     for separator in ",;|\t":
         columns = {line.count(separator) + 1 for line in lines}
         spaced = any(f"{separator} " in line for line in lines)
@@ -176,33 +180,33 @@ def _check_columns(lines: list[str]) -> None:
 def _numbered(
     lines: list[str], notation: re.Pattern[str], *, is_list: bool = False
 ) -> dict[int, str]:
-    """Return the names if all lines have a number, except for a heading; empty if some have none.
+    """Return the names if all lines have a number, except for a heading; otherwise an empty dictionary.
 
     Raises:
-        ValueError: Most lines have a number.
+        ValueError: Most lines have a number, but not all.
     """
-    found = [notation.fullmatch(line) for line in lines]
-    rest = [int(match["number"]) for match in found[1:] if match]
-    has_heading = len(rest) == len(lines) - 1 > 1 and not found[0]
+    line_matches = [notation.fullmatch(line) for line in lines]
+    rest = [int(match["number"]) for match in line_matches[1:] if match]
+    has_heading = len(rest) == len(lines) - 1 > 1 and not line_matches[0]
     if has_heading and (rest[0] == 0 or (rest[0] == 1 and _HEADING.search(lines[0]))):
-        found = found[1:]
-    matches = [match for match in found if match]
+        line_matches = line_matches[1:]
+    matches = [match for match in line_matches if match]
     numbered = [(int(match["number"]), clean_name(match["name"])) for match in matches]
-    if not _count_classes(matches, is_list=is_list):
+    if not _are_class_numbers(matches, is_list=is_list):
         return {}
-    if len(numbered) == len(found):
+    if len(numbered) == len(line_matches):
         return dict(numbered)
-    if 2 * len(numbered) > len(found) and numbered[0][0] in {0, 1}:
+    if 2 * len(numbered) > len(line_matches) and numbered[0][0] in {0, 1}:
         odd = next(line for line in lines if not notation.fullmatch(line))
         raise ValueError(f"{odd[:80]!r} has no number, but other lines have one")
     return {}
 
 
-def _count_classes(matches: list[re.Match[str]], *, is_list: bool) -> bool:
-    """Return whether the numbers in lines are those of classes, and not a part of the names.
+def _are_class_numbers(matches: list[re.Match[str]], *, is_list: bool) -> bool:
+    """Return whether the numbers in the lines are class numbers, and not part of the names.
 
     Raises:
-        ValueError: They are, but one comes twice.
+        ValueError: They are class numbers, but one occurs twice.
     """
     times = Counter(int(match["number"]) for match in matches)
     is_once = len(times) == len(matches)
@@ -210,7 +214,7 @@ def _count_classes(matches: list[re.Match[str]], *, is_list: bool) -> bool:
         names = len({match["name"] for match in matches})
         if is_list and 0 not in times:
             return False
-        may_repeat = 0 in times or max(times, default=0) == len(times)  # they count
+        may_repeat = 0 in times or max(times, default=0) == len(times)  # the numbers are a sequence
         return is_once and (len(matches) < 2 * names if may_repeat else len(matches) == names)
     if not is_once:
         number = times.most_common(1)[0][0]
@@ -219,7 +223,7 @@ def _count_classes(matches: list[re.Match[str]], *, is_list: bool) -> bool:
 
 
 def _in_order(lines: list[str]) -> dict[int, str]:
-    """Return the names by line. TensorFlow's files begin with the background, which detectors do not count."""
+    """Number the names by line. TensorFlow's files begin with the background, which detectors do not count."""
     if lines[:1] == ["???"]:
         del lines[0]
     return {number: clean_name(name) for number, name in enumerate(lines) if name}

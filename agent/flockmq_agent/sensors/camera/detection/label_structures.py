@@ -1,7 +1,8 @@
-"""Reads the names of a model's classes from JSON, YAML, TensorFlow's label maps, and the metadata of ONNX files. Pure.
+"""Parses class names from JSON, YAML, TensorFlow's label maps, and the metadata of ONNX files.
 
-JSON: a list of names, or an object with number and name in either order; that may be the value of a key in KEYS, as in
-the `config.json` of Hugging Face. YAML: the value of `names`. Whoever exports a YOLO writes that into the ONNX file.
+JSON: a list of names, or an object of numbers and names in either order. Either may be the value of a key in KEYS, as
+in Hugging Face's `config.json`. YAML: the value of `names`, which YOLO exports also write into the ONNX file. This
+module does no I/O.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ _FIELD: Final = re.compile(
 
 
 def in_json(text: str) -> dict[int, str]:
-    """Return number to name.
+    """Parse JSON labels into class number to name.
 
     Raises:
-        ValueError: It is JSON of another form, or none.
+        ValueError: The text is not JSON, or has another structure.
     """
     try:
         value: Any = json.loads(text)
@@ -81,10 +82,10 @@ def yaml_names(text: str) -> str:
 
 
 def in_flow(text: str) -> dict[int, str]:
-    """Return number to name from a list or mapping in brackets, as YAML and Python write them.
+    """Parse a list or mapping in brackets, as YAML and Python write them, into class number to name.
 
     Raises:
-        ValueError: It is malformed.
+        ValueError: The text is malformed.
     """
     inner = text.strip()
     if inner[:1] + inner[-1:] not in {"[]", "{}"}:

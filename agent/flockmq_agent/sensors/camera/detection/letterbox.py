@@ -1,4 +1,4 @@
-"""Places pictures in the input of a detection model, and finds its boxes in them again. Pure."""
+"""Letterboxing and masking: fits images into a detector's input, and maps its boxes back. Does no I/O."""
 
 from __future__ import annotations
 
@@ -25,32 +25,32 @@ if TYPE_CHECKING:
 __all__ = ["Masks", "fitted", "place", "resized", "take_back"]
 
 GREY: Final = 114
-"""Fills what a picture leaves free. The YOLOs were trained with it."""
+"""The padding value, with which the YOLOs were trained."""
 ALMOST_WHOLE: Final = 1e-6
-"""Keeps a length that computes to 415.9999999 from losing a pixel."""
+"""Added before rounding down, so that a length that computes to 415.9999999 does not lose a pixel."""
 
 
-def fitted(size: Size, room: Size, placing: Placing) -> Size:
-    """Return height and width of a placed picture.
+def fitted(size: Size, input_size: Size, placing: Placing) -> Size:
+    """Return the height and width of an image after it has been fitted into a model's input.
 
     Args:
-        size: Height and width before.
-        placing: How it fills the model's picture.
-        room: Height and width of the model's picture.
+        size: The image's original height and width.
+        placing: How the image is fitted.
+        input_size: Height and width of the model's input.
     """
     if placing.distorts:
-        return room
-    ratio = min(room[0] / size[0], room[1] / size[1])
+        return input_size
+    ratio = min(input_size[0] / size[0], input_size[1] / size[1])
     exact = (size[0] * ratio, size[1] * ratio)
-    if placing is Placing.TOP_LEFT:  # YOLOX drops fractions, the others round
+    if placing is Placing.TOP_LEFT:  # YOLOX truncates, the others round
         height, width = (floor(length + ALMOST_WHOLE) for length in exact)
     else:
         height, width = (round(length) for length in exact)
-    return min(max(1, height), room[0]), min(max(1, width), room[1])
+    return min(max(1, height), input_size[0]), min(max(1, width), input_size[1])
 
 
 def resized(picture: Picture, size: Size) -> Picture:
-    """Return a picture of another size. Sources deliver the right one, unless two models differ in it."""
+    """Resize an image by nearest neighbour. Sources deliver the right size, unless two models differ in size."""
     if picture.shape[:2] == size:
         return picture
     height, width = size
@@ -60,65 +60,70 @@ def resized(picture: Picture, size: Size) -> Picture:
 
 
 def place(picture: Picture, placing: Placing, into: Picture) -> None:
-    """Write a picture into a model's, both of shape (height, width, 3), as its format wants it."""
-    room = (into.shape[0], into.shape[1])
+    """Fit an image into a model's input buffer, both of shape (height, width, 3), padding it if needed."""
+    input_size = (into.shape[0], into.shape[1])
     if placing.distorts:
-        into[...] = resized(picture, room)
+        into[...] = resized(picture, input_size)
         return
-    top, left, height, width = _where((picture.shape[0], picture.shape[1]), placing, room)
+    top, left, height, width = _placement((picture.shape[0], picture.shape[1]), placing, input_size)
     covered = into[top : top + height, left : left + width]
     if covered.shape != into.shape:
         into[...] = GREY
     covered[...] = resized(picture, (height, width))
 
 
-def take_back(rows: FloatArray, size: Size, aspect: float, placing: Placing, room: Size) -> None:
-    """Convert the boxes of rows from shares of the model's picture to shares of the placed one.
+def take_back(
+    rows: FloatArray, size: Size, aspect: float, placing: Placing, input_size: Size
+) -> None:
+    """Convert the boxes in `rows` from fractions of the model's input to fractions of the image, without padding.
 
     Args:
         rows: As `agent.infer.detection` describes them; changed in place.
-        size: Height and width of the placed picture.
-        aspect: Its width as a share of its height before it was resized.
-        placing: How it was placed.
-        room: Height and width of the model's picture.
+        size: Height and width of the image that was placed.
+        aspect: The image's aspect ratio (width / height) before it was resized.
+        placing: How the image was fitted.
+        input_size: Height and width of the model's input.
     """
     if not placing.distorts:
-        top, left, height, width = _where(size, placing, room)
+        top, left, height, width = _placement(size, placing, input_size)
         covered: tuple[float, float] = (height, width)
-        if placing is Placing.TOP_LEFT:  # the fractions that YOLOX dropped count in its boxes
-            covered = (min(room[0], room[1] / aspect), min(room[1], room[0] * aspect))
+        if placing is Placing.TOP_LEFT:  # YOLOX's boxes refer to the size before truncation
+            covered = (
+                min(input_size[0], input_size[1] / aspect),
+                min(input_size[1], input_size[0] * aspect),
+            )
         boxes = rows[:, BOX]
-        boxes *= np.array((*room, *room), np.float32)
+        boxes *= np.array((*input_size, *input_size), np.float32)
         boxes -= np.array((top, left, top, left), np.float32)
         boxes /= np.array((*covered, *covered), np.float32)
 
 
-def _where(size: Size, placing: Placing, room: Size) -> tuple[int, int, int, int]:
-    """Return top, left, height and width of a placed picture."""
-    height, width = fitted(size, room, placing)
+def _placement(size: Size, placing: Placing, input_size: Size) -> tuple[int, int, int, int]:
+    """Return top, left, height and width of an image within the model's input."""
+    height, width = fitted(size, input_size, placing)
     if placing is Placing.TOP_LEFT:
         return 0, 0, height, width
-    return (room[0] - height) // 2, (room[1] - width) // 2, height, width
+    return (input_size[0] - height) // 2, (input_size[1] - width) // 2, height, width
 
 
 class Masks:
-    """Makes parts of pictures black.
+    """Blacks out regions of images.
 
     Args:
-        polygons: The parts, in shares of the picture.
+        polygons: The regions, in fractions of the image.
     """
 
     def __init__(self, polygons: Sequence[Sequence[Point]]) -> None:
         self._polygons = polygons
-        self._kept: Picture = np.ones((0, 0, 3), np.uint8)
-        """1 for each value that is shown, of pictures of the last size."""
+        self._mask: Picture = np.ones((0, 0, 3), np.uint8)
+        """The cached mask for the most recent image size: 1 for each visible value."""
 
     def apply(self, picture: Picture) -> Picture:
-        """Return a picture, of shape (height, width, 3), with these parts black."""
+        """Return an image, of shape (height, width, 3), with the masked regions black."""
         if not self._polygons:
             return picture
-        if self._kept.shape[:2] != picture.shape[:2]:
+        if self._mask.shape[:2] != picture.shape[:2]:
             hidden = [inside(each, *picture.shape[:2]) for each in self._polygons]
             shown = (~np.logical_or.reduce(hidden)).astype(np.uint8)
-            self._kept = np.repeat(shown[..., None], 3, axis=2)
-        return picture * self._kept
+            self._mask = np.repeat(shown[..., None], 3, axis=2)
+        return picture * self._mask

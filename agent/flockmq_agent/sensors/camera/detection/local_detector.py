@@ -1,4 +1,4 @@
-"""Detects objects for a camera with a model of this device. `remote_detector.py` asks other devices."""
+"""The `Detector` protocol, and the detector that runs a local model. `remote_detector.py` offloads instead."""
 
 from __future__ import annotations
 
@@ -24,27 +24,27 @@ M = TypeVar("M")
 
 
 class Detector(Protocol):
-    """What a camera and its inference loop use."""
+    """Runs a detection model for a camera and its inference loop."""
 
     model: DetectionModel
-    """Describes the model that is asked now, or was asked last."""
+    """Describes the model that is in use, or was used last."""
 
     @property
     def problem(self) -> str:
         """Why there is no model yet; empty if there is one."""
 
     async def start(self) -> tuple[int, int]:
-        """Wait until there is a model. Return the height and the width of its pictures.
+        """Wait until there is a model. Return the height and the width of its input.
 
         Raises:
-            SensorError: It can never be used.
+            SensorError: The model can never be used.
         """
 
     async def check(self) -> None:
         """Load the model once, for `flockmq doctor`.
 
         Raises:
-            SensorError: It can never be used.
+            SensorError: The model can never be used.
         """
 
     async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
@@ -54,7 +54,7 @@ class Detector(Protocol):
         """Stop the worker, if there is one."""
 
     def runs_on(self) -> str:
-        """Return what ran the model last, for `flockmq status`."""
+        """Return where the model last ran, for `flockmq status`."""
 
 
 class OwnDetector(Detector):
@@ -84,7 +84,7 @@ class OwnDetector(Detector):
         return self.runner.problem
 
     async def start(self) -> tuple[int, int]:
-        """See `Detector.start`. Tries again until there is a runtime, and memory and time for the model."""
+        """See `Detector.start`. Retries until there is a runtime, and enough memory and time for the model."""
         return self._fit(await self.runner.start())
 
     async def check(self) -> None:
@@ -106,7 +106,7 @@ class OwnDetector(Detector):
         return self.runner.runs_on()
 
     def _fit(self, info: ModelInfo) -> tuple[int, int]:
-        """Return the height and width of the model's pictures. Raises SensorError."""
+        """Return the height and width of the model's input. Raises SensorError."""
         try:
             return self.model.fit(info.input.shape, shapes_of(info))
         except ValueError as error:

@@ -1,4 +1,4 @@
-"""What a camera knows about a detection model: its format, its classes, and which of them are wanted."""
+"""Pre- and post-processing for a camera's detection model, based on its format and its classes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ logger = get_logger(__name__)
 
 
 class Wanted(NamedTuple):
-    """What the user has written about classes."""
+    """The user's options that refer to classes by name."""
 
     kinds: Sequence[str] = ()
     """Names of the wanted objects; empty: all."""
@@ -50,7 +50,7 @@ class Wanted(NamedTuple):
         Raises:
             SensorError: None of the wanted names is a label.
         """
-        meant, unknown = match_names(self.kinds, labels)
+        matched, unknown = match_names(self.kinds, labels)
         if unknown:
             problem = _unknown_name("kinds", unknown[0], labels)
             if not any(kind in labels.values() for kind in self.kinds):
@@ -60,16 +60,16 @@ class Wanted(NamedTuple):
         if unknown:
             logger.warning("%s", _unknown_name("heights_m", unknown[0], labels))
         heights_m = {label: self.heights_m[name] for name, label in heights.items()}
-        return frozenset(meant.values()), heights_m
+        return frozenset(matched.values()), heights_m
 
 
 class DetectionModel:
-    """Prepares pictures for one detection model, and reads its outputs.
+    """Prepares images for one detection model, and decodes its outputs.
 
     Args:
-        format_: Its format.
+        format_: The model's format.
         labels: The names of its classes; None if unknown.
-        wanted: What the user has written about them.
+        wanted: The user's options that refer to these classes.
         pixels: How pixels are normalised, if the format leaves it open.
 
     Raises:
@@ -87,18 +87,19 @@ class DetectionModel:
             self.pixels = Pixels(self._traits.mean, self._traits.deviation)
         self._names = {} if labels is None else labels.fit(None)
         self.kinds, self.heights_m = wanted.among(self._names)
-        self._told: set[str] = set()
-        """What was logged about the model's results."""
+        self._warned: set[str] = set()
+        """The warnings about the model's results that have already been logged."""
 
     def fit(self, takes: tuple[int, ...], outputs: Shapes) -> tuple[int, int]:
-        """Check that the loaded model has this format and these classes. Return the height and width of its pictures.
+        """Check that the loaded model has this format and these classes. Return its input's height and width.
 
         Args:
             takes: Shape of the model's input.
             outputs: Shapes of its outputs, by name.
 
         Raises:
-            ValueError: It has not. The text says why and what to do, and continues a sentence about the model.
+            ValueError: The model does not match. The message says why and what to do, and is meant to follow the
+                model's name.
         """
         if self.format is Format.RTDETR and len(outputs) == 1 and JOINED not in outputs:
             self.format = Format.RTDETR_YOLO
@@ -107,7 +108,7 @@ class DetectionModel:
             joined = {JOINED: np.broadcast_to(np.float32(0), outputs[JOINED])}
             outputs = {name: each.shape for name, each in self._traits.split(joined).items()}
         size, classes = _fit_shapes(self.format, takes, outputs)
-        if classes is None and min(self._names, default=0) == 1:  # a partial list may begin there
+        if classes is None and min(self._names, default=0) == 1:  # a partial list may begin at 1
             logger.warning(
                 "labels have no name for class 0, the first of each model; if the others are off by one, number them "
                 "from 0, without an empty line above"
@@ -116,14 +117,14 @@ class DetectionModel:
             try:
                 self._names = _fit_labels(self._labels, classes, self._traits)
             except ValueError as problem:
-                others = _fitting(outputs, size, self._labels)
+                others = _matching_formats(outputs, size, self._labels)
                 advice = f", or set format = {others} if it is one" if others else ""
                 raise ValueError(f"{problem}{advice}") from None
         return size
 
     @property
     def placing(self) -> Placing:
-        """How pictures fill the model's."""
+        """How a frame is fitted into the model's input."""
         return Placing.STRETCHED if self._traits is None else self._traits.placing
 
     @property
@@ -132,13 +133,13 @@ class DetectionModel:
         return self._names
 
     def fill(self, picture: Picture, into: InputArray) -> None:
-        """Write a picture, RGB, into the model's input, whose values are pixels."""
-        room = into[0]
+        """Write an RGB image into the model's input, as raw pixel values."""
+        target = into[0]
         if self._traits is not None:
-            room = room.transpose(1, 2, 0)
+            target = target.transpose(1, 2, 0)
             if self._traits.is_bgr:
-                room = room[..., ::-1]
-        place(picture, self.placing, room)
+                target = target[..., ::-1]
+        place(picture, self.placing, target)
 
     def read(
         self,
@@ -147,63 +148,64 @@ class DetectionModel:
         frame: Frame,
         score_min: float,
     ) -> list[Detection]:
-        """Return the wanted objects in a picture, the best first.
+        """Return the wanted objects in a frame, best score first.
 
         Args:
             outputs: The model's outputs, by name.
             takes: Shape of the model's input.
-            frame: The picture that was placed there.
-            score_min: The lowest score that counts.
+            frame: The frame that was the model's input.
+            score_min: Minimum score of a detection.
         """
         if self._traits is None:
             ((rows,),) = outputs.values()
         else:
-            room = (takes[2], takes[3])
-            rows = self._traits.decode(self._split(outputs), room, score_min)
-            is_tiny = 0 < rows[:, BOX].max(initial=0) <= 1 / min(room)
+            target = (takes[2], takes[3])
+            rows = self._traits.decode(self._split(outputs), target, score_min)
+            is_tiny = 0 < rows[:, BOX].max(initial=0) <= 1 / min(target)
             if self.format is Format.YOLO_END2END and is_tiny:
-                self._tell(
+                self._warn_once(
                     "the model finds objects that are smaller than a pixel, so it is probably an RT-DETR; set format = "
                     '"rtdetr"'
                 )
             height, width = frame.picture.shape[:2]
-            take_back(rows, (height, width), frame.aspect, self.placing, room)
+            take_back(rows, (height, width), frame.aspect, self.placing, target)
         return detections_of(rows[None], self._names, self.kinds, score_min)
 
     def _split(self, outputs: Mapping[str, FloatArray]) -> Mapping[str, FloatArray]:
-        """Return the outputs by their own names, without scores of what is no class."""
+        """Return the outputs under their own names, without the scores of a "no object" class."""
         assert self._traits is not None, "the caller checked it"
         arrays = self._traits.split(outputs)
         if self._traits.may_name_nothing:
             scores = self._traits.parts[-1]
             if arrays[scores].shape[-1] - 1 not in self._names:
                 if self._names and arrays[scores][..., -1].max() > 0:
-                    self._tell(
+                    self._warn_once(
                         "the model finds objects of its last class, for which labels have no name, so the others are "
                         "probably off by one; number them from 1, as in `1 person`"
                     )
                 return {**arrays, scores: arrays[scores][..., :-1]}
         return arrays
 
-    def _tell(self, problem: str) -> None:
-        """Log what is odd about the model's results, once."""
-        if problem not in self._told:
-            self._told.add(problem)
+    def _warn_once(self, problem: str) -> None:
+        """Log a warning about the model's results, once per text."""
+        if problem not in self._warned:
+            self._warned.add(problem)
             logger.warning("%s", problem)
 
 
 def _fit_shapes(
     format_: Format, takes: tuple[int, ...], outputs: Shapes
 ) -> tuple[tuple[int, int], int | None]:
-    """Return the height and width of a model's pictures, and the number of its classes if its outputs show it.
+    """Return the height and width of a model's input, and the number of its classes if its outputs show it.
 
     Args:
-        format_: The format that the user has named.
+        format_: The format that the user has configured.
         takes: Shape of the model's input.
         outputs: Shapes of its outputs, by name.
 
     Raises:
-        ValueError: They do not fit. The text says why and what to do, and begins after the model's name.
+        ValueError: The shapes do not fit the format. The message says why and what to do, and is meant to follow the
+            model's name.
     """
     traits = FORMATS.get(format_)
     if traits is None:
@@ -216,7 +218,7 @@ def _fit_shapes(
     try:
         return size, traits.classes_of(outputs, size)
     except FormatMisfit as problem:
-        others = _fitting(outputs, size)
+        others = _matching_formats(outputs, size)
         advice = f"set format = {others}" if others else "export it without changes to its outputs"
         raise ValueError(
             f"returns {_shown(outputs)}, but {format_} has {problem}; {advice}"
@@ -229,19 +231,19 @@ def _fit_labels(labels: Labels, classes: int | None, traits: Traits) -> dict[int
 
 
 def _fit_ssd(takes: tuple[int, ...], outputs: Shapes) -> tuple[int, int]:
-    """Return the height and width of the pictures. Raises ValueError."""
-    gives = next(iter(outputs.values()), ())
+    """Return the height and width of an SSD model's input. Raises ValueError."""
+    output_shape = next(iter(outputs.values()), ())
     takes_pictures = len(takes) == 4 and takes[0] == 1 and takes[3] == 3
-    if takes_pictures and len(gives) == 3 and gives[2] == COLUMNS:
+    if takes_pictures and len(output_shape) == 3 and output_shape[2] == COLUMNS:
         return takes[1], takes[2]
     raise ValueError(
-        f"takes {takes} and returns {gives}; a detection model takes (1, height, width, 3) and ends with "
+        f"takes {takes} and returns {output_shape}; a detection model takes (1, height, width, 3) and ends with "
         "TFLite_Detection_PostProcess"
     )
 
 
-def _fitting(outputs: Shapes, size: tuple[int, int], labels: Labels | None = None) -> str:
-    """Return the formats that have such outputs, and as many classes as there are labels, for people."""
+def _matching_formats(outputs: Shapes, size: tuple[int, int], labels: Labels | None = None) -> str:
+    """Return a human-readable list of the formats that match these outputs and the number of labels."""
     fitting = []
     for name, traits in FORMATS.items():
         try:

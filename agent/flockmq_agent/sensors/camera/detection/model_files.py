@@ -1,7 +1,7 @@
-"""Reads the files of a camera's own detection model, and the names of its classes.
+"""Reads the files of a camera's local detection model and its class names, and normalises ONNX detectors.
 
-An ONNX file may leave the size of its pictures open, have further inputs, which are the same for every picture of that
-size, and several outputs. The loaded copy has one input and one output, which is faster, and lets other devices run it.
+An ONNX file may have a dynamic image size, extra inputs that are constant for a given size, and several outputs. The
+normalised copy has one input and one output, which is faster and lets other devices run it.
 """
 
 from __future__ import annotations
@@ -51,19 +51,19 @@ __all__ = [
 ]
 
 YOLO_CELL: Final = 32
-"""Sides of a YOLO's pictures are multiples of this, for some models of twice as much."""
+"""The sides of a YOLO's input must be multiples of this, or for some models of twice this."""
 PIXEL_MASK: Final = "pixel_mask"
-"""The second input of some DETR files: 1 for each pixel that belongs to the picture."""
+"""The second input of some DETR files: 1 for each pixel that belongs to the image."""
 NAMES: Final = "names"
-"""The classes in an ONNX file's metadata, as exporters of YOLO write them."""
+"""The key under which YOLO exporters write the class names into an ONNX file's metadata."""
 
 
 class PictureSizeMisfit(ValueError):
-    """The size of a model's pictures is missing, or another one than in the file.
+    """A model's input size is missing, or differs from the size fixed in its file.
 
     Args:
-        problem: Continues a sentence about the model.
-        is_missing: Whether it has to be given.
+        problem: The error text, which is meant to follow the model's name.
+        is_missing: Whether the size is missing, rather than different.
     """
 
     def __init__(self, problem: str, *, is_missing: bool = False) -> None:
@@ -71,7 +71,7 @@ class PictureSizeMisfit(ValueError):
         self._is_missing = is_missing
 
     def remedy(self, example: str, option: str) -> str:
-        """Return what to do, with the option as the reader writes it."""
+        """Return the advice for the user, given how the size option is spelt in their context."""
         if self._is_missing:
             return f"add {example}, the width and height of its training"
         return f"remove {option}"
@@ -81,7 +81,7 @@ def read_files(options: Options) -> dict[Kind, ModelFile]:
     """Return the files of `model` and `edge_tpu_model`.
 
     Raises:
-        SensorError: One cannot be read, or is not of the kind that `format` has.
+        SensorError: A file cannot be read, or its type does not match `format`.
     """
     data = _read(options.model)
     if data[FILE_IDENTIFIER_AT] != FILE_IDENTIFIER and not facts_of(data).outputs:
@@ -154,15 +154,16 @@ def _as_onnx(options: Options, data: bytes) -> bytes:
 
 
 def as_detector(data: bytes, format_: Format, size: tuple[int, int] | None) -> bytes:
-    """Return an ONNX file that takes only pictures, of one size, and has one output.
+    """Return an ONNX file that has one output, and whose only input is an image of a fixed size.
 
     Args:
         data: The file, with its weights.
-        format_: Its format.
-        size: Width and height of its pictures, if it leaves them open. Those of a YOLO grow to whole cells.
+        format_: The model's format.
+        size: Width and height of the input, if the file leaves them open. For a YOLO they are rounded up to whole grid
+            cells.
 
     Raises:
-        PictureSizeMisfit: `size` is missing, or another one than in the file.
+        ImageSizeError: `size` is missing, or differs from the size in the file.
     """
     outputs, traits = facts_of(data).outputs, FORMATS[format_]
     for parts in filter(None, (traits.parts, traits.other_parts)):
@@ -175,34 +176,34 @@ def as_detector(data: bytes, format_: Format, size: tuple[int, int] | None) -> b
 
 
 def takes_pictures(data: bytes) -> bool:
-    """Return whether an ONNX file has an input for pictures."""
-    return _pictures_in(facts_of(data)) is not None
+    """Return whether an ONNX file has an image input."""
+    return _image_input(facts_of(data)) is not None
 
 
-def _pictures_in(facts: OnnxFacts) -> str | None:
-    """Return the name of the input for pictures."""
+def _image_input(facts: OnnxFacts) -> str | None:
+    """Return the name of the image input; None if there is none."""
     return next((name for name, shape in facts.inputs.items() if len(shape) == 4), None)
 
 
 def with_picture_size(
     data: bytes, size: tuple[int, int] | None, *, in_cells: bool = False
 ) -> bytes:
-    """Return an ONNX file that takes one picture, of one size.
+    """Return an ONNX file whose input is one image of a fixed size.
 
     Args:
         data: The file.
-        size: Width and height of its pictures, if it leaves them open.
-        in_cells: Whether these grow to whole cells of a YOLO.
+        size: Width and height of the input, if the file leaves them open.
+        in_cells: Whether to round the size up to whole grid cells of a YOLO.
 
     Raises:
-        PictureSizeMisfit: `size` is missing, or another one than in the file.
+        ImageSizeError: `size` is missing, or differs from the size in the file.
     """
     facts = facts_of(data)
-    pictures = _pictures_in(facts)
-    if pictures is None:
-        return data  # who loads it says why it cannot be used
-    takes = facts.inputs[pictures]
-    shape = _closed(takes, size, in_cells=in_cells)
+    image_input = _image_input(facts)
+    if image_input is None:
+        return data  # the loader will report why it cannot be used
+    takes = facts.inputs[image_input]
+    shape = _fixed_shape(takes, size, in_cells=in_cells)
     constants: dict[str, npt.NDArray[np.int64]] = {}
     if TARGET_SIZE in facts.inputs:
         constants[TARGET_SIZE] = np.array([[shape[3], shape[2]]])  # width comes first
@@ -210,14 +211,14 @@ def with_picture_size(
         constants[PIXEL_MASK] = np.ones((1, *shape[2:]), np.int64)
     if shape == takes and not constants:
         return data
-    return with_inputs(data, {pictures: shape}, constants)
+    return with_inputs(data, {image_input: shape}, constants)
 
 
-def _closed(
+def _fixed_shape(
     takes: tuple[int, ...], size: tuple[int, int] | None, *, in_cells: bool
 ) -> tuple[int, ...]:
-    """Return the shape of a model's input with a size. Raises PictureSizeMisfit."""
-    sides = takes[2:]  # height and width, 0 if they are open
+    """Return a model's input shape with its dynamic dimensions fixed to `size`. Raises ImageSizeError."""
+    sides = takes[2:]  # height and width, 0 if they are dynamic
     if size is None:
         if not all(sides):
             raise PictureSizeMisfit("leaves the size of its pictures open", is_missing=True)
@@ -233,5 +234,5 @@ def _closed(
 
 
 def _whole_cells(side: int) -> int:
-    """Return the next side that fits each YOLO, or the same if it fits most."""
+    """Keep a side that suits most YOLOs; round any other up to the next length that suits all YOLOs."""
     return side if side % YOLO_CELL == 0 else -(-side // (2 * YOLO_CELL)) * 2 * YOLO_CELL

@@ -1,7 +1,8 @@
-"""Lets other devices run the detection model of a camera.
+"""Offloads a camera's detection model to other devices.
 
-A model that others share is asked for by name, and gets pictures as its own integers. If nobody answers in time, the
-model of this device does, if there is one; otherwise the frame counts as failed, so no street looks empty by mistake.
+The shared model is requested by name, and receives frames already converted to its own input type. If no device answers
+in time, this device's local model is the fallback. Without a local model the frame counts as failed, so that a street
+never wrongly looks empty.
 """
 
 from __future__ import annotations
@@ -36,17 +37,17 @@ __all__ = ["SharedDetector"]
 
 M = TypeVar("M")
 
-LOOK_AGAIN_S: Final = 1.0
-"""Interval for looking whether a shared model is published."""
+POLL_S: Final = 1.0
+"""Interval for checking whether the shared model has been published."""
 
 
 class SharedDetector(Detector):
-    """Lets other devices run a model of the fleet.
+    """A detector that offloads a shared model to other devices.
 
     Args:
-        name: Its name.
+        name: The shared model's name.
         options: The keys of `[sensor]`.
-        own: Answers if nobody else does; None if this device has no model.
+        own: The local fallback; None if this device has no model.
 
     Raises:
         SensorError: The file of `labels` cannot be used.
@@ -54,22 +55,22 @@ class SharedDetector(Detector):
 
     def __init__(self, name: str, options: Options, own: OwnDetector | None) -> None:
         self.models: SharedModels | None = None
-        """Runs models of the fleet; set it before `start`."""
+        """The client for the fleet's shared models; set it before `start`."""
         self._name = name
         self._options = options
         self._labels = read_label_file(Path(options.labels)) if options.labels else None
-        # Half of the time is for this device's own model, if the others do not answer.
+        # Reserve half of the deadline for the local model, in case no other device answers.
         self._deadline_ms = options.deadline_ms / (1 if own is None else 2)
         self._own = own
         self._starting: asyncio.Task[tuple[int, int]] | None = None
-        """Starts this device's own model."""
+        """The task that starts the local model."""
         self._manifest: Manifest | None = None
         self._size = (0, 0)
-        """Height and width of its pictures."""
+        """Height and width of the shared model's input."""
         self._shared = self.model = self._describe(
             Format(options.format), self._labels, is_published=False
         )
-        """`_shared` describes the published version."""
+        """`_shared` describes the published version; `model` describes the model that is in use."""
         self._converter: PixelConverter | None = None
         self._ran_on = ""
         self._problem = ""
@@ -86,11 +87,11 @@ class SharedDetector(Detector):
                 f"detector in [sensor]: other devices run {self._name}, so add [ask] to device.toml"
             )
         if self._own is not None:
-            # Others can answer while this device lacks a runtime or memory.
+            # Other devices can answer while this device lacks a runtime or memory.
             name = f"the camera's own model beside {self._name}"
             self._starting = asyncio.create_task(self._own.start(), name=name)
             while not self._starting.done() and not self._own.problem:
-                await asyncio.wait({self._starting}, timeout=LOOK_AGAIN_S)
+                await asyncio.wait({self._starting}, timeout=POLL_S)
         while True:
             own = None
             if self._starting is not None and self._starting.done():
@@ -103,7 +104,7 @@ class SharedDetector(Detector):
                     self.model = self._own.model
                     return own
                 self._problem = error.reason
-                await asyncio.sleep(LOOK_AGAIN_S)
+                await asyncio.sleep(POLL_S)
             else:
                 self._problem = ""
                 if self._starting is not None:
@@ -119,7 +120,7 @@ class SharedDetector(Detector):
     async def infer_filled(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
         """See `InferenceClient.infer_filled`. Calls `fill` again if this device's own model has to answer."""
         try:
-            return await self._ask(fill)
+            return await self._infer_shared(fill)
         except (InvokeFailed, NoModel):
             if self._own is None or self._own.problem:
                 raise
@@ -136,11 +137,11 @@ class SharedDetector(Detector):
             await self._own.stop()
 
     def runs_on(self) -> str:
-        """Return who answered last."""
+        """Return the device or local runtime that answered last."""
         return self._ran_on
 
-    async def _ask(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
-        """Raises InvokeFailed, NoModel, and what `fill` raises."""
+    async def _infer_shared(self, fill: Callable[[InputArray], M]) -> tuple[M, InferenceResult]:
+        """Run one inference on the shared model. Raises InvokeFailed, NoModel, and whatever `fill` raises."""
         assert self.models is not None, "start() checked it"
         manifest = self._current()
         assert self._converter is not None, "it belongs to the manifest"
@@ -163,7 +164,7 @@ class SharedDetector(Detector):
         """Return the manifest of the model's current version.
 
         Raises:
-            NoModel: There is none, or it is no detection model.
+            NoModel: No version is published, or it is not a detection model.
         """
         assert self.models is not None, "start() checked it"
         manifest = self.models.manifest(self._name)
@@ -180,7 +181,7 @@ class SharedDetector(Detector):
         return manifest
 
     def _fit(self, manifest: Manifest) -> tuple[DetectionModel, tuple[int, int]]:
-        """Return how to use a version, and the height and width of its pictures. Raises NoModel."""
+        """Return the description of a version, and the height and width of its input. Raises NoModel."""
         published = manifest.detection
         labels = self._labels
         if labels is None and published.labels:
@@ -197,13 +198,13 @@ class SharedDetector(Detector):
         self, format_: Format, labels: Labels | None, *, is_published: bool = True
     ) -> DetectionModel:
         options, wanted = self._options, Wanted()
-        if is_published or labels is not None:  # the names may still come with the model
+        if is_published or labels is not None:  # otherwise the model may bring the names
             wanted = Wanted(options.kinds, options.heights_m)
         return DetectionModel(format_, labels, wanted, Pixels(options.mean, options.deviation))
 
 
 def _info(manifest: Manifest) -> ModelInfo:
-    """Describe the published version like a loaded one."""
+    """Return a `ModelInfo` for the published version, as if it were loaded."""
     tensor, output = (
         TensorInfo(each.shape, each.dtype, each.scale, each.zero_point, JOINED)
         for each in (manifest.inputs[0], manifest.outputs[0])

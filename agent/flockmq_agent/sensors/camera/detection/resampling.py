@@ -1,7 +1,7 @@
-"""Resizes pictures as Pillow does with its bilinear filter, to the bit. Pure.
+"""Resizes images exactly as Pillow's bilinear filter does, to the bit. This module does no I/O.
 
-Models notice the difference to other filters: boxes of small objects move by several percent. Since release 13, Pillow
-resizes the height of some pictures first, which changes pixels by one level at most.
+Models are sensitive to the filter: with other filters, boxes of small objects move by several percent. Since release
+13, Pillow resizes the height of some images first, which changes pixels by one level at most.
 """
 
 from __future__ import annotations
@@ -21,16 +21,17 @@ if TYPE_CHECKING:
 __all__ = ["with_rows"]
 
 WEIGHT_BITS: Final = 22
-"""Weights are whole numbers and sum up to 2 to this power, so 32 bits hold any sum of weighted pixels."""
+"""Weights are integers that sum to 2 to this power, so 32 bits hold any sum of weighted pixels."""
 ROUNDING: Final = 1 << (WEIGHT_BITS - 1)
 ROWS_AT_ONCE: Final = 64
-"""So few rows stay in the processor's cache until they are done."""
+"""Rows per block: few enough to stay in the CPU cache until they are done."""
 
 
 def with_rows(picture: Picture, rows: int) -> Picture:
-    """Return a picture with another number of rows.
+    """Resize an image to another number of rows.
 
-    For another width, transpose it before and afterwards. Do this first, since the result is rounded to whole pixels.
+    To change the width, transpose the image before and afterwards. Change the width first, since each pass rounds to
+    integer pixel values.
     """
     if len(picture) == rows:
         return picture
@@ -48,9 +49,10 @@ def with_rows(picture: Picture, rows: int) -> Picture:
 
 @lru_cache(maxsize=32)
 def _taps(before: int, after: int) -> Taps:
-    """Return which old rows each new row consists of, and their weights; both have the shape (taps, after).
+    """Return the source rows of each new row, and their weights; both have the shape (taps, after).
 
-    The weights fall from the middle of the new row to zero at the next one, or at the next old one if rows are added.
+    The filter is a triangle: weights fall from the centre of the new row to zero at the next new row, or at the next
+    source row when enlarging.
     """
     scale = before / after
     reach = max(1.0, scale)

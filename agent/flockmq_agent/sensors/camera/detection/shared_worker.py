@@ -33,32 +33,32 @@ logger = get_logger(__name__)
 M = TypeVar("M")
 
 START_AGAIN_S: Final = 30.0
-"""A worker that does not start may lack memory, which can change while the device runs."""
+"""Retry interval for a worker that does not start. It may lack memory, which can change while the device runs."""
 
 
 class LocalModel:
-    """One model and its worker.
+    """One detection model and its worker process, shared by cameras through reference counting.
 
-    Each camera calls `start` before its frames, and `stop` after them; the last one ends the worker.
+    Each camera calls `start` before its first frame and `stop` after its last. The last `stop` ends the worker.
 
     Args:
-        options: The keys of `[sensor]` of a camera that uses it.
-        files: What its worker loads.
+        options: The keys of `[sensor]` of a camera that uses the model.
+        files: The model files that the worker loads.
         pixels: How pixels are normalised.
     """
 
     def __init__(self, options: Options, files: dict[Kind, ModelFile], pixels: Pixels) -> None:
         self._options = options
         self._files: dict[Kind, ModelFile] = files
-        """Empty while a worker has them."""
+        """The model files; empty while a worker has them loaded."""
         self._pixels = pixels
         self.problem = ""
-        """Why it does not run yet; empty if it does."""
+        """Why the model is not running yet; empty if it is running."""
         self._reset()
 
     def _reset(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
-        """The event loop that it runs in."""
+        """The event loop in which the model runs."""
         self._client = FailoverClient(
             InferenceLimits(model_bytes_max=LOCAL_MODEL_BYTES_MAX),
             num_threads=self._options.threads,
@@ -66,15 +66,15 @@ class LocalModel:
             pixels=self._pixels,
         )
         self._cameras = 0
-        """Cameras between `start` and `stop`."""
+        """The number of cameras that have called `start` but not `stop`."""
         self._starting: asyncio.Task[ModelInfo] | None = None
-        """Starts the worker for all of them."""
+        """The task that starts the worker for all cameras."""
         self._stopping = asyncio.Lock()
-        """Is held while the worker is stopped."""
+        """Held while the worker is being stopped."""
 
     @classmethod
     def of_device(cls, options: Options, pixels: Pixels) -> LocalModel:
-        """Return the model of this device's cameras with the same files and settings, or a new one.
+        """Return the instance that other cameras with the same files and settings already use, or a new one.
 
         Raises:
             SensorError: A file cannot be used.
@@ -85,18 +85,19 @@ class LocalModel:
         model = _IN_USE.get(key)
         if model is None:
             model = _IN_USE[key] = cls(options, files, pixels)
-        elif model._starting is None:  # the files may have moved since its last start
+        elif model._starting is None:  # the files may have moved since the last start
             model._options, model._files = options, files
         return model
 
     async def start(self) -> ModelInfo:
-        """Wait until the model runs, and return what it takes and gives.
+        """Wait until the model runs, and return the description of its inputs and outputs.
 
         Raises:
-            SensorError: It can never be used.
+            SensorError: The model can never be used.
         """
         loop = asyncio.get_running_loop()
-        if self._loop not in {None, loop}:  # the program's last event loop ended before its cameras
+        # The program's previous event loop ended without stopping its cameras.
+        if self._loop not in {None, loop}:
             self._reset()
         self._loop = loop
         self._cameras += 1
@@ -105,7 +106,7 @@ class LocalModel:
         return await asyncio.shield(self._starting)
 
     async def _start(self) -> ModelInfo:
-        """Try again until there is a runtime, and memory and time for the model."""
+        """Retry until there is a runtime, and enough memory and time for the model."""
         async with self._stopping:
             started, late_tries = False, 0
         while True:
@@ -128,7 +129,7 @@ class LocalModel:
         """Load the model once, and stop the worker. Return None if no model can run on this machine now.
 
         Raises:
-            SensorError: It can never be used.
+            SensorError: The model can never be used.
         """
         try:  # without `start`, which would take the Edge TPU from a running device
             return await self._load(0)
@@ -163,7 +164,7 @@ class LocalModel:
 
     async def _load(self, late_tries: int) -> ModelInfo:
         """Load the model. Raises SensorError, InferenceError."""
-        if not self._files:  # the cameras start again
+        if not self._files:  # the cameras are restarting
             self._files = await asyncio.to_thread(read_files, self._options)
         try:
             version = await self._client.prepare(self._files, late_tries=late_tries)
@@ -177,4 +178,4 @@ class LocalModel:
 
 
 _IN_USE: Final[WeakValueDictionary[tuple[object, ...], LocalModel]] = WeakValueDictionary()
-"""By thread, files and settings: the models of all cameras."""
+"""The models of all cameras, by thread, file digests and settings."""

@@ -1,4 +1,4 @@
-"""Compares boxes, and finds those of the same object. Pure."""
+"""Intersection over union (IoU) of boxes, and non-maximum suppression. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 __all__ = ["KEPT_MAX", "SUPPRESSED_MIN", "overlaps", "suppress"]
 
 SUPPRESSED_MIN: Final = 0.45
-"""Boxes of one class with at least this overlap are one object, as for YOLOv5 and YOLOX. Later YOLOs use 0.7, with
-which people keep some second boxes."""
+"""Boxes of one class with at least this IoU are one object, as in YOLOv5 and YOLOX. Later YOLOs use 0.7, which leaves
+duplicate boxes on some people."""
 KEPT_MAX: Final = 300
-"""Objects in a picture, as for Ultralytics' models, RT-DETR and RF-DETR."""
+"""Maximum objects in an image, as in Ultralytics' models, RT-DETR and RF-DETR."""
 
 
 def overlaps(some: npt.ArrayLike, others: npt.ArrayLike) -> npt.NDArray[np.float64]:
@@ -36,7 +36,7 @@ def overlaps(some: npt.ArrayLike, others: npt.ArrayLike) -> npt.NDArray[np.float
 
 
 def suppress(boxes: FloatArray, kinds: FloatArray, scores: FloatArray) -> npt.NDArray[np.intp]:
-    """Return the indices of the best box of each object, the best first.
+    """Apply non-maximum suppression, and return the indices of the remaining boxes, the best first.
 
     Args:
         boxes: Shape (n, 4).
@@ -49,7 +49,7 @@ def suppress(boxes: FloatArray, kinds: FloatArray, scores: FloatArray) -> npt.ND
     while left.size and len(kept) < KEPT_MAX:
         best, left = int(left[0]), left[1:]
         kept.append(best)
-        # Not `overlaps`, which takes four times as long for one box.
+        # Inlined, because `overlaps` takes four times as long for one box.
         near, box = boxes[left], boxes[best]
         sides = np.minimum(near[:, 2:], box[2:]) - np.maximum(near[:, :2], box[:2])
         shared = np.maximum(sides[:, 0], 0) * np.maximum(sides[:, 1], 0)

@@ -1,6 +1,6 @@
-"""Zones, lines and masks: polygons in shares of the picture, as device.toml has them. Pure.
+"""Polygon geometry for zones, lines and masks, in fractions of the image as in device.toml.
 
-A point is (x, y) from the top left corner.
+A point is (x, y) from the top left corner. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["POINTS_MAX", "closed", "flaw_of", "has", "inside", "turn"]
 
 POINTS_MAX: Final = 32
-"""Points of a polygon or line. Frigate's editor makes up to some twenty. Guess."""
+"""Maximum points of a polygon or line. Frigate's editor produces up to about twenty. An estimate."""
 
 
 def flaw_of(points: Sequence[Point], *, is_line: bool) -> str:
@@ -51,7 +51,7 @@ def closed(points: Sequence[Point]) -> list[tuple[Point, Point]]:
 
 
 def turn(a: Point, b: Point, c: Point) -> float:
-    """Return above 0 if `c` is on the right of the way from `a` to `b`, as one sees it; below 0 on the left."""
+    """Return the cross product: positive if `c` is to the right of the line from `a` to `b`, negative if left."""
     return (b[0] - a[0]) * (c[1] - a[1]) - (b[1] - a[1]) * (c[0] - a[0])
 
 
@@ -66,14 +66,14 @@ def has(sides: Sequence[tuple[Point, Point]], point: Point) -> bool:
 
 
 def inside(polygon: Sequence[Point], height: int, width: int) -> npt.NDArray[np.bool_]:
-    """Return which pixels of a picture have their middle in a polygon, shape (height, width)."""
+    """Return which pixels of an image have their centre in a polygon, shape (height, width)."""
     y = (np.arange(height)[:, None] + 0.5) / height
     x = (np.arange(width)[None, :] + 0.5) / width
-    found = np.zeros((height, width), np.bool_)
+    mask = np.zeros((height, width), np.bool_)
     for (x1, y1), (x2, y2) in closed(polygon):
         if y1 != y2:
-            found ^= ((y1 > y) != (y2 > y)) & (x < x1 + (y - y1) / (y2 - y1) * (x2 - x1))
-    return found
+            mask ^= ((y1 > y) != (y2 > y)) & (x < x1 + (y - y1) / (y2 - y1) * (x2 - x1))
+    return mask
 
 
 def _meet(first: tuple[Point, Point], second: tuple[Point, Point], *, adjacent: bool) -> bool:
@@ -85,7 +85,7 @@ def _meet(first: tuple[Point, Point], second: tuple[Point, Point], *, adjacent: 
         back = (one[0] - shared[0]) * (other[0] - shared[0]) + (one[1] - shared[1]) * (
             other[1] - shared[1]
         )
-        return turn(shared, one, other) == 0 and back > 0  # it runs back over itself
+        return turn(shared, one, other) == 0 and back > 0  # the outline doubles back on itself
     sides = turn(a, b, c), turn(a, b, d), turn(c, d, a), turn(c, d, b)
     if sides[0] * sides[1] < 0 and sides[2] * sides[3] < 0:
         return True
@@ -94,5 +94,5 @@ def _meet(first: tuple[Point, Point], second: tuple[Point, Point], *, adjacent: 
 
 
 def _is_on(a: Point, b: Point, c: Point) -> bool:
-    """Return whether a point of the same straight line is between `a` and `b`."""
+    """Return whether `c`, which is collinear with `a` and `b`, lies between them."""
     return min(a[0], b[0]) <= c[0] <= max(a[0], b[0]) and min(a[1], b[1]) <= c[1] <= max(a[1], b[1])

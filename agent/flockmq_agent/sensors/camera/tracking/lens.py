@@ -1,12 +1,11 @@
-"""Estimates direction and distance of an object from its box in the picture.
+"""Estimates the direction and distance of an object from its bounding box.
 
-The picture is cut into vertical strips of equal width, one for each name in `approaches`; an object is in the strip
-with the middle of its box. The distance follows from the height in the picture and the pinhole camera model: an object
-of `h` metres that fills the share `b` of a picture with the vertical angle `view` is `h / (2 tan(view / 2) b)` away.
-Pure.
+The image is cut into vertical strips of equal width, one for each name in `approaches`; an object is in the strip that
+contains the centre of its box. The distance follows from the box's height and the pinhole camera model: an object of
+`h` metres that fills the fraction `b` of an image with the vertical angle `view` is `h / (2 tan(view / 2) b)` away.
 
-The camera must look horizontally and show the whole object: one that is cut off by the edge looks smaller, so it is
-nearer than estimated.
+The camera must look horizontally and show the whole object: an object that is cut off by the edge looks smaller, so it
+is nearer than estimated. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -22,9 +21,9 @@ if TYPE_CHECKING:
 __all__ = ["HEIGHT_M", "Lens"]
 
 DISTANCE_M_MAX: Final = 10_000.0
-"""The limit of the topic contract."""
+"""Maximum distance: the limit of the topic contract."""
 HEIGHT_M: Final = 1.5
-"""Assumed for kinds without a height: between a car and a person."""
+"""Default height of an object whose kind has none configured: between a car and a person."""
 
 
 class Lens:
@@ -66,12 +65,12 @@ class Lens:
         return min(height_m / seen, DISTANCE_M_MAX) if seen > 0 else DISTANCE_M_MAX
 
     def place_m(self, kind: str, box: Box, aspect: float) -> tuple[float, float]:
-        """Return how far an object is to the right of the picture's middle, and ahead.
+        """Return an object's offset to the right of the optical axis and its distance ahead, in metres.
 
         Args:
-            kind: What it is.
-            box: Its box.
-            aspect: Width of the camera's picture as a share of its height.
+            kind: The object's kind.
+            box: The object's bounding box.
+            aspect: Aspect ratio (width / height) of the camera's frames.
         """
         _, left, _, right = box
         ahead_m = self.distance_m(kind, box)

@@ -1,13 +1,15 @@
-"""Counts objects in the zones of a picture, and those that cross its lines. Pure.
+"""Counts the objects in a camera's zones, and the objects that cross its lines. This module does no I/O.
 
-An object is where the middle of its lower edge is: its feet. A single wrong box must not count, so it enters or leaves
-a zone after FRAMES frames in a row. It has crossed a line if its way went through it, it then stays on the other side
-for as many frames, and is away from the line: a box that trembles on a line crosses it several times a second. Some
-people leave the picture before. They have crossed, too, if they were last seen away from the line, on the other side,
-and never went back over it, as trembling boxes do.
+An object's position is the middle of its box's lower edge: its feet. A single wrong box must not count, so an object
+enters or leaves a zone only after FRAMES consecutive frames.
 
-Only confirmed objects count, but their ways begin with their first detection. Frames in which an object is not detected
-change nothing.
+An object has crossed a line if its path went through the line, it then stayed on the other side for FRAMES frames, and
+it is clear of the line: a box that jitters on a line crosses it several times a second. Some people leave the image
+before that. They count as having crossed if they were last seen clear of the line on the other side, and never went
+back over it as jittering boxes do.
+
+Only confirmed objects count, but their paths begin with their first detection. Frames in which an object is not
+detected change nothing.
 """
 
 from __future__ import annotations
@@ -27,16 +29,16 @@ if TYPE_CHECKING:
 __all__ = ["FRAMES", "Regions", "foot_of"]
 
 FRAMES: Final = 3
-"""Frames in a row that decide, as for new objects. Source: SORT."""
+"""Consecutive frames needed to confirm a zone change or a crossing, as for new objects. Source: SORT."""
 AWAY_MIN: Final = 0.1
-"""How far an object must be from a line after a crossing, as a share of its own size. The boxes of standing people
-tremble by a few percent. Guess."""
+"""Minimum distance from a line after a crossing, as a fraction of the object's size. The boxes of standing people
+jitter by a few percent. An estimate."""
 LOWEST: Final = 1 - 1e-6
-"""Where feet are that the picture cuts off. A zone that ends with the picture does not have 1 itself."""
+"""The y of feet that are cut off by the image's edge. A zone that extends to the edge does not contain y = 1 itself."""
 
 
 class Tracked(Protocol):
-    """An object in the picture."""
+    """A tracked object in the image."""
 
     id: str
     kind: str
@@ -47,28 +49,28 @@ class Tracked(Protocol):
 
 
 @dataclass(slots=True)
-class _Way:
-    """The way of one object."""
+class _ObjectState:
+    """One object's state in relation to the zones and lines."""
 
     foot: Point
     zones: dict[str, int] = field(default_factory=dict)
-    """Zone to the number of frames in a row in which the object was on the other side of its edge."""
+    """By zone: consecutive frames in which the object's position contradicted `within`."""
     within: frozenset[str] = frozenset()
-    """The zones that it is in."""
+    """The zones that the object counts as being in."""
     passed: dict[str, tuple[int, int]] = field(default_factory=dict)
-    """Line to how it was passed, and the number of frames on the other side since then."""
+    """By line: the net direction of an unconfirmed crossing, and the number of frames on the other side since then."""
     leaving: dict[str, int] = field(default_factory=dict)
-    """Line to 1 for in or -1 for out, if the object will have crossed it unless it is seen again."""
+    """By line: the crossing (1 for in, -1 for out) to count if the object is not seen again."""
     returned: set[str] = field(default_factory=set)
-    """Lines that it went back over before it had crossed them."""
+    """The lines that the object went back over before its crossing was confirmed."""
 
 
 class Regions:
     """The zones and lines of one camera.
 
     Args:
-        zones: Name to polygon.
-        lines: Name to points. Who passes from the left of the way along them to its right comes in.
+        zones: Polygons by name.
+        lines: Polylines by name. Looking along a line, an object that crosses it from left to right comes in.
     """
 
     def __init__(
@@ -76,51 +78,51 @@ class Regions:
     ) -> None:
         self._zones = {name: closed(zone) for name, zone in zones.items()}
         self._lines = lines
-        self._ways: dict[str, _Way] = {}
+        self._states: dict[str, _ObjectState] = {}
 
     def see(self, tracks: Iterable[Tracked], now_ns: int) -> list[tuple[str, int]]:
-        """Take in all objects at a moment. Return who crossed a line now: its name, and 1 for in or -1 for out."""
-        ways: dict[str, _Way] = {}
+        """Process all objects of a frame. Return the new crossings as (line name, 1 for in or -1 for out)."""
+        states: dict[str, _ObjectState] = {}
         crossed: list[tuple[str, int]] = []
         for track in tracks:
             foot = foot_of(track.box)
-            way = ways[track.id] = self._ways.get(track.id) or _Way(foot)
+            state = states[track.id] = self._states.get(track.id) or _ObjectState(foot)
             if track.seen_ns != now_ns:
                 continue
-            self._enter(way, foot)
+            self._update_zones(state, foot)
             crossed += [
                 (name, direction)
                 for name, line in self._lines.items()
-                if (direction := _pass(way, name, line, track, foot))
+                if (direction := _update_crossing(state, name, line, track, foot))
             ]
-            way.foot = foot
-        for name in self._ways.keys() - ways.keys():
-            crossed += self._ways[name].leaving.items()
-        self._ways = ways
+            state.foot = foot
+        for name in self._states.keys() - states.keys():
+            crossed += self._states[name].leaving.items()
+        self._states = states
         return crossed
 
     def zones_of(self, track: Tracked) -> tuple[str, ...]:
         """Return the zones that an object is in."""
-        within = self._ways[track.id].within
+        within = self._states[track.id].within
         return tuple(name for name in self._zones if name in within)
 
     def counts(self, tracks: Iterable[Tracked]) -> dict[str, Counter[str]]:
         """Return how many objects of each kind are in each zone."""
         counts: dict[str, Counter[str]] = {name: Counter() for name in self._zones}
         for track in tracks:
-            for name in self._ways[track.id].within:
+            for name in self._states[track.id].within:
                 counts[name][track.kind] += 1
         return counts
 
-    def _enter(self, way: _Way, foot: Point) -> None:
+    def _update_zones(self, state: _ObjectState, foot: Point) -> None:
         for name, zone in self._zones.items():
-            if has(zone, foot) == (name in way.within):
-                way.zones.pop(name, None)
+            if has(zone, foot) == (name in state.within):
+                state.zones.pop(name, None)
                 continue
-            frames = way.zones[name] = way.zones.get(name, 0) + 1
+            frames = state.zones[name] = state.zones.get(name, 0) + 1
             if frames == FRAMES:
-                way.within ^= {name}
-                del way.zones[name]
+                state.within ^= {name}
+                del state.zones[name]
 
 
 def foot_of(box: tuple[float, float, float, float]) -> Point:
@@ -129,14 +131,16 @@ def foot_of(box: tuple[float, float, float, float]) -> Point:
     return (left + right) / 2, min(bottom, LOWEST)
 
 
-def _pass(way: _Way, name: str, line: Sequence[Point], track: Tracked, foot: Point) -> int:
-    """Follow an object to its next place. Return 1 or -1 if it has now crossed a line, else 0."""
-    before, frames = way.passed.pop(name, (0, 0))
-    way.leaving.pop(name, None)
-    passed = before + sum(_through(way.foot, foot, a, b) for a, b in pairwise(line))
+def _update_crossing(
+    state: _ObjectState, name: str, line: Sequence[Point], track: Tracked, foot: Point
+) -> int:
+    """Advance an object to its next position. Return 1 or -1 if it has now crossed the line, else 0."""
+    before, frames = state.passed.pop(name, (0, 0))
+    state.leaving.pop(name, None)
+    passed = before + sum(_through(state.foot, foot, a, b) for a, b in pairwise(line))
     if not passed:
         if before:
-            way.returned.add(name)
+            state.returned.add(name)
         return 0
     top, left, bottom, right = track.box
     distance, is_right = _nearest(foot, line, (right - left, bottom - top))
@@ -146,14 +150,14 @@ def _pass(way: _Way, name: str, line: Sequence[Point], track: Tracked, foot: Poi
     is_away = distance >= AWAY_MIN and track.confirmed
     if frames + 1 >= FRAMES and is_away:
         return direction
-    if is_away and name not in way.returned:
-        way.leaving[name] = direction
-    way.passed[name] = (passed, frames + 1)
+    if is_away and name not in state.returned:
+        state.leaving[name] = direction
+    state.passed[name] = (passed, frames + 1)
     return 0
 
 
 def _through(start: Point, end: Point, a: Point, b: Point) -> int:
-    """Return 1 if the way from `start` to `end` goes through a side to its right, -1 to its left, else 0."""
+    """Return 1 if the step from `start` to `end` crosses segment `a`-`b` rightwards, -1 if leftwards, else 0."""
     before, after = turn(a, b, start) > 0, turn(a, b, end) > 0
     if before == after or (turn(start, end, a) > 0) == (turn(start, end, b) > 0):
         return 0
@@ -161,7 +165,7 @@ def _through(start: Point, end: Point, a: Point, b: Point) -> int:
 
 
 def _nearest(foot: Point, line: Sequence[Point], size: tuple[float, float]) -> tuple[float, bool]:
-    """Return how far a line is from an object, in sizes of the object, and whether the object is on its right."""
+    """Return an object's distance from a line, in units of its own size, and whether it is on the line's right."""
     width, height = size
     nearest = (float("inf"), False)
     for a, b in pairwise(line):

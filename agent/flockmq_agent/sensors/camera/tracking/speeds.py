@@ -1,7 +1,7 @@
 """Estimates how fast tracked objects move.
 
-Direction and distance from the camera give a place in metres (`lens.py`). The speed is the way since a place of half a
-second to a second before, since the boxes of standing objects tremble. Pure.
+Direction and distance from the camera give a position in metres (`lens.py`). Speed is measured against the position of
+half a second to a second earlier, since the boxes of standing objects jitter. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -18,14 +18,15 @@ if TYPE_CHECKING:
 __all__ = ["FREE_MPS", "SpeedMeter"]
 
 FREE_MPS: Final = 13.9
-"""The speed on an approach without vehicles: 50 km/h, as in the traffic that the shipped forecaster learned from."""
+"""The free-flow speed, reported for an approach without vehicles: 50 km/h, as in the shipped forecaster's training
+data."""
 STANDING_MPS: Final = 1.0
-"""Slower vehicles stand, as far as a camera can tell. Guess."""
+"""Speed below which a vehicle counts as standing, given a camera's accuracy. An estimate."""
 GAP_NS: Final = 500_000_000
 
 
-class _Place(NamedTuple):
-    """Where an object was."""
+class _Position(NamedTuple):
+    """An object's position at one time."""
 
     at_ns: int
     right_m: float
@@ -36,36 +37,36 @@ class SpeedMeter:
     """Measures the mean speed on each approach."""
 
     def __init__(self) -> None:
-        self._places: dict[str, tuple[_Place, _Place]] = {}
-        """Track to two former places, which are GAP_NS apart."""
+        self._positions: dict[str, tuple[_Position, _Position]] = {}
+        """By track id: two earlier positions, at least GAP_NS apart."""
         self.moving: set[str] = set()
-        """The ids of those tracks in the last frame that do not stand."""
+        """The ids of the tracks that were moving in the last frame."""
 
     def see(self, tracks: Iterable[Track], lens: Lens, aspect: float) -> tuple[float, ...]:
-        """Take in the objects of a frame, and return the mean speed on each approach.
+        """Process the objects of a frame, and return the mean speed on each approach.
 
         Args:
             tracks: All tracked objects.
             lens: The camera's geometry.
-            aspect: Width of the camera's picture as a share of its height.
+            aspect: Aspect ratio (width / height) of the camera's frames.
         """
-        places: dict[str, tuple[_Place, _Place]] = {}
+        positions: dict[str, tuple[_Position, _Position]] = {}
         speeds: dict[int, list[float]] = {}
         self.moving.clear()
         for track in tracks:
-            now = _Place(track.seen_ns, *lens.place_m(track.kind, track.box, aspect))
-            before, later = self._places.get(track.id, (now, now))
+            now = _Position(track.seen_ns, *lens.place_m(track.kind, track.box, aspect))
+            before, later = self._positions.get(track.id, (now, now))
             if now.at_ns - later.at_ns >= GAP_NS:
                 before, later = later, now
-            places[track.id] = before, later
+            positions[track.id] = before, later
             if now.at_ns - before.at_ns >= GAP_NS:
-                way_m = math.hypot(now.right_m - before.right_m, now.ahead_m - before.ahead_m)
-                speed = way_m * 1e9 / (now.at_ns - before.at_ns)
+                distance_m = math.hypot(now.right_m - before.right_m, now.ahead_m - before.ahead_m)
+                speed = distance_m * 1e9 / (now.at_ns - before.at_ns)
                 speeds.setdefault(lens.strip(track.box), []).append(speed)
                 if speed >= STANDING_MPS:
                     self.moving.add(track.id)
-        self._places = places
+        self._positions = positions
         return tuple(
-            sum(found) / len(found) if (found := speeds.get(strip)) else FREE_MPS
+            sum(measured) / len(measured) if (measured := speeds.get(strip)) else FREE_MPS
             for strip in range(lens.strips)
         )

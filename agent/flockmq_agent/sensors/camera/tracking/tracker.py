@@ -1,11 +1,12 @@
-"""Tracks objects from frame to frame, so that a standing object keeps one id.
+"""Multi-object tracker: follows objects from frame to frame, so that a standing object keeps one id.
 
-Detections and known objects are matched by their overlap, the greatest first, and none below `overlap_min`. An object
-may be where it was last, or where its motion has taken it since then. At five frames a second, a person who begins to
-walk overlaps too little with both, so what is left is matched again, by kind and by boxes that are REACH larger. An
-object keeps the kind of its first detection. It counts after `frames_min` frames in a row, which filters out false
-detections, and until it has not been seen for `gone_ns`, so that it may be hidden for a moment. Pure; ids count
-upwards and are not reused.
+Detections and tracks are matched greedily by overlap (IoU), and not below `overlap_min`. A track is tried both at its
+last position and at the position that its motion predicts. At five frames a second, a person who begins to walk
+overlaps too little with either, so a second pass matches the rest by kind, with boxes enlarged by REACH.
+
+A track keeps the kind of its first detection. It is confirmed after `frames_min` consecutive frames, which filters out
+false detections, and is dropped once it has not been seen for `gone_ns`, so that it may be occluded for a moment. Ids
+count upwards and are not reused. This module does no I/O.
 
 The camera must be fixed. An object whose motion changes by more than its own width between two frames gets a new id.
 Objects beyond TRACKS_MAX are not tracked.
@@ -34,10 +35,10 @@ __all__ = ["TRACKS_MAX", "Track", "Tracker"]
 TRACKS_MAX: Final = 2 * KEPT_MAX
 """Enough for all detections of two frames that have nothing in common."""
 REACH: Final = 0.4
-"""Added to each side of a box, as a share of its size. So boxes match that are up to their own width apart, but not
-those of parked cars side by side."""
+"""Margin added to each side of a box, as a fraction of its size. Boxes up to their own width apart then match, but the
+boxes of cars parked side by side do not."""
 NEWEST_SHARE: Final = 0.5
-"""Weight of the newest motion. Boxes tremble, and people turn. Guess."""
+"""Weight of the newest motion in the moving average: boxes jitter, but people also turn. An estimate."""
 
 
 @dataclass(slots=True)
@@ -47,20 +48,20 @@ class Track:
     id: str
     kind: str
     box: Box
-    """Its last position."""
+    """The object's last bounding box."""
     seen_ns: int
-    """When it was last seen."""
+    """When the object was last detected."""
     frames: int = 1
-    """Frames in a row with it, until it counts."""
+    """Consecutive frames with a detection; counted only until the track is confirmed."""
     confirmed: bool = False
-    """Whether it counts."""
+    """Whether the track has been detected in enough consecutive frames to be reported."""
     missed: bool = False
-    """Whether it was not in the last frame. Before it counts, it may be missing from one."""
+    """Whether the last frame had no detection of it. An unconfirmed track survives one such frame."""
     motion: tuple[float, float] | None = None
-    """How far it moves down and to the right in a nanosecond; None after its first frame."""
+    """Velocity (down, right) per nanosecond; None until the second detection."""
 
     def move(self, box: Box, now_ns: int) -> None:
-        """Note its new position."""
+        """Record a new position, and update the velocity."""
         passed_ns = now_ns - self.seen_ns
         if passed_ns > 0:
             moved = [
@@ -75,7 +76,7 @@ class Track:
         self.box, self.seen_ns = box, now_ns
 
     def expected(self, now_ns: int) -> Box:
-        """Return where its motion has taken it."""
+        """Return the box that the velocity predicts for `now_ns`."""
         down, right = (speed * (now_ns - self.seen_ns) for speed in self.motion or (0.0, 0.0))
         top, left, bottom, far = self.box
         return top + down, left + right, bottom + down, far + right
@@ -85,9 +86,9 @@ class Tracker:
     """Tracks the objects in one camera's frames.
 
     Args:
-        overlap_min: The least intersection over union of a known object and its next detection.
-        frames_min: Frames in a row until an object counts.
-        gone_ns: Time without a detection until an object is gone.
+        overlap_min: Minimum intersection over union of a track and its next detection.
+        frames_min: Consecutive frames until a track is confirmed.
+        gone_ns: Time without a detection until a track is dropped.
     """
 
     def __init__(self, overlap_min: float, frames_min: int, gone_ns: int) -> None:
@@ -95,18 +96,18 @@ class Tracker:
         self._frames_min = frames_min
         self._gone_ns = gone_ns
         self.tracks: list[Track] = []
-        """All objects, those included that do not count yet."""
-        self._named = 0
+        """All tracks, including unconfirmed ones."""
+        self._last_id = 0
 
     def see(self, detections: Sequence[Detection], now_ns: int) -> list[Track]:
-        """Process the detections of a frame, the best first, and return the objects that count."""
+        """Process the detections of a frame, the best first, and return the confirmed tracks."""
         known, matched = self.tracks, self._matches(detections, now_ns)
         for number, detection in enumerate(detections):
-            place = matched.get(number)
-            if place is None:
+            track_index = matched.get(number)
+            if track_index is None:
                 self._add_track(detection, now_ns)
             else:
-                track = known[place]
+                track = known[track_index]
                 track.move(detection.box, now_ns)
                 if not track.confirmed:
                     track.frames = 1 if track.missed else track.frames + 1
@@ -136,15 +137,19 @@ class Tracker:
         """Match detections (rows) with tracks (columns) that are not matched yet, by their overlap."""
         pairs = np.argwhere(shared >= self._overlap_min)
         taken = set(matched.values())
-        for number, place in pairs[np.argsort(-shared[tuple(pairs.T)], kind="stable")].tolist():
-            if number not in matched and place not in taken:
-                matched[number] = place
-                taken.add(place)
+        for number, track_index in pairs[
+            np.argsort(-shared[tuple(pairs.T)], kind="stable")
+        ].tolist():
+            if number not in matched and track_index not in taken:
+                matched[number] = track_index
+                taken.add(track_index)
 
     def _add_track(self, detection: Detection, now_ns: int) -> None:
         if len(self.tracks) < TRACKS_MAX:
-            self._named += 1
-            self.tracks.append(Track(f"seen-{self._named}", detection.kind, detection.box, now_ns))
+            self._last_id += 1
+            self.tracks.append(
+                Track(f"seen-{self._last_id}", detection.kind, detection.box, now_ns)
+            )
 
     def _stays(self, track: Track, now_ns: int) -> bool:
         if track.confirmed:

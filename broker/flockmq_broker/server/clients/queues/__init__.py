@@ -1,1 +1,1 @@
-"""What waits for one client: messages, those in flight, and replies."""
+"""A session's outgoing queues: waiting messages, the in-flight window, and replies."""

@@ -1,7 +1,7 @@
-"""The QoS 1 and 2 messages of one session that were sent and are not yet acknowledged.
+"""The in-flight window: a session's QoS 1 and 2 messages that were sent and are not yet acknowledged.
 
-Assumes: `limits` keeps the window far below 65,535 messages, so that a free packet id is near. On failure: an
-acknowledgement that fits no message is ignored.
+Assumes: `limits` keeps the window far below 65,535 messages, so that a free packet id is found quickly. On failure: an
+acknowledgement that matches no message is ignored.
 
 Why not amqtt's: its table is emptied when the connection drops, so nothing is sent again.
 """
@@ -51,15 +51,18 @@ class InFlightWindow:
     ) -> None:
         self._limits = limits
         self.messages_max = limits.inflight_messages_max  # or fewer, if the client asks for it
-        self.mqtt5 = False  # the version of the frames
-        # By packet id of a message of a shared subscription: what to call once it is acknowledged.
+        self.mqtt5 = False  # the MQTT version in which the frames are encoded
+        # By packet id: the acknowledgement callbacks of messages from shared subscriptions.
         self.shared: dict[int, Callable[[], None]] = {}
         self._client_id = client_id
         self._journal = journal
-        self.serials: dict[int, int] = {}  # by packet id, with a journal
-        # By packet id; None once the client has sent PUBREC and only the id is still in use.
+        self.serials: dict[
+            int, int
+        ] = {}  # journal serials by packet id, if the session is persistent
+        # Encoded packets by packet id; None once the client has sent PUBREC and only the id is still in use.
         self._frames: dict[int, bytes | None] = {}
-        # Packet ids of before the client reconnected, the first one last. A deque takes 0.7 KB for each client.
+        # Packet ids to resend after a reconnect, in reverse order. This is a list, since a deque takes 0.7 KB per
+        # client.
         self.to_resend: list[int] = []
         self.size_bytes = 0
         self.last_id = 0
@@ -83,19 +86,19 @@ class InFlightWindow:
         return next(iter(self._frames), self.last_id % 65_535 + 1)
 
     def unfinished(self) -> list[tuple[int, tuple[int, bytes, bytes] | None]]:
-        """Return the packet ids with their messages as they were queued; None if only PUBCOMP is missing.
+        """Return the packet ids with their messages in queued form; the message is None if only PUBCOMP is missing.
 
-        Those of shared subscriptions are left out.
+        Messages of shared subscriptions are left out.
         """
-        found: list[tuple[int, tuple[int, bytes, bytes] | None]] = []
+        result: list[tuple[int, tuple[int, bytes, bytes] | None]] = []
         for packet_id, frame in self._frames.items():
             if frame is None:
-                found.append((packet_id, None))
+                result.append((packet_id, None))
             elif packet_id not in self.shared:
                 flags, topic_field, _, content = split_publish(frame)
                 flags |= HAS_PROPERTIES if self.mqtt5 else 0
-                found.append((packet_id, (flags, topic_field, content)))
-        return found
+                result.append((packet_id, (flags, topic_field, content)))
+        return result
 
     def send(
         self,
@@ -113,7 +116,7 @@ class InFlightWindow:
         self.last_id = packet_id
         if self.mqtt5 or flags > PUBLISH_FLAGS:
             frame = encode_queued(flags, topic_field, payload, packet_id, mqtt5=self.mqtt5)
-            flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # once it is sent it does not expire
+            flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # a sent message no longer expires
         else:
             frame = publish_frame(flags, topic_field, payload, packet_id)
         self._frames[packet_id] = frame
@@ -151,13 +154,13 @@ class InFlightWindow:
     def send_shared(
         self, flags: int, topic_field: bytes, payload: bytes, acknowledged: Callable[[], None]
     ) -> bytes:
-        """Put a message of a shared subscription in flight, and return its frame. That subscription stores it."""
+        """Put a shared subscription's message in flight and return its frame. The subscription stores the message."""
         frame = self.send(flags, topic_field, payload, recorded=False)
         self.shared[self.last_id] = acknowledged
         return frame
 
     def take_back_shared(self) -> None:
-        """Drop the messages of shared subscriptions, which other members get."""
+        """Drop the in-flight messages of shared subscriptions, which are redelivered to other members."""
         taken, self.shared = self.shared, {}
         for packet_id in taken:
             self.acknowledge(PUBACK, packet_id)
@@ -175,7 +178,7 @@ class InFlightWindow:
         self.serials[packet_id] = message.serial
 
     def use_version(self, *, mqtt5: bool) -> None:
-        """Encode the messages in flight anew if the client has changed its MQTT version."""
+        """Re-encode the in-flight messages if the client has changed its MQTT version."""
         if mqtt5 == self.mqtt5:
             return
         self.mqtt5 = mqtt5
@@ -185,20 +188,20 @@ class InFlightWindow:
                 self.size_bytes += len(converted) - len(frame)
 
     def changes(self) -> list[Change]:
-        """Describe all messages, as if they had just been sent."""
-        found: list[Change] = []
+        """Return journal changes that recreate all in-flight messages, as if they had just been sent."""
+        result: list[Change] = []
         assert self._journal is not None, "only persistent sessions are described"
         for packet_id, message in self.unfinished():
             flags, topic_field, payload = message or (0, b"", b"")
             serial, sent = self.serials[packet_id], self._journal.next_serial()
             values = (self._client_id, serial, packet_id, sent, flags, topic_field, payload)
-            found.append(("queue", values))
-        return found
+            result.append(("queue", values))
+        return result
 
     def restart(self, packet_bytes_max: int) -> list[bytes]:
         """Return the PUBREL packets for a client that reconnects. `resend` returns its PUBLISH packets (4.4).
 
-        Messages that are longer than the client now accepts count as acknowledged.
+        Messages that exceed the client's new maximum packet size are treated as acknowledged.
         """
         for packet_id, frame in list(self._frames.items()):
             if frame is not None and len(frame) > packet_bytes_max:

@@ -1,7 +1,7 @@
-"""The QoS 1 and 2 messages of one session that wait for its window.
+"""The queue of a session's QoS 1 and 2 messages that wait for its in-flight window.
 
-The queue is only the head of what waits: when it is full, later messages go to the delivery log
-(`sessions/backlogs.py`). A client lags by the growth of its queue beyond its shortest length since it connected.
+The queue holds only the head of the backlog: when it is full, later messages go to the delivery log
+(`sessions/backlogs.py`). A client's lag is the growth of its queue beyond its shortest length since it connected.
 """
 
 import time
@@ -27,16 +27,16 @@ from flockmq_broker.storage.store.session_journal import (
 # Memory of Python objects for each queued message (measured), so that a limit in bytes also limits empty messages.
 OVERHEAD_BYTES = 180
 
-# Messages that are described between two checks of the time. They take 0.8 ms (measured).
+# Messages that are turned into journal changes between two checks of the time slice. They take 0.8 ms (measured).
 DESCRIBED_AT_ONCE = 100
 
-# A queue is filled again when one of so many parts is left: 500 messages, which last while the log is read.
-SHORT_PARTS = 20
+# A queue is refilled from the log when it falls to 1/20 of its limit: 500 messages, which last while the log is read.
+REFILL_DIVISOR = 20
 
 _SERIAL = itemgetter(3)
 
 SessionMessage = tuple[int, bytes, bytes]  # flags, topic field, content: see `queued_message.py`
-QueuedMessage = tuple[int, bytes, bytes, int]  # the same, and its serial in the journal, or 0
+QueuedMessage = tuple[int, bytes, bytes, int]  # a SessionMessage and its journal serial, or 0
 
 
 class MessageQueue:
@@ -45,7 +45,9 @@ class MessageQueue:
     def __init__(self, client_id: str, limits: Limits, journal: SessionJournal | None) -> None:
         self.messages: deque[QueuedMessage] = deque()
         self.size_bytes = 0
-        self._since_s = 0.0  # monotonic time since which it is not empty; 0: since before the start
+        self._since_s = (
+            0.0  # monotonic time since which the queue is non-empty; 0: before the start
+        )
         self._client_id = client_id
         self._limits = limits
         self._journal = journal
@@ -66,10 +68,10 @@ class MessageQueue:
         self.size_bytes += len(content) + OVERHEAD_BYTES
 
     def put_back(self, retained: list[SessionMessage]) -> None:
-        """Put retained messages that were not sent in front, in place of earlier ones on their topics."""
+        """Put unsent retained messages at the front, replacing earlier ones on the same topics."""
         topics = {topic_field for _, topic_field, _ in retained}
         others: list[QueuedMessage] = []
-        while self.messages and 0 < self.messages[0][3] < FIRST_SERIAL:  # put back before
+        while self.messages and 0 < self.messages[0][3] < FIRST_SERIAL:  # put back earlier
             message = self.messages.popleft()
             if message[1] in topics:
                 self.remove(message[2], message[3])
@@ -80,7 +82,7 @@ class MessageQueue:
             self.add(flags, topic_field, content, front=True)
 
     def remove(self, content: bytes, serial: int = 0) -> None:
-        """Account for a message that was taken from `messages`. One that is not sent has its `serial`."""
+        """Account for a message that was taken from `messages`. Pass its `serial` if it is dropped, not sent."""
         self.size_bytes -= len(content) + OVERHEAD_BYTES
         if serial and self._journal is not None:
             self._journal.record("done", self._client_id, serial)
@@ -89,7 +91,7 @@ class MessageQueue:
 
     @property
     def since_ms(self) -> int:
-        """Wall time since which messages wait; 0: since before the start."""
+        """Wall time since which messages have been waiting; 0 if since before the start."""
         return int((time.time() - time.monotonic() + self._since_s) * 1000) if self._since_s else 0
 
     def client_connected(self) -> None:
@@ -97,12 +99,12 @@ class MessageQueue:
         self._messages_min, self._bytes_min = len(self.messages), self.size_bytes
 
     def note_length(self) -> None:
-        """Note that messages were sent."""
+        """Update the shortest length, after messages were sent."""
         self._messages_min = min(self._messages_min, len(self.messages))
         self._bytes_min = min(self._bytes_min, self.size_bytes)
 
     def backlog(self) -> float:
-        """Return how far a connected client's queue has grown; from 1 on the client lags."""
+        """Return the queue's growth relative to the lag threshold. Above 1, the client lags."""
         return max(
             (len(self.messages) - self._messages_min) / self._limits.lag_messages,
             (self.size_bytes - self._bytes_min) / self._limits.lag_bytes,
@@ -118,14 +120,14 @@ class MessageQueue:
 
     @property
     def is_short(self) -> bool:
-        """Whether it is time to read more from the log."""
+        """Whether the queue is short enough to be refilled from the log."""
         return (
-            len(self.messages) <= self._limits.queue_messages_max // SHORT_PARTS
-            and self.size_bytes <= self._limits.queue_bytes_max // SHORT_PARTS
+            len(self.messages) <= self._limits.queue_messages_max // REFILL_DIVISOR
+            and self.size_bytes <= self._limits.queue_bytes_max // REFILL_DIVISOR
         )
 
     def drop_older_half(self) -> int:
-        """Drop the older half. Returns how many messages that are."""
+        """Drop the older half of the queue, and return the number of dropped messages."""
         dropped = (len(self.messages) + 1) // 2
         for _ in range(dropped):
             _, _, content, serial = self.messages.popleft()
@@ -141,19 +143,19 @@ class MessageQueue:
         self.size_bytes += len(message.payload) + OVERHEAD_BYTES
 
     def changes(self) -> list[Change]:
-        """Describe all messages, for a journal that could not be stored."""
+        """Return journal changes that recreate all messages, for use after a failed commit."""
         return self._describe(self.messages)
 
     def expiring(self) -> Iterator[list[Change]]:
-        """Describe the messages that expire, some at a time. Others may be added and removed meanwhile."""
+        """Yield batches of journal changes for the messages that expire. The queue may change between batches."""
         last = 0  # the messages are in the order of their serials
         while True:
             start = bisect_right(self.messages, last, key=_SERIAL)
-            some = list(islice(self.messages, start, start + DESCRIBED_AT_ONCE))
-            if not some:
+            batch = list(islice(self.messages, start, start + DESCRIBED_AT_ONCE))
+            if not batch:
                 return
-            last = some[-1][3]
-            yield self._describe(message for message in some if message[0] >> EXPIRES_SHIFT)
+            last = batch[-1][3]
+            yield self._describe(message for message in batch if message[0] >> EXPIRES_SHIFT)
 
     def _describe(self, messages: Iterable[QueuedMessage]) -> list[Change]:
         return [

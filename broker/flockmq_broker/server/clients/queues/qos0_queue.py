@@ -9,12 +9,12 @@ from flockmq_broker.server.statistics import Counters
 
 
 class Qos0Queue:
-    """Encoded PUBLISH packets, of which the oldest are dropped when there are too many."""
+    """A bounded queue of encoded PUBLISH packets that drops the oldest when it is full."""
 
     def __init__(self, limits: Limits, counters: Counters) -> None:
         self._limits = limits
         self._counters = counters
-        self._messages: deque[tuple[bytes, int]] = deque()  # with flags that say when they expire
+        self._messages: deque[tuple[bytes, int]] = deque()  # (packet, expiry flags)
         self.size_bytes = 0
 
     def __len__(self) -> int:

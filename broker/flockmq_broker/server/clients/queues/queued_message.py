@@ -2,7 +2,7 @@
 
 A queued message is (flags, topic field, content). Bits 0 to 3 of the flags are those of the PUBLISH. With
 HAS_PROPERTIES the content begins with MQTT 5 properties and their length, followed by the payload. The bits from
-EXPIRES_SHIFT on say when the message expires, in ms of the monotonic clock; in the store they are wall time.
+EXPIRES_SHIFT on hold the expiry time in ms: monotonic time in memory, and wall time in the store.
 """
 
 import time
@@ -19,18 +19,18 @@ _KIND: Final = PUBLISH_FLAGS | HAS_PROPERTIES
 
 
 def now_ms() -> int:
-    """Return the monotonic clock."""
+    """Return the monotonic time in milliseconds."""
     return time.monotonic_ns() // 1_000_000
 
 
 def expires_flags(properties: bytes) -> int:
-    """Return the flags that say when a message with these properties expires; 0 if it does not."""
+    """Return the flag bits with the expiry time of a message with these properties; 0 if it does not expire."""
     lifetime_ms = expiry_ms(properties)
     return now_ms() + lifetime_ms << EXPIRES_SHIFT if lifetime_ms else 0
 
 
 def left_ms(flags: int) -> int:
-    """Return how long until a message expires, at least 1; 0 if it does not."""
+    """Return the milliseconds until a message expires, at least 1; 0 if it does not expire."""
     expires_ms = flags >> EXPIRES_SHIFT
     return max(1, expires_ms - now_ms()) if expires_ms else 0
 
@@ -59,7 +59,7 @@ def encode_queued(
 
 
 def convert_frame(frame: bytes, *, mqtt5: bool) -> bytes:
-    """Encode a PUBLISH of the other MQTT version anew, for a client that has changed its version."""
+    """Re-encode a PUBLISH of the other MQTT version, for a client that has changed its version."""
     flags, topic_field, packet_id, content = split_publish(frame)
     if not mqtt5:
         flags |= HAS_PROPERTIES
@@ -75,14 +75,14 @@ def reduce_frame_expiry(frame: bytes, expires: int) -> bytes:
 
 
 def stored_flags(flags: int) -> int:
-    """Return flags as they are stored."""
-    if flags < 1 << EXPIRES_SHIFT:  # as most messages, for which this would take long
+    """Convert flags for storage: the expiry time becomes wall time."""
+    if flags < 1 << EXPIRES_SHIFT:  # fast path: most messages do not expire
         return flags
     return _shift_expiry(flags, time.time_ns() // 1_000_000 - now_ms())
 
 
 def restored_flags(flags: int) -> int:
-    """Return stored flags as they are used. A message that expired while the device was off expires at once."""
+    """Convert stored flags back to monotonic time. A message that expired while the device was off expires at once."""
     return _shift_expiry(flags, now_ms() - time.time_ns() // 1_000_000)
 
 

@@ -1,11 +1,11 @@
 """Replies to one client: acknowledgements of its publishes, and the answers to its other packets.
 
-Decides: when a reply may be sent. The acknowledgement of a publish waits until the node has committed it, until it is
-durable, and while a subscriber lags (`WriteScheduler.lagging`). In a persistent session, other replies also wait for
-the first two, since they confirm a change that must survive.
+Decides: when a reply may be sent. The acknowledgement of a publish waits until the publish is committed and durable,
+and while a subscriber lags (`WriteScheduler.lagging`). In a persistent session, other replies also wait until their
+turn is committed and durable, since they confirm a change that must survive.
 
 Assumes: `end_turn` is called once per turn in which something was added. On failure: `hold_back` keeps the replies of
-turns that could not be stored. The node stores them as soon as it can, and the client gets its replies then.
+turns that could not be stored. The node stores these turns as soon as it can, and the client then gets its replies.
 """
 
 from collections import deque
@@ -22,7 +22,7 @@ class ReplyQueue:
         self._journal = journal
         self.incoming: set[int] = set()  # QoS 2 packet ids that the client has not released
         self.ready: list[bytes] = []  # for the next write
-        self.is_waiting = False  # whether any of the following is not empty
+        self.is_waiting = False  # whether any of the following queues has entries
         self._uncommitted_acks: list[bytes] = []  # PUBACK and PUBREC
         self._uncommitted_replies: list[bytes] = []  # other packets
         # Committed acknowledgements and replies that are not yet durable, by turn.
@@ -58,7 +58,7 @@ class ReplyQueue:
                 self._journal.record("take", self._client_id, packet_id)
 
     def reject(self, packet_type: int, packet_id: int, reason_code: int) -> None:
-        """Answer a PUBLISH of an MQTT 5 client that was not passed on. At QoS 2 the packet id is free again then."""
+        """Reject an MQTT 5 client's PUBLISH with a reason code. At QoS 2 this frees the packet id."""
         packet = encode_ack(packet_type, packet_id, reason_code)
         self._uncommitted_acks.append(packet)
         self.is_waiting = True
@@ -72,9 +72,9 @@ class ReplyQueue:
         self.reply_when_durable(encode_ack(PUBCOMP, packet_id))
 
     def hold_back(self) -> bool:
-        """Keep the replies of this turn, and of those before it that are not durable, for the next turn that is stored.
+        """Defer all replies that are not yet durable to the next turn that is stored, after a failed commit.
 
-        Returns False if there are none.
+        Returns False if there are no such replies.
         """
         for _, acknowledgements, replies in reversed(self._unsynced):
             self._uncommitted_acks[:0] = acknowledgements

@@ -1,7 +1,7 @@
-"""A message on its way to sessions that the usual way does not serve.
+"""The router's slow path: delivers a message to sessions that need individual encoding.
 
-These are sessions with subscription options or identifiers, bridges, and clients with a maximum packet size. What
-several sessions get alike is encoded once.
+These are sessions with subscription options or identifiers, bridges, and clients with a maximum packet size. Encodings
+that several sessions share are computed once.
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ def with_properties(
     """Return flags and content of a queued message for an MQTT 5 client.
 
     Args:
-        flags: Of the PUBLISH, and when it expires if that is known.
+        flags: The PUBLISH flags, with the expiry time if that is known.
         payload: The payload.
-        passed_on: Its MQTT 5 properties.
-        options: Of the subscriptions that it is sent for, whose identifiers are added.
+        passed_on: The message's MQTT 5 properties.
+        options: The options of the matching subscriptions, whose identifiers are added.
     """
     block = passed_on + _identifiers(options)
     if not block:
         return flags, payload
-    if flags < 1 << EXPIRES_SHIFT:  # otherwise its time has begun before
+    if flags < 1 << EXPIRES_SHIFT:  # otherwise the expiry time is already set
         flags |= expires_flags(passed_on)
     return flags | HAS_PROPERTIES, properties.with_length(block) + payload
 
@@ -78,18 +78,18 @@ class RoutedMessage:
         self._contents: dict[bytes, bytes] = {}
         """By encoded subscription identifiers: properties with their length, and payload."""
         self._frames: dict[tuple[int, bytes | None], bytes] = {}
-        """QoS 0 PUBLISH packets by flags and content; None for MQTT 3.1.1."""
+        """QoS 0 PUBLISH packets by flags and content. The content in the key is None for MQTT 3.1.1."""
 
     def deliver(
         self, session: Session, granted: int, options: tuple[int, ...], *, is_own: bool
     ) -> None:
-        """Deliver to a session.
+        """Deliver the message to a session.
 
         Args:
             session: The session.
-            granted: Its highest QoS.
-            options: Of all its matching subscriptions, if one has any.
-            is_own: Whether its client has published the message.
+            granted: The highest QoS of its matching subscriptions.
+            options: The options of all its matching subscriptions; empty if none has more than a QoS.
+            is_own: Whether the session's own client published the message.
         """
         flags, identifiers = 0, b""
         if session.is_bridge and not options:

@@ -1,1 +1,1 @@
-"""Sessions of MQTT clients: their subscriptions, wills and storage, and who gets which message."""
+"""Sessions of MQTT clients: subscriptions, routing, wills and storage."""

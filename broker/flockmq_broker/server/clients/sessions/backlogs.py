@@ -1,10 +1,10 @@
-"""Fills the queues of sessions from the delivery log, at the pace of their clients.
+"""Refills session queues from the delivery log, at the pace of their clients.
 
-A session whose queue is full gets a reader of the log, until it has caught up. Messages move from the log to the queue
-in the turn that also stores the reader's new position, so a restart neither loses nor repeats one.
+A session whose queue is full gets a log reader until it has caught up. Messages move from the log to the queue in the
+turn that also stores the reader's new position, so a restart neither loses nor repeats one.
 
-Decides: QoS, options and the client's longest packet count when a message is read. If the session has unsubscribed
-meanwhile, it gets what waited for it at QoS 1.
+Decides: the QoS, subscription options and maximum packet size that apply are those at the time a message is read from
+the log. If the session has unsubscribed meanwhile, it gets its logged messages at QoS 1.
 """
 
 from __future__ import annotations
@@ -44,21 +44,21 @@ if TYPE_CHECKING:
 __all__ = ["Backlogs"]
 
 MESSAGES_AT_ONCE: Final = 500
-"""Moved to a queue in one turn, which takes 2 ms (guess): as many as one read from a client brings."""
+"""Messages moved to a queue per turn, which takes an estimated 2 ms: as many as one read from a client brings."""
 BYTES_AT_ONCE: Final = 256 * 1024
 PASTS_MAX: Final = 256
-"""Filters of one session that still get past messages. The log is read once for each. Guess."""
+"""Concurrent `$past/` replays per session. The log is read once for each. The value is an estimate."""
 WAITING_SHOWN_MAX: Final = 20
-"""Readers that the statistics name, those with the most messages. More do not fit on a screen."""
+"""Backlogs that the statistics list, longest first. More do not fit on a screen."""
 
 
 class Backlogs:
-    """What waits in the log for the sessions of one broker.
+    """The backlogs of one broker's sessions in the delivery log.
 
     Args:
-        log: The log.
+        log: The delivery log.
         match: Returns the subscribers of a topic (`Trie.match`).
-        flush: Includes a session in a flush, which writes its messages and asks for more.
+        flush: Includes a session in the next flush, which writes its messages and requests more.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Backlogs:
         self._flush = flush
         self._filling: dict[Session, asyncio.Task[None]] = {}
         self._queued: dict[Session, int] = {}
-        """The lengths of the queues of sessions with a reader, when they were last written."""
+        """By session with a log reader: the length of its queue at its last write."""
 
     def restore(self, sessions: Mapping[str, Session]) -> None:
         """Give stored sessions their readers. An earlier release may have removed a session since."""
@@ -94,7 +94,7 @@ class Backlogs:
         return session.reader
 
     def forget(self, session: Session) -> None:
-        """Drop what waits in the log for a session."""
+        """Drop a session's backlog in the log."""
         if session.reader is not None:
             self._log.close(session.reader)
             session.reader = None
@@ -102,10 +102,10 @@ class Backlogs:
         session.uses_log = False
 
     def past_of(self, session: Session, topic_filter: str, options: int) -> Past:
-        """Return the past that a filter with `$past/` asks for.
+        """Return the replay that a `$past/` filter requests.
 
         Raises:
-            ValueError: The filter is invalid, none of its topics is kept, or the session reads too many pasts.
+            ValueError: The filter is invalid, none of its topics is kept, or the session has too many replays.
         """
         seconds, inner = past_seconds(topic_filter), live_filter(topic_filter)
         if not self.kept:
@@ -123,10 +123,10 @@ class Backlogs:
         return past
 
     def fill(self, session: Session) -> None:
-        """Note whether the client of a session reads. Read more if it `wants_more`, unless that has begun."""
+        """Record whether a session's client is consuming, and start to refill its queue if it `wants_more`."""
         if session.reader is not None and session.output is not None:
             queued = len(session.queue.messages)
-            # At first it counts as reading, since it may have had no time to.
+            # At the first check the client is assumed to be consuming, since it may not have had time yet.
             if queued < self._queued.get(session, queued + 1):
                 self._log.pace.on_read(session.reader, 0)
             self._queued[session] = queued
@@ -135,13 +135,13 @@ class Backlogs:
             task.add_done_callback(partial(self._on_filled, session))
 
     def close(self) -> None:
-        """Read no more."""
+        """Stop reading from the log."""
         self._log.pace.close()
         for task in self._filling.values():
             task.cancel()
 
     def statistics(self, sessions: Iterable[Session], moves: Moves | None) -> LogStatistics:
-        """Return who waits, and who has lost messages."""
+        """Return the statistics of the delivery log: backlogs, losses and migratable sessions."""
         log = self._log
         waiting = [_waiting_for(each) for each in sessions if each.waiting]
         waiting += [
@@ -165,11 +165,11 @@ class Backlogs:
             return
         reader = session.reader
         if reader is not None and reader.waiting:
-            found = await reader.read(reader.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE)
+            batch = await reader.read(reader.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE)
             if session.reader is not reader or session.output is None or session.loans:
                 return
-            # The reader was moved on meanwhile if the log is full.
-            entries = [entry for entry in found.entries if entry.position >= reader.position]
+            # If the log is full, the reader may have been advanced during the read.
+            entries = [entry for entry in batch.entries if entry.position >= reader.position]
             before_bytes = reader.waiting_bytes
             reader.advance(entries)
             self._log.pace.on_read(reader, before_bytes - reader.waiting_bytes)
@@ -182,7 +182,7 @@ class Backlogs:
         for entry in entries:
             if entry.has_expired:
                 continue
-            if not entry.origin:  # as the session had queued it on another device
+            if not entry.origin:  # queued by the session on another device, before it migrated
                 _queue_again(session, entry)
                 continue
             if entry.topic not in subscriptions:
@@ -194,8 +194,8 @@ class Backlogs:
             message.deliver(session, granted, options, is_own=False)
 
     def _subscription(self, session: Session, topic: str) -> tuple[bytes, int, tuple[int, ...]]:
-        """Return the encoded topic, and QoS and options with which a session gets it."""
-        for named in (0, 1):  # topics of other sites have subscribers only by name
+        """Return the encoded topic, and the QoS and options with which a session receives it."""
+        for named in (0, 1):  # other sites' topics match only filters that name their first level
             targets, field = self._match(topic, named)
             for target, granted, options in targets:
                 if target is session and granted:
@@ -210,14 +210,14 @@ class Backlogs:
             times_ms = past.since_ms, reader.since_ms
             self._log.lose(Kind.CLIENT, session.client_id, 0, times_ms, Cause.PAST_GONE)
         matches = topic_matcher(past.topic_filter)
-        found = await reader.read(past.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE, matches)
+        batch = await reader.read(past.position, MESSAGES_AT_ONCE, BYTES_AT_ONCE, matches)
         if not session.pasts or session.pasts[0] is not past:
             return
-        past.position = found.position
+        past.position = batch.position
         session.add_past(
             [
                 _past_message(entry, past.options, mqtt5=session.mqtt5)
-                for entry in found.entries
+                for entry in batch.entries
                 if entry.position < past.end and not entry.has_expired
             ]
         )

@@ -1,7 +1,8 @@
-"""Passes what clients publish to the node, if `flockmq_broker/security/acl/permissions.py` and the topic-access plugins allow it.
+"""Passes clients' publishes to the node, if `flockmq_broker/security/acl/permissions.py` and the topic-access plugins allow them.
 
-Only a bridge reports the state of its connection below BRIDGE_STATES, as Mosquitto does; this stays on the device.
-Plugins of the broker may publish what a program on the device may. Refusals are counted, and returned as reason codes.
+Only a bridge may report the state of its connection below BRIDGE_STATES, as in Mosquitto; these messages stay on the
+device. Plugins of the broker have the rights of a program on the device. Refusals are counted, and returned as reason
+codes.
 """
 
 from flockmq_broker.base.errors import NotBelieved
@@ -23,11 +24,11 @@ from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 logger = get_logger(__name__)
 
 BRIDGE_STATES = "$SYS/broker/connection/"
-_SHOWN_CHARACTERS = 80  # of a forbidden topic
+_SHOWN_CHARACTERS = 80  # length to which a forbidden topic is truncated in the statistics
 
 
 def _publisher(session: Session | None) -> str:
-    """Return who published, for logs and status; None stands for a plugin."""
+    """Describe a publisher, for logs and status output. None stands for a plugin."""
     return "a plugin" if session is None else session.client.described(session.client_id)
 
 
@@ -37,8 +38,8 @@ class ClientPublisher:
     Args:
         ingress: The node.
         device: This device's name.
-        limits: Bounds.
-        counters: Where refusals are counted.
+        limits: The broker's limits.
+        counters: Counts refusals.
         secured: Whether the fleet has identities.
     """
 
@@ -50,9 +51,10 @@ class ClientPublisher:
         self._limits = limits
         self._counters = counters
         self._secured = secured
-        self._publishing: Session | None = None  # if its client may get nothing back
-        # By clock: which of these clients has published a message that the mesh has not returned yet. The node empties
-        # it at the end of each turn, unless a large message is unfinished.
+        # The session that is publishing right now, if it may skip its own messages (No Local, or a bridge).
+        self._publishing: Session | None = None
+        # By clock: the publishers, among such sessions, of messages that the mesh has not routed back yet. The node
+        # clears this at the end of each turn, unless a large message is unfinished.
         self.own: dict[int, str] = {}
 
     def publish(
@@ -67,13 +69,13 @@ class ClientPublisher:
     ) -> int:
         """Pass a client's publish to the node; `session` is None for a plugin. Returns the reason code for its client.
 
-        A publish that is not allowed is counted and dropped: on a topic under `mesh/` or starting with `$`, on a topic
-        that the client may not write, or a manifest that no operator has signed. A client of MQTT 3.1.1 still gets its
-        acknowledgement, since that version offers only that or disconnecting it (3.3.5).
+        A forbidden publish is counted and dropped: one on a topic under `mesh/` or starting with `$`, one on a topic
+        that the client may not write, or a manifest that no operator has signed. An MQTT 3.1.1 client still gets its
+        acknowledgement, since the only alternative in that version is to disconnect it (3.3.5).
 
         Raises:
             Refused: The node is full; nothing was published.
-            AccessUndecided: The topic-access plugins must be asked first.
+            AccessUndecidedError: The topic-access plugins must be asked first.
         """
         if (
             session is None
@@ -98,7 +100,7 @@ class ClientPublisher:
         return SUCCESS
 
     def count_unfit(self, session: Session | None, unfit: str) -> None:
-        """Count a publish that cannot be passed on, and log it unless it repeats the last one."""
+        """Count a publish that cannot be forwarded, and log it unless the reason repeats the last one."""
         self._counters.unfit += 1
         reason = f"{unfit}, by {_publisher(session)}"
         if reason != self._counters.last_unfit:
@@ -118,7 +120,7 @@ class ClientPublisher:
         *,
         deletes: bool = False,
     ) -> bool:
-        """Return whether a client may publish to a topic, and count it if not."""
+        """Return whether a client may publish to a topic, and count a refusal."""
         reports_state = (
             session is not None and session.is_bridge and topic.startswith(BRIDGE_STATES)
         )
@@ -128,7 +130,7 @@ class ClientPublisher:
             self._counters.ignored += 1
             return False
         unfit = unfit_topic(topic)
-        # Values that an older device accepted can still be deleted.
+        # A retained value that an older device accepted on an invalid topic can still be deleted.
         if unfit and not (deletes and any(self._ingress.retained_matching(topic))):
             self.count_unfit(session, unfit)
             return False
@@ -148,7 +150,7 @@ class ClientPublisher:
         return may(who, right, self._device, secured=self._secured)
 
     def _is_writable(self, session: Session, topic: str, *, remember: bool) -> bool:
-        """Ask the plugins about a topic that a client may publish on otherwise."""
+        """Check the plugins' decision about a topic that is otherwise allowed, and cache a positive result."""
         if session.access is not None and not session.access.may_publish(topic):
             self._count_forbidden(session, topic, ": a plugin does not allow it")
             return False
@@ -160,8 +162,8 @@ class ClientPublisher:
         return True
 
     def is_own(self, session: Session, source: MessageSource | None) -> bool:
-        """Return whether a client has published the message that is being delivered itself."""
-        if self._publishing is not None:  # it is delivered at once
+        """Return whether the message being delivered was published by this session's own client."""
+        if self._publishing is not None:  # the message is routed during its publish call
             return session is self._publishing
         return (
             source is not None

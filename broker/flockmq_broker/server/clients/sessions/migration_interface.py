@@ -1,4 +1,4 @@
-"""The interface between the embedded broker and what moves its sessions between devices (`flockmq_broker/server/migration/`)."""
+"""The interface between the embedded broker and session migration (`flockmq_broker/server/migration/`)."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ if TYPE_CHECKING:
 
 
 class Tap(ABC):
-    """A subscriber that stands for a session of another device."""
+    """A subscriber that collects messages on behalf of a session on another device."""
 
     @abstractmethod
     def take(self, entry: Entry) -> Reader | None:
-        """Take a message of the mesh at QoS 1 or 2. Return a reader if it is to be logged for that."""
+        """Receive a QoS 1 or 2 message from the mesh. Return a log reader if the message is to be logged for it."""
 
 
 class Moves(Protocol):
-    """What the broker tells about its sessions."""
+    """The session events that the broker reports to session migration."""
 
     async def bring(self, name: str, client: AdmittedClient, address: str, *, clean: bool) -> bool:
-        """Bring the session of a client on another machine here. Return False if the client must try again."""
+        """Fetch the session of a client on another machine to this device. Return False if the client must retry."""
 
     def on_connected(self, session: Session, address: str, *, clean: bool) -> None:
-        """Note that a client has got its CONNACK; without an address it is on this machine."""
+        """Record that a client was sent its CONNACK. An empty address means a client on this machine."""
 
     def on_left(self, session: Session) -> None:
-        """Note that a client's connection has ended, and its session stays."""
+        """Record that a client's connection has ended while its session persists."""
 
     def on_filter(self, session: Session, topic_filter: str) -> None:
-        """Note that a subscription of a persistent session has begun, changed or ended."""
+        """Record that a subscription of a persistent session was added, changed or removed."""
 
     def delays(self, session: Session, answer: Callable[[], None]) -> bool:
-        """Return whether the answer to a change of filters waits for another device. It is then called later."""
+        """Return whether a SUBACK or UNSUBACK must wait for another device. If so, the callback sends it later."""
 
     def on_removed(self, session: Session) -> None:
         """Note that a persistent session has ended."""
 
     def statistics(self) -> Movable:
-        """Return how many sessions can move."""
+        """Return the numbers of migratable and replicated sessions."""
 
     def on_message(self, payload: bytes, sender: str) -> None:
-        """Take a message of another device about sessions."""
+        """Handle a session migration message from another device."""

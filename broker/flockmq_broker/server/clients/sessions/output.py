@@ -1,4 +1,4 @@
-"""What a session needs of its connection."""
+"""The interface through which a session uses its client's connection."""
 
 from typing import Protocol
 
@@ -21,17 +21,17 @@ class Output(Protocol):
         """Release the session now, and close once everything is sent; an MQTT 5 client gets the reason code."""
 
     def set_lagging(self, *, lagging: bool) -> None:
-        """Note whether the session's queue is over half full."""
+        """Record whether the client lags, so that local publishers must wait for it."""
 
     async def finish(self) -> None:
-        """If the client has closed the connection, return once everything is handled that it sent before."""
+        """If the client has closed the connection, wait until all data that it sent before is handled."""
 
     def on_taken_over(self) -> None:
-        """Leave the session to a new connection of the same client, and close."""
+        """Hand the session to a new connection of the same client, and close."""
 
     @property
     def heard_s(self) -> float:
-        """The time of the loop's clock at which the client has last sent something."""
+        """The loop time at which the client last sent data."""
 
     def is_heard_since(self, since_s: float) -> bool:
-        """Return whether the client has shown since a time of the loop's clock that it is there. If not, probe it."""
+        """Return whether the client has shown a sign of life since a loop time. If not, start to probe it."""

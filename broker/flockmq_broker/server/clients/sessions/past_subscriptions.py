@@ -1,8 +1,8 @@
-"""Subscriptions that begin in the past: `$past/1h/home/#`.
+"""Subscriptions that replay past messages: `$past/1h/home/#`.
 
-Such a filter is a subscription to its inner filter, with the same rights. Instead of the retained values, the client
-first gets the matching messages of that time, as far as `[store] keep` has kept them. With MQTT 5 they say when
-they were made.
+Such a filter subscribes to its inner filter, with the same rights. Instead of the retained values, the client first
+gets the matching messages of that period, as far as `[store] keep` has kept them. With MQTT 5, each carries the time at
+which it was published.
 """
 
 from dataclasses import dataclass
@@ -15,22 +15,22 @@ _PREFIX: Final = "$past/"
 
 
 def asks_for_past(topic_filter: str) -> bool:
-    """Return whether a filter is meant to begin in the past, even if it is written wrongly."""
+    """Return whether a filter is meant as a `$past/` filter, even if it is malformed."""
     return first_level(topic_filter).lower() == "$past"
 
 
 def live_filter(topic_filter: str) -> str:
-    """Return the inner filter of one that begins in the past, and any other one as it is."""
+    """Return the inner filter of a `$past/` filter, and any other filter unchanged."""
     if not topic_filter.startswith(_PREFIX):
         return topic_filter
     return topic_filter.removeprefix(_PREFIX).partition("/")[2]
 
 
 def past_seconds(topic_filter: str) -> float:
-    """Return how far back a filter that `asks_for_past` begins.
+    """Return how many seconds back a `$past/` filter begins.
 
     Raises:
-        ValueError: It is not of the form `$past/1h/FILTER`.
+        ValueError: The filter is not of the form `$past/1h/FILTER`.
     """
     if live_filter(topic_filter)[:1] in {"", "$"}:
         raise ValueError(
@@ -41,14 +41,14 @@ def past_seconds(topic_filter: str) -> float:
 
 @dataclass(slots=True)
 class Past:
-    """The past messages that one subscription still gets."""
+    """The progress of one subscription's replay of past messages."""
 
     topic_filter: str
     options: int
     since_ms: int
     end: int
-    """The position in the log from which it gets messages live."""
+    """The log position at which the replay ends and live delivery begins."""
     shortened: str = ""
-    """Why it begins later than it asks for; empty if it does not."""
+    """The reason why the replay begins later than requested; empty if it does not."""
     position: int | None = None
-    """Where it reads on; None: that has to be found."""
+    """The next log position to read; None until the start position has been looked up."""

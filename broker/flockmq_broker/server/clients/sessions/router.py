@@ -86,14 +86,14 @@ from flockmq_broker.topics.topic_names import unfit_character
 logger = get_logger(__name__)
 
 PLACE_S = 7 * 86_400
-"""How long a program that has left keeps its place in a work queue: longer than a weekend. Guess."""
+"""How long an absent program remains a member of a work queue: longer than a weekend. The value is an estimate."""
 # Filters of one session that are removed between two checks of the time: 0.4 ms if each has 64 levels.
 _FILTERS_AT_ONCE = 16
 _UNICAST = Route.UNICAST  # a member of an enumeration takes 70 ns to look up
 
 
 def _expiry_s(options: ConnectOptions | None, *, clean: bool) -> int:
-    """Return how long a session stays without a connection."""
+    """Return the session expiry interval: how long the session persists without a connection."""
     if options is not None:
         return options.session_expiry_s
     return 0 if clean else NEVER_S
@@ -105,9 +105,9 @@ class Router:
     Args:
         ingress: The node.
         device: This device's name.
-        limits: Bounds.
+        limits: The broker's limits.
         secured: Whether the fleet has identities.
-        log: The delivery log as it was stored.
+        log: The stored delivery log.
     """
 
     def __init__(
@@ -130,7 +130,7 @@ class Router:
         self.wills = Wills(ingress, device, self.journal, limits, self.counters, self.sessions)
         self.trie: Trie[Session | SharedSubscription | Reader | Tap] = Trie()
         self.sys_topics, self.shared_ids = SysTopics(self), SharedIds(self.counters)
-        self.connected = self.connected_max = 0  # sessions with a connection, now and at most
+        self.connected = self.connected_max = 0  # connected sessions: current and peak
         self.slices = TimeSlices(TURN_SLICE_S, ingress.has_neighbours)  # shared by all clients
         self.writes: WriteScheduler = WriteScheduler(ingress.request_flush, self.slices)
         self.shares = SharedSubscriptions(
@@ -149,12 +149,12 @@ class Router:
         self.backlogs = Backlogs(self.log, self.trie.match, self.flush_session)
         self.writes.fill, self.writes.slowed_topics = self.backlogs.fill, self.log.pace.topics
         self.log.pace.on_ended = self.writes.release_slowed
-        self.reader_filters = 0  # those in the trie that are no subscriptions
+        self.reader_filters = 0  # trie entries of log readers and taps, which are not subscriptions
         self._last_remark = ""
         self._copies_max = limits.copies_max  # or 0 while memory is short
-        self._unchecked_bytes = 0  # routed at QoS 1 and 2 since all queues were measured
+        self._unchecked_bytes = 0  # bytes routed at QoS 1 and 2 since the queues were last summed
         self.on_subscribed: Callable[[str], None] = lambda _: None  # called with each filter
-        self.moves: Moves | None = None  # None: sessions stay on this device
+        self.moves: Moves | None = None  # None: sessions do not migrate
 
     # Messages.
 
@@ -173,16 +173,16 @@ class Router:
     ) -> None:
         """Deliver a live message to the sessions that subscribed.
 
-        RETAIN is 0 (3.3.1.3), except for bridges: they receive it as it was published, and nothing that they published
-        themselves. Subscriptions of MQTT 5 can ask for the same. For `named`, see `Trie.match`. `via` is the mark
-        of the bridge that it came in through. Work queues get no history, since its jobs were done elsewhere.
+        RETAIN is 0 (3.3.1.3), except for bridges: they receive the flag as it was published, and none of their own
+        messages. MQTT 5 subscriptions can request the same. For `named`, see `Trie.match`. `via` identifies the bridge
+        through which the message came in. Work queues get no history, since those jobs were done on other devices.
         """
         targets, field = self.trie.match(topic, named)
         if not targets:
             if topic == CLIENTS_TOPIC:
                 self._on_notice(payload, source[0] if source is not None else "")
             return
-        frame: bytes | None = None  # at QoS 0, for all sessions of one version
+        frame: bytes | None = None  # the QoS 0 packet, encoded once per MQTT version
         frame5: bytes | None = None
         message: RoutedMessage | None = None
         flags5, block, expires = 0, b"\0", 0  # for sessions of MQTT 5
@@ -197,7 +197,7 @@ class Router:
             if not isinstance(session, Session):
                 if isinstance(session, Reader):
                     if session.wants(topic, qos, via) and classify(topic).route is not _UNICAST:
-                        readers.append(session)  # calls are of no use later
+                        readers.append(session)  # calls are not logged: they are useless later
                 elif not isinstance(session, SharedSubscription):
                     taps += (session,)
                 elif not is_history:
@@ -277,7 +277,7 @@ class Router:
     def _is_skipped(
         self, session: Session, options: tuple[int, ...], source: MessageSource | None
     ) -> bool:
-        """Return whether a session gets a message at QoS 0 at most, since its own client has published it."""
+        """Return whether No Local or bridge rules stop a session from getting its own message above QoS 0."""
         if not self.publisher.is_own(session, source):
             return False
         if not options:
@@ -285,7 +285,7 @@ class Router:
         return not any(each & QOS_MASK and not each & NO_LOCAL for each in options)
 
     def log_reader(self, kind: Kind, name: str, filters: Iterable[str], keep_s: float) -> Reader:
-        """Log all messages that match these valid filters for a reader, and keep them so long at most."""
+        """Open a log reader for all messages that match these valid filters, with a retention of `keep_s`."""
         reader, before = self.log.open(kind, name, keep_s), self.trie.count
         for topic_filter in filters:
             self.trie.add(topic_filter, reader, 0)
@@ -293,13 +293,13 @@ class Router:
         return reader
 
     def _count_lost(self, kind: Kind, name: str, messages: int) -> None:
-        """Count a loss as a problem, unless it is what waited for a session that has expired, and is gone."""
+        """Count lost messages as a problem, unless their session has expired and was removed."""
         if kind is Kind.CLIENT and (name in self.sessions or not messages):
             self.counters.dropped_offline += messages
             self.counters.last_dropped_offline = name
 
-    def _lose(self, session: Session, messages: int, cause: Cause) -> None:
-        """Name the loss of the oldest messages of a session."""
+    def _record_loss(self, session: Session, messages: int, cause: Cause) -> None:
+        """Record the loss of a session's oldest messages."""
         if messages:
             times_ms = self._waiting_times_ms(session)
             self.log.lose(Kind.CLIENT, session.client_id, messages, times_ms, cause)
@@ -309,7 +309,7 @@ class Router:
         return session.waiting_since_ms if session.waiting else now_ms, now_ms
 
     def _wrote(self, session: Session | ProgramMember) -> None:
-        """Write to a session that got a message of a shared subscription."""
+        """Schedule a write for a session that received a message of a shared subscription."""
         if not isinstance(session, ProgramMember) and not session.early_write_queued:
             self.writes.queue_early_write(session)
         self.ingress.request_flush()
@@ -329,7 +329,7 @@ class Router:
         return True
 
     def _limit_queued_bytes(self) -> None:
-        """Send waiting messages to the log while memory is short, and drop some if that is not enough."""
+        """Divert waiting messages to the log while memory is short, and drop some if that is not enough."""
         self._unchecked_bytes = 0
         bytes_max = self.limits.queued_bytes_max
         is_short = self._queued_bytes() > bytes_max // 2
@@ -346,9 +346,9 @@ class Router:
             if longest.client_id not in self.sessions:
                 continue
             if longest.queue.messages:
-                self._lose(longest, longest.queue.drop_older_half(), Cause.MEMORY_FULL)
+                self._record_loss(longest, longest.queue.drop_older_half(), Cause.MEMORY_FULL)
             else:
-                self._lose(longest, longest.unacknowledged, Cause.MEMORY_FULL)
+                self._record_loss(longest, longest.unacknowledged, Cause.MEMORY_FULL)
                 logger.warning(
                     "removing the session of %s: too much is in flight", longest.client_id
                 )
@@ -379,23 +379,23 @@ class Router:
             bridge: Whether the client is a bridging broker.
             options: Of an MQTT 5 client.
         """
-        known = self.sessions.get(client_id)
-        if known is not None and known.output is not None:
-            known.output.on_taken_over()
-            known = self.sessions.get(client_id)
-        present = known is not None and not clean and not known.clean
+        existing = self.sessions.get(client_id)
+        if existing is not None and existing.output is not None:
+            existing.output.on_taken_over()
+            existing = self.sessions.get(client_id)
+        present = existing is not None and not clean and not existing.clean
         self.wills.client_returned(client_id, same_session=present)
         expiry_s = _expiry_s(options, clean=clean)
-        if known is not None and not present:
-            self.remove_session(known)
-            known = None
-        session = known or self._create_session(client_id, clean=not expiry_s)
+        if existing is not None and not present:
+            self.remove_session(existing)
+            existing = None
+        session = existing or self._create_session(client_id, clean=not expiry_s)
         self.expiry.client_connected(session, expiry_s)
         session.attach(output, options, bridge=bridge)
         self.shares.client_connected(session)
         self.connected += 1
         self.connected_max = max(self.connected, self.connected_max)
-        if session.replaying:  # interrupted by a restart
+        if session.replaying:  # the replay of retained messages was interrupted by a restart
             for topic_filter, granted in session.subscriptions.items():
                 if not topic_filter.startswith(PREFIX):
                     self._replay(session, topic_filter, granted)
@@ -413,17 +413,17 @@ class Router:
     def restore(self, stored: Iterable[StoredSession]) -> None:
         """Restore the persistent sessions and wills that were stored."""
         shared: list[StoredSession] = []
-        for one in stored:
-            self.journal.reserve_serials(one.messages)
-            if one.client_id.startswith("\0"):
-                shared.append(one)
+        for stored_session in stored:
+            self.journal.reserve_serials(stored_session.messages)
+            if stored_session.client_id.startswith("\0"):
+                shared.append(stored_session)
                 continue
-            if "\0" in one.client_id:
-                self.wills.restore(one)
+            if "\0" in stored_session.client_id:
+                self.wills.restore(stored_session)
                 continue
-            self._restore_session(one)
-        for one in shared:  # once their members are there
-            self.shares.restore(one)
+            self._restore_session(stored_session)
+        for stored_session in shared:  # after their members have been restored
+            self.shares.restore(stored_session)
         self.backlogs.restore(self.sessions)
 
     def _restore_session(self, stored: StoredSession) -> Session:
@@ -431,12 +431,12 @@ class Router:
         self.sessions[stored.client_id] = session
         session.restore(stored)
         for topic_filter, options in stored.filters.items():
-            if matched_filter(topic_filter):  # release 0.1.0 accepted any name of a share
+            if matched_filter(topic_filter):  # release 0.1.0 accepted invalid share names
                 self._add_filter(session, topic_filter, options)
         return session
 
     def adopt(self, stored: StoredSession) -> Session:
-        """Open a session that comes from another device. Its backlog waits for the log's reader of its name."""
+        """Open a session that has migrated here. Its backlog must be in the log, under a reader with its name."""
         session = self._restore_session(stored)
         self.journal.changes += session.changes()
         self.backlogs.reader_of(session)
@@ -448,7 +448,7 @@ class Router:
         return session
 
     def describe_all(self) -> list[Change]:
-        """Describe all persistent sessions, and all wills."""
+        """Return journal changes that recreate all persistent sessions, wills and shared messages."""
         return [
             *self.wills.changes(),
             *self.shares.changes(),
@@ -461,18 +461,18 @@ class Router:
         ]
 
     def on_clock_set(self) -> None:
-        """Store all times anew that are stored by the wall clock, since it was set."""
+        """Rewrite all stored wall-clock times, after the clock was set."""
         self.log.follow_clock()
         self.expiry.on_clock_set(self.sessions)
         sessions = [session.expiring() for session in self.sessions.values() if not session.clean]
-        self._store_anew(chain(self.shares.expiring(), *sessions))
+        self._rewrite_messages(chain(self.shares.expiring(), *sessions))
 
-    def _store_anew(self, messages: Iterator[list[Change]]) -> None:
-        """Store messages anew, or continue in a later turn when the time slice is over."""
-        for some in messages:
-            self.journal.replace(some)
+    def _rewrite_messages(self, messages: Iterator[list[Change]]) -> None:
+        """Store messages again, continuing in a later turn when the time slice is over."""
+        for batch in messages:
+            self.journal.replace(batch)
             if self.slices.is_over():
-                self.slices.defer(partial(self._store_anew, messages))
+                self.slices.defer(partial(self._rewrite_messages, messages))
                 break
         self.ingress.request_flush()
 
@@ -503,7 +503,7 @@ class Router:
                 len(self.sessions),
                 absent.waiting,
             )
-            self._lose(absent, absent.unacknowledged, Cause.TOO_MANY_SESSIONS)
+            self._record_loss(absent, absent.unacknowledged, Cause.TOO_MANY_SESSIONS)
             self.remove_session(absent)
 
     def drop_changed_users(self, users: Users) -> None:
@@ -624,15 +624,15 @@ class Router:
         return options & QOS_MASK
 
     def _remark(self, session: Session, remark: str) -> None:
-        """Say something about a filter in the SUBACK, and in the log, since MQTT 3.1.1 has no room for it."""
+        """Report a problem with a filter in the SUBACK's reason string, and in the log, since MQTT 3.1.1 has none."""
         if remark != self._last_remark:
             logger.warning("the filter %s", remark)
         self._last_remark = session.remark = remark
 
     def keep_place(self, name: str, topic_filter: str) -> Callable[[], None]:
-        """Let a shared subscription collect messages for a program, also while that does not run.
+        """Let a shared subscription collect messages for a program, even while the program is not running.
 
-        Returns what to call when the program leaves. It has a week to return.
+        Returns the function to call when the program leaves. The program then has a week to return.
 
         Raises:
             Refused: There are too many subscriptions.

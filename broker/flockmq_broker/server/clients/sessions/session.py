@@ -1,4 +1,4 @@
-"""The state of one client, kept between its connections.
+"""An MQTT session: the state of one client, kept between its connections.
 
 Decides: what is written next, what waits and what is dropped.
 
@@ -79,29 +79,29 @@ class Session:
     ) -> None:
         self.client_id = client_id
         self.clean = journal is None
-        self.expiry_s = 0 if journal is None else NEVER_S  # how long it stays without a connection
+        self.expiry_s = 0 if journal is None else NEVER_S  # the session expiry interval
         self.left_s = 0  # wall time at which its client left; 0: connected, or unknown
-        self.used_ns = (0, 0)  # monotonic times at which a client connected first, and left last
-        self.mqtt5 = False  # the version of its client
+        self.used_ns = (0, 0)  # monotonic times of the first connect and the last disconnect
+        self.mqtt5 = False  # whether the client uses MQTT 5
         self.replaying = False  # whether retained messages are still being sent; survives a restart
         self.is_bridge = False  # whether the client is a bridging broker: see `Router.route`
-        self.is_special = False  # whether `RoutedMessage` must deliver to it
-        self.skips_own = False  # whether its client may get nothing back of what it publishes
+        self.is_special = False  # whether deliveries need the slow path, `RoutedMessage`
+        self.skips_own = False  # whether its own publishes may be withheld (No Local, bridges)
         self.client = AdmittedClient()
-        self.sent_id = client_id  # by its client; `client_id` may also say who that is
+        self.sent_id = client_id  # the id that the client sent; `client_id` may add its identity
         self.writable_topics: set[str] = set()  # on which the client has been allowed to publish
-        # Decisions of topic-access plugins. `_fill_next_write` waits for them, so it then handles all messages.
+        # Decisions of topic-access plugins. If set, all messages go through `_fill_next_write`, which waits for them.
         self.access: TopicAccess | None = None
         self.dirty = self.early_write_queued = False
         self.is_removed = False  # nothing is delivered any more
         self.output: Output | None = None
         self.uses_log = False  # whether new messages at QoS 1 and 2 must wait in the delivery log
-        self.reader: Reader | None = None  # of those that do
-        self.loans = 0  # devices that read its backlog in the log, which must stay there meanwhile
-        self.pasts: list[Past] = []  # of subscriptions that still get past messages
+        self.reader: Reader | None = None  # the log reader for those messages
+        self.loans = 0  # running session transfers; the logged backlog must stay in place meanwhile
+        self.pasts: list[Past] = []  # running `$past/` replays
         self.remark = ""  # for the next SUBACK: why a filter is refused or shortened
         self.subscriptions: dict[str, int] = {}
-        self.filter_levels = 0  # in all subscriptions
+        self.filter_levels = 0  # total levels of all its filters
         self.replies = ReplyQueue(client_id, journal)
         self._limits = limits
         self._counters = counters
@@ -124,7 +124,7 @@ class Session:
     def attach(
         self, output: Output, options: ConnectOptions | None = None, *, bridge: bool = False
     ) -> None:
-        """Take a connection, and send again what was in flight. `options` are those of an MQTT 5 client."""
+        """Attach a connection, and resend the in-flight messages. `options` are those of an MQTT 5 client."""
         self.output = output
         self.is_bridge = bridge
         self.skips_own = bridge or any(each & NO_LOCAL for each in self.subscriptions.values())
@@ -139,7 +139,7 @@ class Session:
         self.window.messages_max = min(options.receive_maximum, self._limits.inflight_messages_max)
         self.window.use_version(mqtt5=self.mqtt5)
         self._congested = False
-        # Left by packets that were handled after the last connection was dropped.
+        # Discard the output of packets that were handled after the last connection was dropped.
         self.replies.clear()
         self._ready.clear()
         self._ready_bytes = 0
@@ -181,15 +181,15 @@ class Session:
         self._blocked = self._blocked or congested
 
     def fits(self, flags: int, topic_field: bytes, content: bytes) -> bool:
-        """Return whether the client accepts a message of this length."""
+        """Return whether a message fits the client's maximum packet size."""
         if self._packet_bytes_max == MQTT_PACKET_BYTES_MAX:
             return True
         length = len(topic_field) + len(content) + (2 if flags & 0x06 else 0)
-        length += not flags & HAS_PROPERTIES  # their length, which is 0
+        length += not flags & HAS_PROPERTIES  # one byte for the length of empty properties
         return 1 + len(encode_variable(length)) + length <= self._packet_bytes_max
 
     def takes(self, flags: int, topic_field: bytes, content: bytes) -> bool:
-        """Return whether the client accepts a message. Longer ones are dropped and counted (3.1.2-24)."""
+        """Return whether a message fits the client's maximum packet size, and count it as dropped if not (3.1.2-24)."""
         if self.fits(flags, topic_field, content):
             return True
         self._counters.too_long_for_client += 1
@@ -244,7 +244,7 @@ class Session:
         self._ready.append(frame)
 
     def take_back_shared(self) -> None:
-        """Drop what the client has not acknowledged of shared subscriptions, since other members get it."""
+        """Drop the unacknowledged messages of shared subscriptions, which are redelivered to other members."""
         self.window.take_back_shared()
 
     def replay(self, messages: Iterable[SessionMessage]) -> None:
@@ -256,7 +256,7 @@ class Session:
             self.cut_off(f"{len(self._replay)} retained messages wait")
 
     def begin_past(self, past: Past) -> None:
-        """Deliver past messages before all that follow. They replace those that its filter still had to get."""
+        """Start a replay of past messages ahead of live ones. It replaces a running replay of the same filter."""
         self.end_past(past.topic_filter)
         self.pasts.append(past)
         self._blocked = True
@@ -285,17 +285,17 @@ class Session:
 
     @property
     def waiting(self) -> int:
-        """How many messages wait in its queue and in the log."""
+        """The number of messages that wait in the queue and in the log."""
         return len(self._waiting) + (0 if self.reader is None else self.reader.waiting)
 
     @property
     def unacknowledged(self) -> int:
-        """How many messages wait, or are in flight and may not have arrived."""
+        """The number of messages that wait, or are in flight and may not have arrived."""
         return self.waiting + sum(each is not None for _, each in self.window.unfinished())
 
     @property
     def waiting_since_ms(self) -> int:
-        """Wall time since which they wait; 0: since before the start."""
+        """Wall time since which messages have been waiting; 0 if since before the start."""
         if self._waiting or self.reader is None:
             return self.queue.since_ms
         return self.reader.since_ms
@@ -314,9 +314,9 @@ class Session:
     # Acknowledgements.
 
     def on_acknowledgement(self, packet_type: int, packet_id: int, *, failed: bool = False) -> bool:
-        """Handle a PUBACK, PUBREC or PUBCOMP for a delivered message. A PUBREC that reports a failure is the last.
+        """Handle a PUBACK, PUBREC or PUBCOMP for a delivered message. A failed PUBREC ends the exchange.
 
-        Returns whether a message waits, for which there may be room now.
+        Returns whether a message is waiting that may now fit into the window.
         """
         if failed:
             self.window.acknowledge(packet_type, packet_id)
@@ -337,8 +337,8 @@ class Session:
         A persistent session writes the messages that `prepare` has chosen.
 
         Args:
-            result: How the turn ended. If it was not committed, programs get the replies of this turn later. Commands,
-                whose users wait, are disconnected with the reason.
+            result: The outcome of the turn. If it was not committed, programs get this turn's replies later, while
+                flockmq's commands, whose users are waiting, are disconnected with the reason.
             acknowledge: Whether PUBACK and PUBREC may be sent, or stay for a later flush (`ReplyQueue.held_back`).
             messages: Whether messages may be sent, or stay for a later turn.
         """
@@ -473,7 +473,7 @@ class Session:
         self._blocked = False
 
     def _is_obsolete(self, flags: int, topic_field: bytes, content: bytes) -> bool:
-        """Return whether a queued message has expired, or is too long for a client with another maximum than before."""
+        """Return whether a queued message has expired, or exceeds the client's current maximum packet size."""
         return (flags > PUBLISH_FLAGS and has_expired(flags)) or not self.takes(
             flags, topic_field, content
         )
@@ -489,7 +489,7 @@ class Session:
                 self._ready += message
 
     def _requeue_qos0(self) -> None:
-        """Put this turn's QoS 0 messages, too many for one write, into the queue that drops its oldest."""
+        """Move this turn's QoS 0 messages, which are too many for one write, into the bounded QoS 0 queue."""
         frames, self._ready = self._ready, []
         self._ready_bytes = 0
         self._blocked = True
@@ -533,21 +533,21 @@ class Session:
         self.uses_log = self.queue.is_full
 
     def changes(self) -> list[Change]:
-        """Describe the whole session, for a journal that could not be stored."""
+        """Return journal changes that recreate the whole session, for use after a failed commit."""
         name = self.client_id
-        found: list[Change] = [("open", (name,)), ("replaying", (name, self.replaying))]
+        result: list[Change] = [("open", (name,)), ("replaying", (name, self.replaying))]
         if self.expiry_s != NEVER_S:
-            found.append(("expires", (name, self.expiry_s, self.left_s)))
-        found += [("subscribe", (name, *entry)) for entry in self.subscriptions.items()]
-        found += self.window.changes()
-        found += self.queue.changes()
-        found += [("take", (name, packet_id)) for packet_id in self.replies.incoming]
-        return found
+            result.append(("expires", (name, self.expiry_s, self.left_s)))
+        result += [("subscribe", (name, *entry)) for entry in self.subscriptions.items()]
+        result += self.window.changes()
+        result += self.queue.changes()
+        result += [("take", (name, packet_id)) for packet_id in self.replies.incoming]
+        return result
 
     def expiring(self) -> Iterator[list[Change]]:
-        """Describe the stored messages that may expire, some at a time, until the session is removed.
+        """Yield batches of journal changes for the messages that may expire, until the session is removed.
 
-        Those in flight do not, but they are stored with the time until which they could wait.
+        In-flight messages do not expire, but are included because they are stored with their original expiry time.
         """
         for changes in self.queue.expiring():
             if self.is_removed:

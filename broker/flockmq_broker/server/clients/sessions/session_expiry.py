@@ -1,11 +1,11 @@
-"""Ends the sessions of MQTT 5 clients that stay away for longer than they asked for.
+"""Session expiry: ends the sessions of MQTT 5 clients that stay away for longer than they requested.
 
-The time counts from the end of the connection. What passed before a restart of this device counts only if the clock was
-synchronised when the client left, and as soon as it is again: a Raspberry Pi boots with an old time, by which a client
-could seem to have been away for weeks.
+The interval starts when the connection ends. Time that passed before a restart of this device is included only if the
+clock was synchronised when the client left, and only once it is synchronised again. A Raspberry Pi boots with an old
+time, by which a client could seem to have been away for weeks.
 
-Sessions of older clients do not expire; `Limits.sessions_max` bounds them. Beyond it, those of clients go that came
-once and did not return, such as tests and phones, and not that of a board that wakes up once a day
+Sessions of older clients do not expire; `Limits.sessions_max` bounds their number. Beyond it, the sessions of one-off
+clients, such as tests and phones, are evicted before that of a board which wakes up once a day
 (`flockmq_broker/base/eviction.py`).
 """
 
@@ -29,13 +29,14 @@ if TYPE_CHECKING:
 SECOND_S: Final = 1.0
 """The unit of expiry intervals."""
 CLOCK_CHECK_S: Final = 10.0
-"""How often a device that has started looks whether its clock is synchronised. Guess."""
+"""Polling interval for clock synchronisation after a start. The value is an estimate."""
 RETURN_NS: Final = 24 * 3_600 * 1_000_000_000
-"""Clients from before a start have a day to return, since nobody knows how long they were there. Guess."""
+"""Restored sessions are treated as if they had been in use for a day, since their real usage is unknown. So their
+clients have a day to return. The value is an estimate."""
 
 
 def least_used(sessions: Iterable[Session], latest: Session) -> Session:
-    """Return the session without a connection that may go first: not the latest, unless it is the only one."""
+    """Return the disconnected session to evict first. `latest` is chosen only if there is no other."""
     absent = (
         each for each in sessions if each.output is None and each.used_ns[1] and each is not latest
     )
@@ -54,11 +55,13 @@ class SessionExpiry:
         self._journal = journal
         self._remove = remove
         self._timers: dict[str, asyncio.TimerHandle] = {}
-        self._restored: set[Session] = set()  # whose time before the start does not count yet
+        self._restored: set[Session] = (
+            set()
+        )  # sessions whose time away before the start is not yet counted
         self._clock_check: asyncio.TimerHandle | None = None
 
     def start(self, sessions: Iterable[Session]) -> None:
-        """Continue with the sessions from before the last start whose clients have not returned yet."""
+        """Start the timers of restored sessions whose clients have not reconnected yet."""
         now_ns = time.monotonic_ns()
         for session in sessions:
             if session.output is None:
@@ -80,7 +83,7 @@ class SessionExpiry:
             self._schedule(session, session.expiry_s - away_s)
 
     def client_connected(self, session: Session, expiry_s: int) -> None:
-        """Keep a session while its client is connected, and note for how long after that."""
+        """Cancel the expiry timer of a session whose client has connected, and record its expiry interval."""
         self.forget(session)
         session.used_ns = (session.used_ns[0] or time.monotonic_ns(), 0)
         if (session.expiry_s, session.left_s) != (expiry_s, 0):
@@ -88,7 +91,7 @@ class SessionExpiry:
             self._record(session)
 
     def client_left(self, session: Session) -> None:
-        """Start the time of a persistent session."""
+        """Start the expiry timer of a persistent session whose client has disconnected."""
         session.used_ns = (session.used_ns[0], time.monotonic_ns())
         if session.expiry_s != NEVER_S:
             session.left_s = int(time.time()) if is_synchronised() else 0
@@ -96,7 +99,7 @@ class SessionExpiry:
             self._schedule(session, session.expiry_s)
 
     def left_s(self, session: Session) -> int:
-        """Return how long a session without a connection stays."""
+        """Return the seconds until a disconnected session expires."""
         timer = self._timers.get(session.client_id)
         if timer is None:
             return session.expiry_s
@@ -110,11 +113,11 @@ class SessionExpiry:
             timer.cancel()
 
     def on_clock_set(self, sessions: Mapping[str, Session]) -> None:
-        """Store anew when absent clients have left: by the wall clock, which was set."""
+        """Recompute and store the wall times at which absent clients left, after the clock was set."""
         now_s = asyncio.get_running_loop().time()
         for client_id, timer in self._timers.items():
             session = sessions[client_id]
-            if session in self._restored:  # its time is from when the clock was right
+            if session in self._restored:  # its stored time dates from a synchronised clock
                 continue
             away_s = session.expiry_s - int((timer.when() - now_s) / SECOND_S)
             session.left_s = int(time.time()) - away_s if is_synchronised() else 0

@@ -23,7 +23,7 @@ from flockmq_broker.topics.topic_names import is_of_other_site, unfit_character
 T = TypeVar("T", bound=Hashable)
 
 Targets: TypeAlias = tuple[tuple[T, int, tuple[int, ...]], ...]
-"""Subscribers with their highest QoS, and the options of their matching subscriptions if one has more than a QoS."""
+"""Subscribers with their highest QoS, and the options of their matching subscriptions if any has more than a QoS."""
 
 LINKS: Final = "mesh"
 """First level of the topics of links, which clients neither receive nor write."""
@@ -50,18 +50,18 @@ class Trie(Generic[T]):
         self._root: _Node[T] = _Node()
         self._cache: dict[str, tuple[Targets[T], bytes]] = {}
         self.site = ""
-        """The only site whose topics have subscribers without `named`; empty: all have."""
+        """The site filter: other sites' topics match only if `named` is given. Empty: all sites match."""
         self.count = 0
         """Number of subscriptions."""
-        # Counts nodes by shape: their depth and the places of `+` above them, as binary digits after a leading 1. A
-        # topic meets at most one node of each shape.
+        # Counts nodes by shape: their depth and the positions of `+` above them, as binary digits after a leading 1. A
+        # topic visits at most one node of each shape.
         self._shapes: Counter[int] = Counter()
         self.levels = 0
         """Number of nodes, which is what the filters cost in memory."""
 
     @property
     def shapes(self) -> int:
-        """The most nodes that one topic can meet, which is what a match costs."""
+        """The maximum number of nodes that one topic can visit, which is the cost of a match."""
         return len(self._shapes)
 
     def has_first_level(self, level: str) -> bool:
@@ -84,13 +84,13 @@ class Trie(Generic[T]):
             waiting += [(f"{name}/{level}", child) for level, child in node.children.items()]
 
     def keep_to(self, site: str) -> None:
-        """From now on, topics of other sites have subscribers only with `named`; an empty name ends that."""
+        """Set the site filter: other sites' topics then match only with `named`. An empty name removes the filter."""
         if site != self.site:
             self.site = site
             self._cache.clear()
 
     def add(self, topic_filter: str, subscriber: T, options: int) -> None:
-        """Add a subscription, or replace its options; without any, they are the QoS."""
+        """Add a subscription, or replace its options. The lowest two bits of the options are the QoS."""
         node, shape = self._root, 1
         for level in topic_filter.split("/"):
             shape = shape << 1 | (level == "+")
@@ -141,9 +141,9 @@ class Trie(Generic[T]):
         """
         if named:
             return self._find(topic, named)
-        known = self._cache.get(topic)
-        if known is not None:
-            return known
+        cached = self._cache.get(topic)
+        if cached is not None:
+            return cached
         answer = self._find(topic, 0)
         if len(self._cache) >= _CACHE_MAX:
             self._cache.clear()
@@ -152,7 +152,7 @@ class Trie(Generic[T]):
         return answer
 
     def _find(self, topic: str, named: int) -> tuple[Targets[T], bytes]:
-        found: dict[T, list[int]] = {}
+        matches: dict[T, list[int]] = {}
         hidden = (
             topic == CLIENTS_TOPIC
             or unfit_character(topic)
@@ -160,11 +160,11 @@ class Trie(Generic[T]):
         )
         for subscribers in () if hidden else self._walk(topic, named):
             for subscriber, options in subscribers.items():
-                found.setdefault(subscriber, []).append(options)
-        field = string_field(topic) if found else b""
+                matches.setdefault(subscriber, []).append(options)
+        field = string_field(topic) if matches else b""
         targets = tuple(
             (subscriber, max(o & 3 for o in options), tuple(options) if max(options) > 3 else ())
-            for subscriber, options in found.items()
+            for subscriber, options in matches.items()
         )
         return targets, field
 

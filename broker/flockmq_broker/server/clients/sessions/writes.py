@@ -27,20 +27,20 @@ class WriteScheduler:
 
     def __init__(self, request_flush: Callable[[], None], slices: TimeSlices) -> None:
         self.lagging: set[Output] = set()  # connections that publishers wait for; see `Session`
-        self.slowed_topics: set[str] = set()  # whose publishers wait for the log; see `Pace`
+        self.slowed_topics: set[str] = set()  # topics whose publishers wait for the log; see `Pace`
         self.fill: Callable[[Session], None] = lambda _: None  # reads the log for a session
         self._request_flush = request_flush
         self._slices = slices
-        self.dirty: list[Session] = []  # those that the next flush writes
+        self.dirty: list[Session] = []  # the sessions that the next flush writes
         self._early_writes: list[Session] = []
-        self._continuation_scheduled = False  # whether a later turn continues with those
+        self._continuation_scheduled = False  # whether a later turn will continue the early writes
         self._prepared = False
-        self._held_back: list[Session] = []  # their acknowledgements wait until no client lags
-        self._slowed: dict[Session, None] = {}  # theirs wait until no topic is slowed
-        self._awaiting_sync: dict[Session, None] = {}  # theirs wait until the disk has synced
+        self._held_back: list[Session] = []  # acknowledgements wait until no client lags
+        self._slowed: dict[Session, None] = {}  # acknowledgements wait until no topic is slowed
+        self._awaiting_sync: dict[Session, None] = {}  # acknowledgements wait for the disk sync
         self._durable = 0
-        self._is_stored = True  # whether the last turn was
-        self._is_congested = False  # whether the mesh was, at the last flush
+        self._is_stored = True  # whether the last turn was stored
+        self._is_congested = False  # whether the mesh was congested at the last flush
 
     def touch(self, session: Session) -> None:
         """Include a session in the next flush."""
@@ -128,19 +128,19 @@ class WriteScheduler:
                 self._awaiting_sync[session] = None
 
     def let_publishers_go_on(self, output: Output) -> None:
-        """Wait no longer for a connection that lags, and release acknowledgements unless another one does."""
+        """Stop waiting for a lagging connection, and release the acknowledgements unless another one lags."""
         self.lagging.discard(output)
         if not self.lagging:
             self._release_acknowledgements()
 
     def release_slowed(self) -> None:
-        """Release what has waited for the log; at once, since the next message may begin another wait."""
+        """Send the acknowledgements that waited for the log at once, since the next message may start another wait."""
         self._awaiting_sync.update(self._slowed)
         self._slowed.clear()
         self.on_synced(self._durable)
 
     def _hold_if_slowed(self, session: Session) -> bool:
-        """Return whether a client has published on a topic that is slowed, and remember it then."""
+        """Return whether a client has published on a slowed topic, and if so, remember its session."""
         if self.slowed_topics.isdisjoint(session.writable_topics):
             return False
         self._slowed[session] = None

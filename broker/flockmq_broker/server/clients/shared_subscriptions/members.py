@@ -1,8 +1,8 @@
-"""The connected members of one shared subscription on all devices, and which device hands out a message.
+"""Consistent hashing over a shared subscription's members: picks the device that hands out each message.
 
-Every device chooses the same one, without asking. The members have places on a ring, and the hash of the message's id
-picks one (consistent hashing), so a device that joins or leaves changes only its own part. Its number of members
-changes for messages published from a given time on, which is announced to the other devices before.
+Every device picks the same device, without coordination. Each connected member has positions on a hash ring, and the
+hash of the message's id selects one, so a device that joins or leaves changes only its own share. A change in a
+device's member count is announced in advance, and applies to messages published from a given time on.
 """
 
 from __future__ import annotations
@@ -26,25 +26,26 @@ MessageId = tuple[str, int]
 
 STEPS_MAX: Final = 16
 MEMBERS_MAX: Final = 1_024
-"""Members on one device, of which 512 can be connected."""
+"""Maximum members on one device, of which 512 can be connected."""
 LEAD: Final = 1_000 << LOGICAL_BITS
-"""How long before it counts a change is announced. A mesh needs a tenth of that."""
-_KNOWN: Final = 60_000 << LOGICAL_BITS
-"""How long a former number is known. If a message is assigned anew, all devices must count as when it was published."""
+"""How long in advance a change is announced, in hybrid clock units. A mesh needs a tenth of that."""
+_HISTORY_SPAN: Final = 60_000 << LOGICAL_BITS
+"""How long a former member count is remembered. When a message is reassigned, all devices must use the counts from the
+time it was published."""
 _TOGETHER: Final = 250 << LOGICAL_BITS
-"""Devices whose first members connect within this time divide the messages that have waited for them."""
-_PLACES: Final = 32
-"""Places of each member on the ring. The parts of two members then differ by a quarter."""
+"""Devices whose first members connect within this time share the messages that waited for a member."""
+_POSITIONS_PER_MEMBER: Final = 32
+"""Ring positions (virtual nodes) per member. The shares of two members then differ by a quarter."""
 
 Steps = Annotated[
     list[tuple[int, Annotated[int, msgspec.Meta(ge=1, le=MEMBERS_MAX)]]],
     msgspec.Meta(max_length=STEPS_MAX),
 ]
-"""From which hybrid clock a device has how many members. The first step is when it got the first one."""
+"""The history of a device's member count, as (hybrid clock, count). The first step is when it got its first member."""
 
 
 def next_steps(steps: Steps, count: int, clock: int, lead: int) -> Steps:
-    """Return the steps of a device that has `count` members at `clock`. It counts after `lead`."""
+    """Return the history of a device that has `count` members at `clock`. The change takes effect after `lead`."""
     if not count:
         return []
     if steps and steps[-1][1] == count:
@@ -52,10 +53,10 @@ def next_steps(steps: Steps, count: int, clock: int, lead: int) -> Steps:
     steps, start = list(steps), clock + lead
     if (
         steps and steps[-1][0] > clock + lead * 3 // 4
-    ):  # the last step does not count yet, so this one replaces it
+    ):  # the last step is not in effect yet, so this one replaces it
         start = steps.pop()[0]
     steps.append((start, count))
-    while len(steps) > 1 and (steps[1][0] < clock - _KNOWN or len(steps) > STEPS_MAX):
+    while len(steps) > 1 and (steps[1][0] < clock - _HISTORY_SPAN or len(steps) > STEPS_MAX):
         steps[:2] = [(steps[0][0], steps[1][1])]
     return steps
 
@@ -66,9 +67,9 @@ class Members:
     def __init__(self) -> None:
         self._steps: dict[str, Steps] = {}
         self._holds: dict[str, int] = {}
-        """By device: from which hybrid clock it holds all messages."""
+        """By device: the hybrid clock from which it holds all messages."""
         self._ring: list[tuple[int, str, int]] = []
-        """Place, device, and the member's number there."""
+        """The sorted hash ring: position, device, and the member's index on that device."""
         self._first = 0
         """Hybrid clock since which there have been members."""
 
@@ -77,12 +78,12 @@ class Members:
         return len(self._steps)
 
     def since(self, device: str) -> int:
-        """Return from which hybrid clock a device has had members without a break; 0 if it has none."""
+        """Return the hybrid clock since which a device has continuously had members; 0 if it has none."""
         steps = self._steps.get(device)
         return steps[0][0] if steps else 0
 
     def came_after(self, device: str, clock: int) -> bool:
-        """Return whether a device has members, and did not get the messages of this hybrid clock itself."""
+        """Return whether a device has members, but joined too late to receive the messages of this hybrid clock."""
         return self._holds.get(device, 0) > clock
 
     def after(self, device: str) -> list[str]:
@@ -90,7 +91,7 @@ class Members:
         return sorted(self._steps.keys() - {device}, key=lambda name: (name < device, name))
 
     def set(self, device: str, steps: Steps, holds: int = 0) -> None:
-        """Set the members of one device, and from which hybrid clock it holds all messages."""
+        """Set a device's member history, and the hybrid clock from which it holds all messages."""
         former = self._steps.get(device, [])
         if former == steps:
             return
@@ -99,10 +100,10 @@ class Members:
             del self._steps[device], self._holds[device]
         before, after = (max((count for _, count in each), default=0) for each in (former, steps))
         for number in range(min(before, after), max(before, after)):
-            for place in _places(device, number):
-                at = bisect_left(self._ring, (place, device, number))
+            for position in _ring_positions(device, number):
+                at = bisect_left(self._ring, (position, device, number))
                 if after > before:
-                    self._ring.insert(at, (place, device, number))
+                    self._ring.insert(at, (position, device, number))
                 else:
                     del self._ring[at]
         self._first = min((each[0][0] for each in self._steps.values()), default=0)
@@ -118,40 +119,44 @@ class Members:
 
         Args:
             message_id: The message.
-            attempt: How many devices should have done so before, and did not.
-            among: Devices that its origin knew; None: all.
-            at: The hybrid clock whose members count; 0: that of the message.
+            attempt: The number of devices that were chosen before and failed to hand it out.
+            among: The origin's division, the devices that it knew; None for all.
+            at: The hybrid clock whose member counts apply; 0 for that of the message.
         """
         if not self._steps:
             return ""
         origin, clock = message_id[0], at or message_id[1]
         ring, first = self._ring, self._first
-        holders: Collection[str] = self._steps
+        candidates: Collection[str] = self._steps
         if among is not None and not self._steps.keys() <= among:
             known = [each for each in among if 0 < self.since(each) <= clock + LEAD]
             if known:
-                holders, first = known, min(map(self.since, known))
+                candidates, first = known, min(map(self.since, known))
         if clock < first + _TOGETHER:
-            holders, clock = self._waiting_for(clock, holders)
+            candidates, clock = self._waiting_for(clock, candidates)
         start = bisect_left(ring, (text_hash(f"{origin}\0{message_id[1]}"),))
-        found: list[str] = []
-        for place in range(start - len(ring), start):
-            _, device, number = ring[place]
-            if device not in found and device in holders and number < self._count(device, clock):
-                if len(found) == attempt:
+        skipped: list[str] = []
+        for position in range(start - len(ring), start):
+            _, device, number = ring[position]
+            if (
+                device not in skipped
+                and device in candidates
+                and number < self._count(device, clock)
+            ):
+                if len(skipped) == attempt:
                     return device
-                found.append(device)
-        # None of them has the message. The others may have it from a device that has left.
-        return sorted(self._steps)[(attempt - len(found)) % len(self._steps)]
+                skipped.append(device)
+        # None of these devices has the message. The others may have received it from a device that has left.
+        return sorted(self._steps)[(attempt - len(skipped)) % len(self._steps)]
 
     def _waiting_for(self, clock: int, devices: Collection[str]) -> tuple[Collection[str], int]:
-        """Return who hands out a message from before there were members: the first devices with members that hold it.
+        """Return the candidates for a message that predates all members: the first devices with members that hold it.
 
-        Returns also the hybrid clock by which their members count.
+        Also returns the hybrid clock whose member counts apply.
         """
-        holders = {name for name in devices if self._holds[name] <= clock} or set(devices)
-        first = min((self._steps[name][0][0] for name in holders), default=0)
-        return holders, max(clock, first + _TOGETHER)
+        candidates = {name for name in devices if self._holds[name] <= clock} or set(devices)
+        first = min((self._steps[name][0][0] for name in candidates), default=0)
+        return candidates, max(clock, first + _TOGETHER)
 
     def _count(self, device: str, clock: int) -> int:
         for start, count in reversed(self._steps[device]):
@@ -161,5 +166,7 @@ class Members:
 
 
 @lru_cache(MEMBERS_MAX)
-def _places(device: str, number: int) -> list[int]:
-    return [text_hash(f"{device}\0{number}\0{place}") for place in range(_PLACES)]
+def _ring_positions(device: str, number: int) -> list[int]:
+    return [
+        text_hash(f"{device}\0{number}\0{position}") for position in range(_POSITIONS_PER_MEMBER)
+    ]

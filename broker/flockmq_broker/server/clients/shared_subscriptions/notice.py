@@ -1,4 +1,4 @@
-"""The notices that devices send each other about shared subscriptions, which they identify by hashes of their names."""
+"""Wire format of the notices about shared subscriptions, which are identified by hashes of their names."""
 
 from typing import Annotated
 
@@ -9,40 +9,41 @@ from flockmq_broker.server.clients.shared_subscriptions.members import Steps
 __all__ = ["DeviceMembers", "MessageIds", "MessageSource", "MovedMessage", "ShareNotice"]
 
 MessageSource = tuple[str, int, bool]
-"""Where a message comes from: its origin, its hybrid clock, and whether it was repaired and so may be late."""
+"""A message's origin, its hybrid clock, and whether it arrived by repair and so may be late."""
 
 MessageIds = dict[str, dict[str, list[int]]]
-"""By subscription and origin: the clocks of messages."""
+"""The hybrid clocks of messages, by subscription and origin."""
 
 DeviceMembers = tuple[int, Steps]
-"""From which hybrid clock a device holds the messages of a subscription, and its connected members."""
+"""The hybrid clock from which a device holds a subscription's messages, and the history of its member count."""
 
 
 class MovedMessage(msgspec.Struct, array_like=True):
-    """A message from a device that has no member any more, as `SharedMessage.stored` describes it."""
+    """A message that one device hands over or replicates to others, in the form of `SharedMessage.stored`."""
 
     share: str
     flags: Annotated[int, msgspec.Meta(ge=0)]
     topic_field: bytes
     content: bytes
     left_ms: Annotated[int, msgspec.Meta(ge=0, le=1000 << 32)] = 0
-    """Until it expires; 0 if it does not, and always from release 0.2.0."""
+    """Milliseconds until the message expires; 0 if it does not, and always 0 from release 0.2.0."""
 
 
 class ShareNotice(msgspec.Struct, omit_defaults=True):
-    """A notice of one device to all others."""
+    """A notice that one device broadcasts to all others."""
 
     asks: bool = False
-    """Whether the others are to announce their members at once."""
+    """Whether the other devices are requested to announce their members at once."""
     members: dict[str, DeviceMembers] | None = None
-    """By subscription with members on this device."""
+    """The sender's members, by subscription."""
     clock: int = 0
-    """The hybrid clock of `taken`: if two devices have a message, the later notice counts. Or that of `among`."""
+    """The hybrid clock of the claims in `taken`, of which the later one wins; or the clock of `among`."""
     among: list[str] | None = None
-    """Among which devices the sender's messages are divided from `clock` on; empty: all. None up to release 0.3.0."""
+    """The sender's division from `clock` on: the devices among which its messages are distributed. Empty means all.
+    None up to release 0.3.0."""
     taken: MessageIds = {}
     done: MessageIds = {}
     moved: list[MovedMessage] = []
     given: dict[str, MessageIds] = {}
-    """By device: which of the `moved` messages it is to hand out. With `taken`, they are copies for devices that came
-    later, and the others stay with the sender."""
+    """By device: the `moved` messages that it is to hand out. If the notice also has `taken`, `moved` are replicas for
+    devices that joined later, and the messages not listed here stay with the sender."""

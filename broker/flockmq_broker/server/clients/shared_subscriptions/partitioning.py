@@ -1,11 +1,11 @@
-"""Among which devices the messages of each device are divided.
+"""Tracks each origin's division: the set of devices among which its shared messages are distributed.
 
-Devices that have just met learn of each other's members at different times. So before a message, its origin says among
-which devices it is divided, if that has changed: those whose members the origin knows. The notice travels in the same
-stream as the message, so every device has it first, and all choose among the same devices. One that does not know
-the members of all of them yet waits for their announcements.
+Devices that have just met learn of each other's members at different times. So whenever its division has changed, an
+origin announces the new one before its next message: the devices whose members it knows. The notice travels in the same
+stream as the message, so every device gets the notice first, and all choose among the same devices. A device that does
+not yet know the members of all these devices waits for their announcements.
 
-Nothing is known of devices of releases up to 0.3.0, whose messages are divided among all.
+Releases up to 0.3.0 announce no division, so their messages are distributed among all devices.
 """
 
 from __future__ import annotations
@@ -23,42 +23,42 @@ if TYPE_CHECKING:
 __all__ = ["Divisions"]
 
 ORIGINS_MAX: Final = 1_024
-"""Devices of which it is known, 1 MB. The one that was silent for longest goes."""
-TOLD_MAX: Final = 16
-"""Changes that are known of each: older messages are done, or have been claimed."""
+"""Maximum tracked origins (about 1 MB); LRU eviction."""
+HISTORY_MAX: Final = 16
+"""Divisions that are remembered per origin. Messages under older ones are already done or claimed."""
 
 
 class Divisions:
-    """What each device has said about its messages."""
+    """The divisions that each origin has announced."""
 
     def __init__(self) -> None:
-        self._told: OrderedDict[str, list[tuple[int, frozenset[str]]]] = OrderedDict()
-        """By origin: from which hybrid clock its messages are divided among which devices."""
+        self._history: OrderedDict[str, list[tuple[int, frozenset[str]]]] = OrderedDict()
+        """By origin: its divisions, each as the hybrid clock from which it applies and the set of devices."""
         self._awaited: dict[str, float] = {}
-        """By device that an origin has named: until when its members may become known here."""
+        """By device in a division whose members are unknown here: the deadline for its announcement."""
 
     def __contains__(self, origin: str) -> bool:
-        """Return whether a device says among whom its messages are divided: those of releases up to 0.3.0 do not."""
-        return origin in self._told
+        """Return whether a device announces its divisions. Releases up to 0.3.0 do not."""
+        return origin in self._history
 
     def note(self, origin: str, clock: int, devices: frozenset[str]) -> bool:
-        """Note among which devices an origin's messages are divided from this hybrid clock on.
+        """Record the division that applies to an origin's messages from this hybrid clock on.
 
-        It may say so often. Returns whether it is new.
+        Origins repeat their announcements. Returns whether this one is new.
         """
-        told = self._told.setdefault(origin, [])
-        self._told.move_to_end(origin)
-        is_new = (clock, devices) not in told
+        history = self._history.setdefault(origin, [])
+        self._history.move_to_end(origin)
+        is_new = (clock, devices) not in history
         if is_new:
-            told.append((clock, devices))
-            told.sort(key=itemgetter(0))
-            del told[:-TOLD_MAX]
-        if len(self._told) > ORIGINS_MAX:
-            self._told.popitem(last=False)
+            history.append((clock, devices))
+            history.sort(key=itemgetter(0))
+            del history[:-HISTORY_MAX]
+        if len(self._history) > ORIGINS_MAX:
+            self._history.popitem(last=False)
         return is_new
 
     def await_members(self, devices: Iterable[str], now_s: float, wait_s: float) -> None:
-        """Let messages that are divided among one of these devices wait until it is `heard`, for at most `wait_s`."""
+        """Hold back messages whose division includes one of these devices until it is `heard`, for at most `wait_s`."""
         self._awaited = {name: due_s for name, due_s in self._awaited.items() if due_s > now_s}
         for name in islice(devices, ORIGINS_MAX - len(self._awaited)):
             self._awaited.setdefault(name, now_s + wait_s)
@@ -68,15 +68,15 @@ class Divisions:
         self._awaited.pop(device, None)
 
     def waits(self, message_id: MessageId, now_s: float) -> bool:
-        """Return whether a message is divided among a device whose members are about to become known."""
+        """Return whether a message's division includes a device whose members are still awaited."""
         if not self._awaited:
             return False
         return any(self._awaited.get(each, 0.0) > now_s for each in self.of(message_id) or ())
 
     def of(self, message_id: MessageId) -> frozenset[str] | None:
-        """Return among which devices a message is divided; None if that is not known."""
+        """Return the devices among which a message is distributed; None if that is unknown."""
         origin, clock = message_id
-        for since, devices in reversed(self._told.get(origin, ())):
+        for since, devices in reversed(self._history.get(origin, ())):
             if since <= clock:
                 return devices or None
         return None

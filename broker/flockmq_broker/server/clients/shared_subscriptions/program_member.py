@@ -12,29 +12,29 @@ if TYPE_CHECKING:
 __all__ = ["End", "ProgramMember"]
 
 End: TypeAlias = "Callable[[bool], None]"
-"""Called with True once the program is done with a message, or with False to hand it back."""
+"""Completion callback: called with True once the program is done with a message, or with False to hand it back."""
 
 
 class ProgramMember:
-    """Gives a program one message above QoS 0 each time that it asks, so that other members get the others.
+    """Delivers QoS 1 and 2 messages to a program one at a time, on request, so that other members get the rest.
 
     Args:
-        deliver: Called with each message, and above QoS 0 with what ends it.
+        deliver: Called with each message and, above QoS 0, its completion callback.
     """
 
-    # What shared subscriptions read of a session.
-    clean: Final = False  # the program may start again, and then gets what it has not done
+    # The attributes of `Session` that shared subscriptions read.
+    clean: Final = False  # the program may restart, and then gets its unfinished messages
     output: Final = "a program"
     access: Final = None
-    is_removed: Final = True  # once it leaves, others get at once what it has not done
+    is_removed: Final = True  # once it leaves, others get its unfinished messages at once
 
     def __init__(self, deliver: Callable[[SharedMessage, End | None], None]) -> None:
         self.deliver = deliver
         self.hand_out: Callable[[], None] = lambda: None
-        """Hands out what waits; the shared subscription sets it."""
+        """Hands out waiting messages. Set by the shared subscription."""
         self.takes_shared = False
-        """Whether the program asks for another message."""
+        """Whether the program has requested another message."""
 
     def take_back_shared(self) -> None:
-        """Note that the program leaves: other members get what it has not done."""
+        """Record that the program leaves. Other members get its unfinished messages."""
         self.takes_shared = False

@@ -1,17 +1,17 @@
 """All shared subscriptions of one broker, and the notices that the devices exchange about them.
 
-Each device with members announces them every ANNOUNCE_S, at once when they change, and when a device asks, as it does
-when one of its links comes up or goes down. One that is silent for LOST_S, or does not answer within ANSWER_S, has none
-any more. Messages that are done are reported within REPORT_S, so that nobody repeats them if this device dies; reports
-of those that a device has are collected for up to TICK_S. All of it travels on the topic that `wills/registry.py` uses
-as well, which clients neither receive nor write.
+Each device with members announces them every ANNOUNCE_S, at once when they change, and on request. A device sends such
+a request when one of its links comes up or goes down. A device that is silent for LOST_S, or does not answer within
+ANSWER_S, is assumed to have no members. Completed messages are reported within REPORT_S, so that nobody repeats them if
+this device dies; claims are batched for up to TICK_S. All notices use the same topic as `wills/registry.py`, which
+clients can neither read nor write.
 
-When a device gets its first member, or is linked again, the others copy to it what waits there, and leave it a part. So
-nothing is lost with one device, and new members help with a backlog. A message that a program hands back goes to the
-next device in the same way.
+When a device gets its first member, or is linked again, the other devices replicate their backlogs to it and assign it
+a share. So nothing is lost with one device, and new members help with a backlog. A message that a program hands back
+goes to the next device in the same way.
 
-A device that has no member any more hands over the messages that only it holds, since the members on other devices
-connected later. One whose members are all absent copies them.
+A device that has lost its last member hands over the messages that only it holds because the members on other devices
+connected later. A device whose members are all absent replicates these messages instead.
 
 Devices of release 0.1.0 have no members, and their messages are handed out like all others.
 """
@@ -74,31 +74,31 @@ PREFIX: Final = "$share/"
 TICK_S: Final = 0.5
 ANNOUNCE_S: Final = 1.0
 LOST_S: Final = 7.0
-"""After three announcements of release 0.3.0 that did not arrive."""
+"""Silence after which a device's members are considered lost: three missed announcements of release 0.3.0."""
 LOST_MAX: Final = 1_024
-"""Devices that are remembered to have lost members, 100 KB."""
+"""Maximum devices that are remembered as having lost members (100 KB)."""
 ANSWER_S: Final = 2.0
-"""How long a device may take to answer. The answer may overtake the question, so the next announcement counts, too."""
+"""How long a device may take to answer. The answer may overtake the request, so the next announcement is accepted too.
+"""
 ANSWER_0_3_S: Final = 3.0
-"""The same for releases up to 0.3.0, which announce their members every 2 s."""
+"""Replaces ANSWER_S for releases up to 0.3.0, which announce their members every 2 s."""
 REPORT_S: Final = 0.02
-"""Between two reports of messages that are done: 1 % of the processor's time at most."""
+"""Minimum interval between completion reports, which keeps them below 1 % of the CPU time."""
 SETTLE_S: Final = 0.5
 """How long messages wait for the announcements and reports of other devices when members have changed. A mesh answers
 in a tenth of that."""
 REPORTED_BYTES_MAX: Final = 100_000
-"""Length of the reports of each kind in one notice, so that both kinds fit in a message."""
+"""Maximum size of the completions, and of the claims, in one notice, so that both fit into a message."""
 _ID_BYTES: Final = 26
-"""What an id of a message takes in JSON, besides its origin; as much as that of a subscription."""
+"""Size of a message id in JSON, without its origin. A subscription's id has the same size."""
 MOVED_BYTES_MAX: Final = 64 * 1024
-"""Messages that are handed over in one notice, twice a second. A larger one goes alone."""
+"""Maximum size of the messages that are handed over in one notice, twice a second. A larger message is sent alone."""
 MOVABLE_BYTES_MAX: Final = 180 * 1024
-"""A larger message does not fit into a notice."""
+"""The largest message that fits into a notice."""
 FINISH_S: Final = 10.0
-"""How long the last member here counts after it has unsubscribed, while it has not acknowledged all that it has."""
+"""How long the last local member still counts after unsubscribing, while it has unacknowledged messages."""
 ALONE_S: Final = 60.0
-"""How long messages are kept when there is no member any more, here or on devices that can be reached: a program may
-start again."""
+"""How long messages are kept when no member is left, here or on any reachable device, since a program may restart."""
 
 
 def split_shared(topic_filter: str) -> tuple[str, str] | None:
@@ -121,12 +121,12 @@ class SharedSubscriptions:
 
     Args:
         device: This device.
-        limits: Bounds.
-        counters: Where dropped messages are counted.
-        journal: Where messages for persistent sessions are stored.
-        trie: Where the filters are.
+        limits: The broker's limits.
+        counters: Counts dropped messages.
+        journal: Stores the messages for persistent sessions.
+        trie: The broker's topic filters.
         wrote: Called with each session that has something to write.
-        notify: Sends a notice to all devices, at this QoS. Returns False if there is no room for it now.
+        notify: Broadcasts a notice at the given QoS. Returns False if the node is full.
         clock: Returns the hybrid clock.
         has_neighbours: Returns whether there are other devices.
     """
@@ -156,28 +156,28 @@ class SharedSubscriptions:
         self._has_neighbours = has_neighbours
         self._started = False
         self._groups: dict[str, SharedSubscription] = {}
-        """By the hash of the name."""
+        """The subscriptions by key, which is the hash of the name."""
         self._steps: dict[str, Steps] = {}
-        """By the same: this device's members."""
+        """By key: the history of this device's member count."""
         self._connected: set[Session | ProgramMember] = set()
         """The members that are connected."""
         self._others: dict[str, tuple[float, dict[str, DeviceMembers]]] = {}
-        """By other device: until when it must announce its members again, and these."""
+        """By other device: the deadline for its next announcement, and its members."""
         self.has_to_tell = False
-        """Whether `tell_division` must be called before the next message above QoS 0."""
+        """Whether `announce_division` must be called before the next message above QoS 0."""
         self._divisions = Divisions()
         self._division: tuple[int, frozenset[str]] = 0, frozenset()
-        """From which hybrid clock this device's messages are divided among which devices."""
+        """This device's current division: the hybrid clock from which it applies, and its devices."""
         self._lost: dict[str, int] = {}
         """By other device: the hybrid clock at which it last lost members."""
         self._left_s: dict[str, float] = {}
-        """By subscription without members here: since when."""
+        """By key of a subscription without local members: the monotonic time at which the last one left."""
         self._announced_s = 0.0
         self._changed = self._asks = False
         self._timer: asyncio.TimerHandle | None = None
         self._reports: asyncio.TimerHandle | None = None
         self._reported_s = 0.0
-        self._unnamed = 0
+        self._local_serial = 0
 
     def __len__(self) -> int:
         return len(self._groups)
@@ -185,7 +185,7 @@ class SharedSubscriptions:
     # Members.
 
     def subscribe(self, session: Session | ProgramMember, name: str, options: int) -> None:
-        """Add a member. The name is valid."""
+        """Add a member. The subscription's name must be valid."""
         key = _key(name)
         group = self._groups.get(key) or self._open(key, name)
         self._left_s.pop(key, None)
@@ -218,7 +218,7 @@ class SharedSubscriptions:
         return group
 
     def on_link(self, *, up: bool) -> None:
-        """Learn the members of the devices that can be reached now."""
+        """Request the members of the devices that are reachable after a link came up or went down."""
         if up:
             for group in self._groups.values():
                 group.settles_s = time.monotonic() + SETTLE_S
@@ -226,7 +226,7 @@ class SharedSubscriptions:
         self._ask()
 
     def on_joining(self) -> None:
-        """Note that this device joins a mesh, which does not deliver to it what was published before."""
+        """Record that this device joins a mesh, whose earlier messages it will not receive."""
         for group in self._groups.values():
             group.missed_before = self._clock() + LEAD
 
@@ -258,7 +258,7 @@ class SharedSubscriptions:
             self._wind_up(key, group)
 
     def client_connected(self, session: Session) -> None:
-        """Count a member from now on."""
+        """Start to count a member that has connected."""
         if any(session in group.sessions for group in self._groups.values()):
             self._connected.add(session)
             self._members_changed(self._groups)
@@ -274,7 +274,7 @@ class SharedSubscriptions:
         self._members_changed(self._groups)
 
     def _members_changed(self, keys: Iterable[str]) -> None:
-        """Count this device's members of some subscriptions anew."""
+        """Recount this device's members of these subscriptions."""
         has_others = self._has_neighbours()
         clock = self._clock()
         for key in keys:
@@ -290,18 +290,21 @@ class SharedSubscriptions:
         self._tick_soon()
 
     def _compare_division(self) -> None:
-        """Find out whether this device's next message is divided among others than the last one."""
+        """Check whether this device's division has changed, so that it must be announced before the next message."""
         self.has_to_tell = self._known_devices() != self._division[1]
 
     def _known_devices(self) -> frozenset[str]:
-        """Return the devices with members that this one knows."""
+        """Return the devices that are known to have connected members, including this one."""
         own = [self._device] if any(self._steps.values()) else []
         return frozenset(
-            (*own, *(name for name, (_, each) in self._others.items() if _counts(each)))
+            (
+                *own,
+                *(name for name, (_, each) in self._others.items() if _has_connected_members(each)),
+            )
         )
 
     def tell_division(self) -> None:
-        """Tell all devices among whom this device's next messages are divided."""
+        """Announce the devices among which this device's next messages are distributed."""
         self.has_to_tell = False
         division = self._clock(), self._known_devices()
         if self._notify(self._announcement(division), 1):
@@ -336,8 +339,8 @@ class SharedSubscriptions:
     ) -> None:
         """Give a message to a subscription that it matches. `source` is None if only this device has it."""
         if source is None:
-            self._unnamed += 1
-            source = ("", self._unnamed, False)
+            self._local_serial += 1
+            source = ("", self._local_serial, False)
         origin, clock, late = source
         message = SharedMessage((origin, clock), flags, topic_field, payload, passed_on)
         message.arrived = self._clock()
@@ -371,11 +374,11 @@ class SharedSubscriptions:
         group.restore(map(SharedMessage.restored, stored.messages))
 
     def changes(self) -> list[Change]:
-        """Describe all stored messages."""
+        """Return journal changes that recreate all stored messages."""
         return [change for group in self._groups.values() for change in group.changes()]
 
     def expiring(self) -> Iterator[list[Change]]:
-        """Describe the stored messages that expire, some at a time."""
+        """Yield batches of journal changes for the stored messages that expire."""
         return chain.from_iterable([group.expiring() for group in self._groups.values()])
 
     # The other devices.
@@ -400,7 +403,7 @@ class SharedSubscriptions:
             return
         if notice.members is not None:
             self._set_members(device, notice.members, time.monotonic() + LOST_S)
-            if _counts(notice.members):
+            if _has_connected_members(notice.members):
                 self._divisions.heard(device)
         if notice.among is not None:
             among = frozenset(notice.among)
@@ -412,13 +415,13 @@ class SharedSubscriptions:
         for group, message_id in self._reported(notice.taken):
             group.on_taken(message_id, device, notice.clock)
         if notice.taken and notice.clock < self._lost.get(device, 0):
-            return  # others have taken over what it copied
+            return  # stale: other devices have since taken over these messages
         given = set(self._reported(notice.given.get(self._device, {})))
         for moved in notice.moved:
             self._on_moved(moved, given)
-        for heir, message_ids in notice.given.items():
+        for new_owner, message_ids in notice.given.items():
             for group, message_id in self._reported(message_ids):
-                group.on_given(message_id, heir, notice.clock)
+                group.on_given(message_id, new_owner, notice.clock)
         if notice.asks:
             self._expect_answers()
             if self._groups:
@@ -438,9 +441,9 @@ class SharedSubscriptions:
             self._lost[device] = self._clock()
             if len(self._lost) > LOST_MAX:
                 del self._lost[next(iter(self._lost))]
-        if _counts(former) != _counts(members):
+        if _has_connected_members(former) != _has_connected_members(members):
             self._compare_division()
-        if self._timer is None or members.keys() - former.keys():  # a backlog may wait for it
+        if self._timer is None or members.keys() - former.keys():  # a backlog may be waiting for it
             self._tick_soon()
         for key, group in self._groups.items():
             holds, steps = members.get(key, (0, []))
@@ -468,7 +471,7 @@ class SharedSubscriptions:
         except (ValueError, IndexError):
             matches = False
         if matches:
-            # The stored time is by the other device's wall clock.
+            # The stored expiry time is by the other device's wall clock, so recompute it.
             message.flags &= PUBLISH_FLAGS
             if moved.left_ms > 0:
                 message.flags |= now_ms() + moved.left_ms << EXPIRES_SHIFT
@@ -517,7 +520,7 @@ class SharedSubscriptions:
             self._tick_soon(TICK_S / 50 if has_more and has_room else TICK_S)
 
     def _report_soon(self) -> None:
-        """Report what is done, at the end of this turn if possible."""
+        """Schedule a completion report, at the end of this turn if possible."""
         if self._reports is None and self._started and self._has_neighbours():
             delay_s = max(0.0, self._reported_s + REPORT_S - time.monotonic())
             self._reports = asyncio.get_running_loop().call_later(delay_s, self._report_done)
@@ -527,9 +530,9 @@ class SharedSubscriptions:
         self.report()
 
     def report(self) -> bool:
-        """Report which messages are done, and which this device has. Returns False if that must be tried again later.
+        """Report completed and claimed messages. Return False if the report must be retried later.
 
-        The mesh keeps the reports for devices that are cut off now.
+        The mesh keeps the reports for devices that are currently cut off.
         """
         groups = self._groups
         for group in groups.values():
@@ -549,59 +552,62 @@ class SharedSubscriptions:
         return True
 
     def _next_reports(self, kind: Literal["done", "taken"]) -> dict[str, list[MessageId]]:
-        found: dict[str, list[MessageId]] = {}
+        batch: dict[str, list[MessageId]] = {}
         left_bytes = REPORTED_BYTES_MAX
         for key, group in self._groups.items():
             for message_id in getattr(group, kind):
-                left_bytes -= _ID_BYTES * (1 + (key not in found)) + len(message_id[0])
+                left_bytes -= _ID_BYTES * (1 + (key not in batch)) + len(message_id[0])
                 if left_bytes < 0:
-                    return found
-                found.setdefault(key, []).append(message_id)
-        return found
+                    return batch
+                batch.setdefault(key, []).append(message_id)
+        return batch
 
     def _share_backlog(self, key: str, group: SharedSubscription) -> None:
-        """Copy what waits here to devices that came later, and leave them their part of it."""
+        """Replicate the local backlog to devices that joined later, and assign them their share of it."""
         now = self._clock()
-        found: list[SharedMessage] = []
+        batch: list[SharedMessage] = []
         given: dict[str, list[MessageId]] = {}
-        for message, heir in group.to_share(MOVED_BYTES_MAX, now):
+        for message, new_owner in group.to_share(MOVED_BYTES_MAX, now):
             if message.size_bytes <= MOVABLE_BYTES_MAX:
-                found.append(message)
-                if heir:
-                    given.setdefault(heir, []).append(message.message_id)
-        if not found:
+                batch.append(message)
+                if new_owner:
+                    given.setdefault(new_owner, []).append(message.message_id)
+        if not batch:
             return
         notice = ShareNotice(
             clock=now,
-            taken=_by_origin({key: [each.message_id for each in found]}),
-            moved=[_moved(key, each) for each in found],
-            given={heir: _by_origin({key: message_ids}) for heir, message_ids in given.items()},
+            taken=_by_origin({key: [each.message_id for each in batch]}),
+            moved=[_moved(key, each) for each in batch],
+            given={
+                new_owner: _by_origin({key: message_ids})
+                for new_owner, message_ids in given.items()
+            },
         )
         if not self._notify(notice, 1):
-            return  # they stay here
-        group.on_reported((each.message_id for each in found), now)
-        for heir, message_ids in given.items():
+            return  # the messages stay here
+        group.on_reported((each.message_id for each in batch), now)
+        for new_owner, message_ids in given.items():
             for message_id in message_ids:
-                group.on_given(message_id, heir, now)
+                group.on_given(message_id, new_owner, now)
 
     def _copy_for_absent(self, key: str, group: SharedSubscription) -> None:
-        """Copy what waits for absent members here to devices whose connected members came later."""
+        """Replicate the backlog of absent local members to devices whose connected members joined later."""
         others = (members[key] for _, members in self._others.values() if key in members)
         since = min((holds for holds, steps in others if steps), default=0)
         if since <= group.copied_before:
             return
         if time.monotonic() < group.settles_s + LATE_S:  # reports may be on the way
             return
-        found = group.only_here(since, MOVED_BYTES_MAX)
-        if not found:
+        batch = group.only_here(since, MOVED_BYTES_MAX)
+        if not batch:
             group.copied_before = since
-        moved = [_moved(key, each) for each in found if each.size_bytes <= MOVABLE_BYTES_MAX]
+        moved = [_moved(key, each) for each in batch if each.size_bytes <= MOVABLE_BYTES_MAX]
         if not moved or self._notify(ShareNotice(moved=moved), 1):
-            for message in found:
-                message.arrived = since  # only devices that come later still get it again
+            for message in batch:
+                message.arrived = since  # only devices that join even later get it again
 
     def _wind_up(self, key: str, group: SharedSubscription) -> None:
-        """Hand over the messages of a subscription without members here, and forget it."""
+        """Hand over the messages of a subscription without local members, and then remove the subscription."""
         if self._steps.get(key):
             if self._is_finishing(key, group):
                 return
@@ -632,7 +638,7 @@ class SharedSubscriptions:
             self._steps.pop(key, None)
 
 
-def _counts(members: dict[str, DeviceMembers]) -> bool:
+def _has_connected_members(members: dict[str, DeviceMembers]) -> bool:
     """Return whether any member of a device is connected."""
     return any(steps for _, steps in members.values())
 
@@ -652,9 +658,9 @@ def _moved(key: str, message: SharedMessage) -> MovedMessage:
 
 
 def _by_origin(reported: dict[str, list[MessageId]]) -> MessageIds:
-    found: MessageIds = {}
+    batch: MessageIds = {}
     for key, message_ids in reported.items():
-        origins = found[key] = {}
+        origins = batch[key] = {}
         for origin, clock in message_ids:
             origins.setdefault(origin, []).append(clock)
-    return found
+    return batch

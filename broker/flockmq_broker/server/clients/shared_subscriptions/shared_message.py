@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 __all__ = ["WAITS", "SharedMessage"]
 
 WAITS: Final = "?"
-"""Instead of the responsible device: none is chosen yet."""
+"""Placeholder for the responsible device while none has been chosen."""
 _CLOCK_BYTES: Final = 8
 
 
@@ -56,13 +56,14 @@ class SharedMessage:
         self.payload = payload
         self.passed_on = passed_on  # MQTT 5 properties
         self.responsible = WAITS  # the device that hands it out; empty if no member is connected
-        self.claimed = 0  # the hybrid clock at which that device reported to have it; 0: not yet
-        self.is_offered = False  # whether that device was given it, and has not reported it yet
-        self.reported = 0  # the hybrid clock at which this device last reported to have it
-        self.attempt = 0  # devices that should have handed it out and did not
+        self.claimed = 0  # the hybrid clock at which that device claimed it; 0: unclaimed
+        self.is_offered = False  # whether that device was given it, and has not claimed it yet
+        self.reported = 0  # the hybrid clock at which this device last claimed it
+        self.attempt = 0  # the number of devices that were chosen and failed to hand it out
         self.check_s = 0.0  # when to check it again; 0: not planned
-        self.serial = 0  # in the journal; 0: not stored
-        self.arrived = 0  # by this device's hybrid clock, which may differ from the origin's; 0: before the last start
+        self.serial = 0  # journal serial; 0: not stored
+        # The arrival time by this device's hybrid clock, which may differ from the origin's; 0: before the last start.
+        self.arrived = 0
 
     @property
     def qos(self) -> int:

@@ -1,8 +1,9 @@
-"""One shared subscription, as far as this device holds it: its local members, and the messages that are not finished.
+"""One device's part of a shared subscription: its local members, and the unfinished messages.
 
-Every device with members holds each message until one of them reports it done. One device hands it out (`members.py`,
-`partitioning.py`). If that device loses its members, or does not report within UNCLAIMED_S that it has the message, the
-next one does. So a message can be processed twice after a failure, and is lost only if all devices that hold it fail.
+Every device with members holds each message until some device reports it done. One device is responsible for handing it
+out (`members.py`, `partitioning.py`), and claims it by reporting it as `taken`. If that device loses its members, or
+does not claim the message within UNCLAIMED_S, the next device takes over. So a message can be processed twice after a
+failure, and is lost only if all devices that hold it fail.
 """
 
 from __future__ import annotations
@@ -40,28 +41,29 @@ if TYPE_CHECKING:
 __all__ = ["LATE_S", "SharedSubscription"]
 
 UNCLAIMED_S: Final = 6.0
-"""How long another device may take to report that it has a message. It does so after CLAIM_S, or LATE_S later if the
-message had to be repaired there."""
+"""How long another device may take to claim a message. It claims after CLAIM_S, or LATE_S later if the message reached
+it by repair."""
 CLAIM_S: Final = 1.0
-"""Messages that are done sooner, as most are, need no report that a device has them."""
+"""Delay before a message is claimed. Most messages are done sooner, and need no claim."""
 LATE_S: Final = 3.0
-"""How long a message that was repaired waits for reports that it is done: those are repaired at the same time."""
+"""How long a message that arrived by repair waits for completion reports, which are repaired at the same time."""
 TAKE_OVER_S: Final = 0.5
-"""How long a device that takes over a message waits for reports that another one does. The later report counts."""
+"""How long a device that takes over a message waits for competing claims. The later claim wins."""
 RETRY_S: Final = 1.0
-"""How long a message waits that a program has handed back, unless another device gets it at the next tick. One that
-always fails is then no load. Guess."""
+"""Retry delay for a message that a program has handed back, unless another device gets it at the next tick. A message
+that always fails then causes little load. The value is an estimate."""
 CHECKED_MAX: Final = 500
-"""Messages that are assigned at once, 2 ms."""
+"""Maximum messages assigned in one batch, which takes 2 ms."""
 MOVED_MAX: Final = 500
-"""Messages in one notice, which take 200 bytes each besides their content."""
+"""Maximum messages in one notice. Each takes 200 bytes besides its content."""
 CLAIMED_MAX: Final = 1_000
-"""Messages that are reported at once, 2 ms."""
+"""Maximum messages claimed in one batch, which takes 2 ms."""
 EARLY_MAX: Final = 50_000
-"""Reports about messages that are not here, 10 MB. After a split as many can be repaired before the messages."""
+"""Maximum reports about messages that have not arrived (10 MB). After a partition, this many reports can be repaired
+before their messages."""
 
 _DONE: Final = (0, "")
-"""Instead of the clock and device of a report that a device has a message."""
+"""Stands for a completion report in `_early`, in place of the clock and device of a claim."""
 
 
 class HeldTotal:
@@ -77,10 +79,10 @@ class SharedSubscription:
     Args:
         device: This device.
         name: `$share/{name}/{filter}`.
-        limits: Bounds.
+        limits: The broker's limits.
         total: Counts the messages of all subscriptions.
-        journal: Where messages are stored if a member has a persistent session.
-        divisions: Among which devices messages are divided.
+        journal: Stores the messages if a member has a persistent session.
+        divisions: The devices among which each origin's messages are distributed.
         wrote: Called with each session that has something to write.
         on_done: Called when there is a message to report as done.
     """
@@ -99,18 +101,20 @@ class SharedSubscription:
         self.name = name
         self.members = Members()
         self.sessions: dict[Session | ProgramMember, int] = {}
-        """Its members on this device with the options of their subscriptions, absent ones too."""
+        """The members on this device, including absent ones, with their subscription options."""
         self.since = 0
         """This device holds the messages published from this hybrid clock on."""
         self.missed_before = 0
-        """Before this hybrid clock it may lack messages of other devices even so, since it has joined the mesh then."""
+        """The hybrid clock at which this device joined the mesh. Despite `since`, it may lack other devices' earlier
+        messages."""
         self.copied_before = 0
-        """What arrived before this hybrid clock has been copied to others, since all members here were absent."""
+        """Messages that arrived before this hybrid clock were replicated to other devices, since all local members were
+        absent."""
         self.settles_s = 0.0
-        """Until then messages wait, since the other devices' members are not known yet."""
+        """Monotonic time until which messages wait, since the other devices' members are not known yet."""
         self.done: list[MessageId] = []
         self.taken: list[MessageId] = []
-        """What to report to the other devices."""
+        """The completions (`done`) and claims (`taken`) that have yet to be reported to the other devices."""
         self._device = device
         self._limits = limits
         self._total = total
@@ -118,28 +122,30 @@ class SharedSubscription:
         self._divisions = divisions
         self._wrote = wrote
         self._on_done = on_done
-        self._turns: deque[Session | ProgramMember] = deque()
+        self._round_robin: deque[Session | ProgramMember] = deque()
         self._is_stored = False  # whether a member has a persistent session
         self._held: dict[MessageId, SharedMessage] = {}
         self.size_bytes = 0
-        """Of the messages that are not finished."""
+        """The total size of the unfinished messages."""
         self._ready: deque[SharedMessage] = deque()
-        """To be handed out here as soon as a member is free. Those that are not this device's any more are skipped."""
+        """Messages to hand out as soon as a local member is free. Those that were reassigned to another device are
+        skipped."""
         self._handed_out: dict[MessageId, Session | ProgramMember] = {}
         self._unclaimed: dict[MessageId, float] = {}
-        """This device's messages that it has not reported to have, and since when it has them."""
+        """The messages that this device is responsible for and has not claimed, with the time of their assignment."""
         self._checks: list[tuple[float, MessageId]] = []
-        """A heap of the messages to check again, by time. A row counts if its time is still `SharedMessage.check_s`."""
-        self._backlog = Backlog()
+        """A heap of messages to check again, by time. An entry is valid only if its time equals
+        `SharedMessage.check_s`."""
+        self._replication = Backlog()
         self._early: OrderedDict[MessageId, tuple[int, str]] = OrderedDict()
-        """Reports about messages that are not here: done, or when which device had them."""
+        """Reports that arrived before their messages: `_DONE`, or the clock and device of a claim."""
 
     # Members.
 
     def add(self, session: Session | ProgramMember, options: int) -> None:
         """Add a member, or change its options."""
         if session not in self.sessions:
-            self._turns.append(session)
+            self._round_robin.append(session)
         if isinstance(session, ProgramMember):
             session.hand_out = self.hand_out
         self.sessions[session] = options
@@ -149,16 +155,16 @@ class SharedSubscription:
                 self._store(message)
 
     def remove(self, session: Session | ProgramMember) -> None:
-        """Remove a member. What it has not acknowledged stays with it until its connection ends."""
+        """Remove a member. It keeps its unacknowledged messages until its connection ends."""
         if self.sessions.pop(session, None) is not None:
-            self._turns.remove(session)
-            if self.sessions:  # otherwise the last one may return
+            self._round_robin.remove(session)
+            if self.sessions:  # with no members left, keep storing: the last one may return
                 self._is_stored = any(not each.clean for each in self.sessions)
 
     def client_left(self, session: Session | ProgramMember) -> None:
-        """Give what an absent member has not acknowledged to others."""
-        back = [name for name, member in self._handed_out.items() if member is session]
-        for message_id in reversed(back):
+        """Redeliver the unacknowledged messages of a disconnected member to other members."""
+        unacknowledged = [name for name, member in self._handed_out.items() if member is session]
+        for message_id in reversed(unacknowledged):
             del self._handed_out[message_id]
             message = self._held.get(message_id)
             if message is None:
@@ -172,10 +178,10 @@ class SharedSubscription:
     def set_members(
         self, device: str, steps: Steps, holds: int, settle_s: float, *, is_new: bool = False
     ) -> None:
-        """Set the connected members of a device, and from which hybrid clock it holds all messages.
+        """Set a device's connected members, and the hybrid clock from which it holds all messages.
 
-        If it had none in between, its messages are assigned anew after `settle_s`: by then its reports are here.
-        `is_new`: it has had none before, so there are no reports to wait for.
+        If the device was without members in between, its messages are reassigned after `settle_s`, by when its reports
+        have arrived. `is_new` means that it never had members before, so there are no reports to wait for.
         """
         former, was_empty = self.members.since(device), not self.members
         self.members.set(device, steps, holds)
@@ -183,7 +189,7 @@ class SharedSubscription:
         if former and former != self.members.since(device):
             self._release(device, now_s + settle_s)
         if steps and former != self.members.since(device) and device != self._device:
-            self._backlog.plan(now_s + LATE_S, at_once=is_new)
+            self._replication.plan(now_s + LATE_S, at_once=is_new)
         if was_empty and self.members:
             self.settles_s = max(self.settles_s, now_s + settle_s)
             self._release("", self.settles_s)
@@ -201,9 +207,14 @@ class SharedSubscription:
     # Messages.
 
     def offer(self, message: SharedMessage, *, late: bool) -> None:
-        """Take a message that matches. `late`: it was repaired, so others may have it or have finished it."""
+        """Accept a matching message.
+
+        `late` means that it arrived by repair, so others may have claimed or finished it.
+        """
         message_id = message.message_id
-        if message_id in self._held or self._early.get(message_id) == _DONE:  # more copies may come
+        if (
+            message_id in self._held or self._early.get(message_id) == _DONE
+        ):  # duplicates may follow
             return
         early = self._early.pop(message_id, None)
         if not message.qos:
@@ -224,21 +235,21 @@ class SharedSubscription:
                 self.hand_out()
 
     def offer_moved(self, message: SharedMessage, now: int, *, is_given: bool) -> None:
-        """Take another device's copy of a message. This one may have had it before, and may know that it is done.
+        """Accept another device's replica of a message, unless this device must have had and finished it already.
 
-        A stamp ahead of `now` does not show that, since its origin's clock is wrong. One that `is_given` to this
-        device is always taken, since no other one would hand it out.
+        A timestamp ahead of `now` does not prove that, since its origin's clock is wrong. A message that `is_given` to
+        this device is always accepted, since no other device would hand it out.
         """
         if is_given or not self._complete_since <= message.message_id[1] <= now + LEAD:
             self.offer(message, late=True)
 
     @property
     def _complete_since(self) -> int:
-        """A message from this hybrid clock on that is not held here is done."""
+        """The hybrid clock from which this device received every message, so any that it does not hold is done."""
         return max(self.since, self.missed_before)
 
     def restore(self, messages: Iterable[SharedMessage]) -> None:
-        """Take the messages from before the last start."""
+        """Restore the messages that were stored before the last start."""
         for message in messages:
             self._count(message, 1)
             self._check_at(message, time.monotonic() + LATE_S)
@@ -257,18 +268,18 @@ class SharedSubscription:
         return (self.stored_as, message.serial, 0, 0, *message.stored())
 
     def changes(self) -> list[Change]:
-        """Describe all stored messages, for a journal that could not be stored."""
+        """Return journal changes that recreate all stored messages, for use after a failed commit."""
         return [
             ("queue", self._stored(message)) for message in self._held.values() if message.serial
         ]
 
     def expiring(self) -> Iterator[list[Change]]:
-        """Describe the stored messages that expire, some at a time. Others may be added and removed meanwhile."""
+        """Yield batches of journal changes for the stored messages that expire. They may change between batches."""
         held = iter([each for each in self._held.values() if each.flags >> EXPIRES_SHIFT])
-        while some := list(islice(held, DESCRIBED_AT_ONCE)):
+        while chunk := list(islice(held, DESCRIBED_AT_ONCE)):
             yield [
                 ("queue", self._stored(message))
-                for message in some
+                for message in chunk
                 if message.serial and self._held.get(message.message_id) is message
             ]
 
@@ -330,13 +341,13 @@ class SharedSubscription:
                 return
 
     def _hand_to_next(self, message: SharedMessage) -> bool:
-        """Give a message to the next member that takes it. Returns False if none does now."""
+        """Give a message to the next free member, round-robin. Return False if no member accepts it now."""
         refused = 0
-        for _ in range(len(self._turns)):
-            session = self._turns[0]
-            self._turns.rotate(-1)
+        for _ in range(len(self._round_robin)):
+            session = self._round_robin[0]
+            self._round_robin.rotate(-1)
             if not session.takes_shared and (message.qos or not isinstance(session, ProgramMember)):
-                continue  # at QoS 0, a program has a queue
+                continue  # busy; only a program accepts QoS 0 anyway, since it has a queue
             access = session.access
             if message.qos and access is not None:
                 following = (other.topic_field for other in self._ready)
@@ -348,7 +359,7 @@ class SharedSubscription:
             self._deliver(message, session)
             self._wrote(session)
             return True
-        if refused and refused == sum(session.output is not None for session in self._turns):
+        if refused and refused == sum(session.output is not None for session in self._round_robin):
             self._finish(message)  # the plugins let no member receive it
             return True
         return False
@@ -388,7 +399,7 @@ class SharedSubscription:
         elif self._handed_out.pop(message.message_id, None) is not None:
             self._check_at(message, time.monotonic() + RETRY_S)
             if len(self.members) > 1:
-                self._backlog.pass_on(message.message_id)
+                self._replication.pass_on(message.message_id)
             self.hand_out()
 
     def _on_acknowledged(self, message: SharedMessage) -> None:
@@ -404,7 +415,9 @@ class SharedSubscription:
     def _end(self, message_id: MessageId) -> bool:
         """Drop a message that is done. Returns False if it is not held."""
         was_held = self._forget(message_id)
-        if not was_held or message_id[1] < self._complete_since:  # it may still come, or come again
+        if (
+            not was_held or message_id[1] < self._complete_since
+        ):  # it may still arrive, or arrive again
             self._note_early(message_id, _DONE)
         return was_held
 
@@ -431,16 +444,16 @@ class SharedSubscription:
         self._end(message_id)
 
     def on_taken(self, message_id: MessageId, device: str, clock: int) -> None:
-        """Leave a message to a device that has reported at `clock` to have it, unless a later report counts."""
+        """Apply another device's claim of a message, made at `clock`, unless a later claim wins."""
         since = self.members.since(device)
-        if clock < since - LEAD:  # it has had no members in between
+        if clock < since - LEAD:  # stale: the device was without members since then
             return
         message = self._held.get(message_id)
         if message is None:
             if self._early.get(message_id) != _DONE:
                 self._note_early(message_id, (clock, device))
         elif (clock, device) < (message.reported, self._device):
-            return  # that device leaves it to this one's report
+            return  # this device's later claim wins
         elif (clock, device) > (message.claimed, message.responsible):
             message.claimed, message.responsible, message.is_offered = clock, device, False
             self._unclaimed.pop(message_id, None)
@@ -449,14 +462,14 @@ class SharedSubscription:
             message.is_offered = False
 
     def on_reported(self, message_ids: Iterable[MessageId], clock: int) -> None:
-        """Note that the other devices learn which messages this device has."""
+        """Record that this device's claims of these messages were sent."""
         for message_id in message_ids:
             if self._is_here(message_id):
                 message = self._held[message_id]
                 message.claimed = message.reported = clock
 
     def check(self) -> bool:
-        """Assign the messages whose time has come, and note what to report. Returns whether there are more."""
+        """Assign the messages that are due, and collect the claims to report. Return whether more work is due."""
         now_s = time.monotonic()
         for _ in range(CHECKED_MAX):
             if not self._checks or self._checks[0][0] > now_s:
@@ -481,43 +494,52 @@ class SharedSubscription:
         return is_due or len(self.taken) >= CLAIMED_MAX
 
     def withdraw_claims(self) -> None:
-        """Report no message that is another device's by now: each would leave it to the other one."""
+        """Withdraw unsent claims of messages that another device has claimed, or each would defer to the other."""
         self.taken = [message_id for message_id in self.taken if self._is_here(message_id)]
 
     def to_share(self, bytes_max: int, now: int) -> list[tuple[SharedMessage, str]]:
-        """Return what is to be copied to the other devices next: at most `bytes_max`, or one message.
+        """Return the next messages to replicate to the other devices: at most `bytes_max`, or a single message.
 
-        With each comes the device that is to hand it out from now on; empty if it stays here.
+        Each comes with the device that is to hand it out from now on; empty if this device remains responsible.
         """
-        found: list[tuple[SharedMessage, str]] = []
-        waiting = self._backlog.waiting(time.monotonic(), filter(self._is_here, self._held))
-        while waiting and len(found) < MOVED_MAX:
+        batch: list[tuple[SharedMessage, str]] = []
+        waiting = self._replication.waiting(time.monotonic(), filter(self._is_here, self._held))
+        while waiting and len(batch) < MOVED_MAX:
             message_id, has_failed = next(iter(waiting.items()))
             if self._is_here(message_id):
                 message = self._held[message_id]
                 bytes_max -= message.size_bytes
-                if found and bytes_max < 0:
+                if batch and bytes_max < 0:
                     break
-                found.append((message, self._heir(message_id, now, has_failed=has_failed)))
+                batch.append((message, self._new_owner(message_id, now, has_failed=has_failed)))
             del waiting[message_id]
-        return found
+        return batch
 
-    def _heir(self, message_id: MessageId, now: int, *, has_failed: bool) -> str:
-        """Return the next device if a message has failed here, else one that came too late to get its part."""
+    def _new_owner(self, message_id: MessageId, now: int, *, has_failed: bool) -> str:
+        """Return the device that takes a message over; empty if it stays here.
+
+        That is the next device if the message failed here, or else a device that joined too late to get its share.
+        """
         if message_id in self._handed_out:
             return ""
         if has_failed:
             others = self.members.after(self._device)
             return next((each for each in others if each in self._divisions), "")
-        heir = self.members.choose(message_id, 0, at=now + LEAD)
+        new_owner = self.members.choose(message_id, 0, at=now + LEAD)
         among = self._divisions.of(message_id)
-        is_late = self.members.came_after(heir, message_id[1]) or (among and heir not in among)
-        return heir if is_late and heir != self._device and heir in self._divisions else ""
+        is_late = self.members.came_after(new_owner, message_id[1]) or (
+            among and new_owner not in among
+        )
+        return (
+            new_owner
+            if is_late and new_owner != self._device and new_owner in self._divisions
+            else ""
+        )
 
     def on_given(self, message_id: MessageId, device: str, clock: int) -> None:
-        """Leave a message to a device, which may be this one, since the one that had it has decided so.
+        """Reassign a message to a device, possibly this one, as decided by the device that was responsible.
 
-        Unless that device reports to have it, it is assigned anew.
+        Unless the new device claims the message, it is assigned again.
         """
         self.on_taken(message_id, device, clock + 1)
         message = self._held.get(message_id)
@@ -526,7 +548,7 @@ class SharedSubscription:
         if device == self._device:
             self.taken.append(message_id)
             self._check_at(message, time.monotonic())
-        elif message.claimed == clock + 1:  # otherwise its report has come first
+        elif message.claimed == clock + 1:  # otherwise the new device's claim has arrived first
             message.is_offered = True
             self._check_at(message, time.monotonic() + UNCLAIMED_S)
 
@@ -541,7 +563,7 @@ class SharedSubscription:
         if message.claimed:
             since = self.members.since(message.responsible)
             if 0 < since <= message.claimed + LEAD and not message.is_offered:
-                return  # that device has it
+                return  # the claim is still valid
             message.claimed, message.attempt, message.is_offered = 0, 0, False
         elif now_s < self.settles_s:
             self._check_at(message, self.settles_s)
@@ -553,11 +575,11 @@ class SharedSubscription:
             message.attempt += 1
         self._assign(message)
 
-    # The end.
+    # Winding up.
 
     @property
     def is_processing(self) -> bool:
-        """Whether a member here has not acknowledged a message yet."""
+        """Whether a local member has an unacknowledged message."""
         return bool(self._handed_out)
 
     @property
@@ -566,21 +588,21 @@ class SharedSubscription:
         return not self._held and not self.done
 
     def only_here(self, since: int, bytes_max: int) -> list[SharedMessage]:
-        """Return messages that arrived before `since`, and that no member here is processing.
+        """Return messages that arrived before `since`, and that no local member is processing.
 
-        At least one if there is any, and otherwise not more than `bytes_max`.
+        The result has at most `bytes_max`, but at least one message if there is any.
         """
-        found: list[SharedMessage] = []
+        batch: list[SharedMessage] = []
         for message_id, message in self._held.items():
             if message.arrived < since and message_id not in self._handed_out:
                 bytes_max -= message.size_bytes
-                if found and (bytes_max < 0 or len(found) == MOVED_MAX):
+                if batch and (bytes_max < 0 or len(batch) == MOVED_MAX):
                     break
-                found.append(message)
-        return found
+                batch.append(message)
+        return batch
 
     def drop(self, messages: Iterable[SharedMessage] | None = None) -> None:
-        """Drop messages, or all that no member here is processing."""
+        """Drop these messages, or all messages, except those that a local member is processing."""
         for message in list(self._held.values()) if messages is None else messages:
             if message.message_id not in self._handed_out:
                 self._forget(message.message_id)

@@ -1,4 +1,4 @@
-"""Notices between devices about their clients, as JSON on a topic that clients neither receive nor write."""
+"""Notices between devices about their clients, as JSON on a topic that clients can neither read nor write."""
 
 from typing import Final
 
@@ -8,16 +8,16 @@ from flockmq_broker.server.clients.shared_subscriptions.notice import ShareNotic
 
 
 class ClientNotice(msgspec.Struct, omit_defaults=True):
-    """A notice: about the wills of lost clients, by the keys of the wills, or about shared subscriptions."""
+    """A notice about the wills of lost clients, which are identified by their keys, or about shared subscriptions."""
 
     gone: list[str] = []
-    """Lost by the sender, which asks whether they are connected elsewhere."""
+    """A query: the will keys of clients that the sender has lost, and that may be connected to another device."""
     wills: list[tuple[int, int]] = []
-    """Of those, in the same order: the hashes of client id and will topic."""
+    """For each entry of `gone`: the hashes of the client id and of the will topic."""
     here: list[str] = []
-    """Connected to the sender."""
+    """An answer: the will keys of clients that are connected to the sender."""
     published: list[int] = []
-    """Numbers of wills that the sender has published, since the clients' device is lost."""
+    """The ids of wills that the sender has published because their clients' device is lost."""
     shares: ShareNotice | None = None
 
 
@@ -26,7 +26,7 @@ encode_notice: Final = msgspec.json.encode
 
 
 def read_notice(payload: bytes) -> ClientNotice:
-    """Return a notice; an empty one if it is malformed."""
+    """Decode a notice. Return an empty notice if it is malformed."""
     try:
         return _decode(payload)
     except (ValueError, RecursionError):  # msgspec's errors are ValueErrors

@@ -1,21 +1,21 @@
-"""Holds the wills of clients while they are connected, and publishes them when the clients are lost.
+"""Holds the wills of connected clients, and publishes them when the clients are lost.
 
-Decides: when. A client that ends without DISCONNECT may have moved to another device. So a device with neighbours asks
-the mesh whether the same client id with the same will topic is connected elsewhere, and publishes the will unless a
-device answers within `will_answer_s`. The device that answers publishes its own will when it loses the client. Nothing
-is sent when clients connect, and one question serves all clients that are lost together.
+Decides: when a will is published. A client that ends without DISCONNECT may have moved to another device. So a device
+with neighbours queries the mesh whether the same client id with the same will topic is connected to another device, and
+publishes the will unless a device answers within `will_answer_s`. The answering device publishes its own will when it
+loses the client. Nothing is sent when clients connect, and one query covers all clients that are lost together.
 
 Wills are stored with the sessions, since power may fail for device and client together. After a start, a client has one
 and a half times its keep-alive to reconnect before its will is due. So a device that shuts down leaves its wills to its
 next start.
 
-Neighbours keep copies (`replicas.py`), and take over the wills of a device that is lost: one of them asks the mesh
-and publishes, and notifies the others. If the device was merely cut off, it restores the value that the will has
-replaced (`replaced_values.py`).
+Neighbours keep replicas (`replicas.py`), and take over the wills of a lost device: one of them queries the mesh,
+publishes, and notifies the others. If the device was only cut off, it restores the retained value that the will has
+overwritten (`replaced_values.py`).
 
 Assumes: sessions have unique names, and a client's session is opened before its next will is held. On failure: a will
-is retried while the node is full. If a question or answer is lost, or a device does not know the topic, a client that
-has moved counts as lost, as on any broker. Malformed notices are ignored.
+is retried while the node is full. If a query or answer is lost, or a device does not know the topic, a client that has
+moved is treated as lost, as on any broker. Malformed notices are ignored.
 """
 
 import asyncio
@@ -45,13 +45,15 @@ from flockmq_broker.topics.clients_topic import CLIENTS_TOPIC
 logger = get_logger(__name__)
 
 _TOGETHER_S: Final = 0.05
-"""Clients that are lost within this time share one question, for example all of an access point. Guess."""
+"""Clients that are lost within this time share one query, for example all clients of an access point. The value is an
+estimate."""
 _YIELD_S: Final = 2.0
-"""How much longer than the first neighbour of a lost device the others wait before they ask. Guess."""
-_ASKED_S: Final = 10.0
-"""From the end of a client's time until the question about it has arrived: its device may be lost as well. Guess."""
+"""Extra time that a lost device's other neighbours give the first one before they query. The value is an estimate."""
+_QUERY_DELAY_S: Final = 10.0
+"""Time from the end of a client's keep-alive until the query about it arrives, allowing for the loss of its device. The
+value is an estimate."""
 _RETRY_S: Final = 1.0
-"""Between attempts while the node is full, and between looks for a client. Guess."""
+"""Interval of retries while the node is full, and of liveness checks of a client. The value is an estimate."""
 
 
 class Wills:
@@ -68,32 +70,32 @@ class Wills:
     ) -> None:
         self._device = device
         self.size_bytes = 0
-        """Of all wills."""
+        """The total size of all wills."""
         self._ingress = ingress
         self._journal = journal
         self._limits = limits
         self._counters = counters
-        self._held: dict[str, HeldWill] = {}  # of connected clients, by session
-        self._here: dict[str, HeldWill] = {}  # the same by key
-        self._due: dict[str, HeldWill] = {}  # of clients that may be lost, by session
-        self._delays: dict[str, asyncio.TimerHandle] = {}  # of those whose delay has not passed
+        self._held: dict[str, HeldWill] = {}  # wills of connected clients, by session
+        self._held_by_key: dict[str, HeldWill] = {}  # the same wills, by key
+        self._due: dict[str, HeldWill] = {}  # wills of clients that may be lost, by session
+        self._delays: dict[str, asyncio.TimerHandle] = {}  # running will delays, by session
         self._to_ask: list[HeldWill] = []
         self._asked: set[str] = (
             set()
-        )  # keys of wills taken over, for which this device has asked the mesh
+        )  # keys of the taken-over wills about which this device has queried the mesh
         self.on_change: Callable[[str, HeldWill | None], None] = lambda *_: None
-        """Called with the key and will of each client of this device, and with None when the will is settled."""
+        """Called with the key and will of each local client, and with None once that will is published or discarded."""
         self.on_found: Callable[[str], None] = lambda _: None
-        """Called with the key of the will of each client that a device has reported as connected to it."""
+        """Called with the will key of each client that some device reports as connected."""
         self.has_met_others = False
         """Whether there has been a link since the start."""
         self._replaced_values = ReplacedValues(ingress, self._is_connected)
         self._sessions = sessions
-        self._questions = Questions(
+        self._queries = Questions(
             ingress,
             limits,
             sessions,
-            self._here,
+            self._held_by_key,
             self._newcomers,
             lambda here: self._notify_mesh(ClientNotice(here=here)),
         )
@@ -102,7 +104,7 @@ class Wills:
     # The client.
 
     def has_room(self, session: str, will: Will) -> bool:
-        """Return whether a client's will can be held, in place of its last one."""
+        """Return whether a client's will fits the quota, if it replaces the client's previous will."""
         former = self._held.get(session) or self._due.get(session)
         size_bytes = self.size_bytes - (former.will.size_bytes if former else 0) + will.size_bytes
         return size_bytes <= self._limits.wills_bytes_max
@@ -117,26 +119,26 @@ class Wills:
     ) -> HeldWill:
         """Hold the will of a client that has connected, until `client_lost` or `discard`."""
         serial = self._journal.next_serial()
-        number, now = self._number(session, serial), self._ingress.clock()
+        number, now = self._will_id(session, serial), self._ingress.clock()
         held = HeldWill(
             session, client_id, will, keep_alive_s, serial, number, output=output, connected=now
         )
-        self._held[session] = self._here[held.key] = held
+        self._held[session] = self._held_by_key[held.key] = held
         self.size_bytes += will.size_bytes
         self._journal.record("queue", *held.stored)
-        self._guard(will, 1)
+        self._watch_topic(will, 1)
         self.on_change(held.key, held)
         self._ingress.request_flush()
         self._give_back(each for each in self._taken_over() if each.key == held.key)
-        self._questions.client_connected(held.key)
+        self._queries.client_connected(held.key)
         return held
 
     def client_returned(self, session: str, *, same_session: bool) -> None:
-        """Settle the will of a client's last connection before the client is admitted again.
+        """Resolve the will of a client's previous connection before the client is admitted again.
 
-        That connection ended without DISCONNECT, so its will is published. Two kinds are dropped: a will that was
-        restored, since it was this device that was away, and one whose delay has not passed, if the client goes on with
-        the `same_session`.
+        That connection ended without DISCONNECT, so its will is published, with two exceptions. A restored will is
+        dropped, since it was this device that was away. A will whose delay has not passed is dropped if the client
+        resumes the `same_session`.
         """
         held, due = self._held.get(session), self._due.get(session)
         if held is not None:  # the end of its connection has not been noticed yet
@@ -165,7 +167,7 @@ class Wills:
             self._finish(due)
 
     def publish_now(self, held: HeldWill) -> None:
-        """Publish the will of the program that this broker is a part of: it is about to end."""
+        """Publish the will of the program that embeds this broker, which is about to end."""
         if (held_last := self._release(held)) is not None:
             self._publish(held_last, last=True)
 
@@ -174,7 +176,7 @@ class Wills:
     ) -> None:
         """Handle the end of a connection without DISCONNECT.
 
-        `session_s` is how long its session stays, and `silent_s` for how long the client may have been gone.
+        `session_s` is the session's expiry interval, and `silent_s` is how long the client may already have been gone.
         """
         released = None if self._closed else self._release(held)
         if released is None:
@@ -187,7 +189,7 @@ class Wills:
             self._ask_or_publish(held)
 
     def session_ended(self, session: str) -> None:
-        """Wait no longer with the will of a client whose session was removed (3.1.3.2.2)."""
+        """End the will delay of a client whose session was removed (3.1.3.2.2)."""
         held = self._due.get(session)
         if held is not None and held.will.delay_s:
             # In a later turn, since a session may be removed in the middle of another message.
@@ -199,18 +201,18 @@ class Wills:
         self._ask_or_publish(held)
 
     def _release(self, held: HeldWill) -> HeldWill | None:
-        """Note that a client is no longer connected. Returns its will, or None if that was known."""
+        """Mark a client as disconnected. Return its will, or None if it was already released."""
         present = self._held.get(held.session)
         if present is None or present.output is not held.output:
             return None
         del self._held[held.session]
-        self._guard(held.will, -1)
-        if self._here.get(held.key) is present:
-            del self._here[held.key]
+        self._watch_topic(held.will, -1)
+        if self._held_by_key.get(held.key) is present:
+            del self._held_by_key[held.key]
         return present
 
-    def _number(self, session: str, serial: int) -> int:
-        """Return a number that no other will has, for copies at neighbours."""
+    def _will_id(self, session: str, serial: int) -> int:
+        """Return a unique will id, by which devices recognise duplicate publishes."""
         return text_hash(f"{self._device}\0{session}\0{serial}") >> 1
 
     def _clock_before(self, seconds: float) -> int:
@@ -223,7 +225,9 @@ class Wills:
         if self._closed or self._due.get(held.session) is not held:
             return
         if not self._ingress.has_neighbours():
-            if self.has_met_others:  # after a split, they compare it with their clients
+            if (
+                self.has_met_others
+            ):  # after a partition, others check the query against their clients
                 self._notify_mesh(ClientNotice(gone=[held.key], wills=[held.hashes]))
             self._publish(held)
             return
@@ -249,7 +253,7 @@ class Wills:
 
     def _publish(self, held: HeldWill, *, last: bool = False) -> None:
         """Publish a will, and retry while the node is full, unless this is the `last` chance."""
-        if held.neighbour and self._questions.has_moved_here(*held.hashes):
+        if held.neighbour and self._queries.has_moved_here(*held.hashes):
             self._finish(held)
             return
         if not last and self._has_successor(held):
@@ -283,9 +287,9 @@ class Wills:
         self._finish(held)
 
     def _has_successor(self, held: HeldWill) -> bool:
-        """Return whether the client of a retained will is here under another id, as boards with random ids are.
+        """Return whether the client of a retained will is back under another id, as boards with random ids are.
 
-        It has then connected since it was lost, with the same will, and has published another value since.
+        Such a client has connected with the same will after the loss, and has published another value since.
         """
         published = self._ingress.known_wills.published(held.hashes[1])
         return (
@@ -298,18 +302,20 @@ class Wills:
         )
 
     def _newcomers(self) -> set[int]:
-        """Return the hashes of the topics of retained wills whose clients have just come, and published a value there.
+        """Return the will topic hashes of recently connected clients that have a retained will and published there.
 
-        They came so lately that another device may only now find their last connection dead.
+        "Recently" means that another device may only now be detecting that the client's previous connection is dead.
         """
-        limits, found = self._limits, set()
+        limits, topic_hashes = self._limits, set()
         for held in self._held.values():
             silent_s = held.keep_alive_s * limits.keep_alive_factor or limits.reconnect_s
-            if held.will.retained and held.connected > self._clock_before(silent_s + _ASKED_S):
+            if held.will.retained and held.connected > self._clock_before(
+                silent_s + _QUERY_DELAY_S
+            ):
                 topic_hash = held.hashes[1]
                 if self._ingress.known_wills.published(topic_hash) >= held.connected:
-                    found.add(topic_hash)
-        return found
+                    topic_hashes.add(topic_hash)
+        return topic_hashes
 
     def _finish(self, held: HeldWill) -> None:
         if self._due.get(held.session) is held:
@@ -330,7 +336,7 @@ class Wills:
         if self._closed or any(held.key == each.key for each in self._due.values()):
             return
         session = f"{neighbour}\0{held.number}\0{held.session}"
-        if held.key in self._here or not self.has_room(session, held.will):
+        if held.key in self._held_by_key or not self.has_room(session, held.will):
             return
         serial, lost = self._journal.next_serial(), self._clock_before(lost_s)
         held = held._replace(session=session, serial=serial, lost=lost)
@@ -344,7 +350,7 @@ class Wills:
         return [held.key for held in self._taken_over() if held.neighbour == neighbour]
 
     def give_back(self, neighbour: str, keys: Container[str]) -> None:
-        """Drop the wills with these keys that were taken over from a neighbour: it is back, and has them."""
+        """Drop the wills with these keys that were taken over from a neighbour, which is back and has them again."""
         self._give_back(
             held for held in self._taken_over() if held.neighbour == neighbour and held.key in keys
         )
@@ -360,16 +366,16 @@ class Wills:
         for held in wills:
             self._finish(held)
 
-    def _let_another_publish(self, held: HeldWill) -> None:
-        """Wait until another neighbour of the lost device has published its client's will, and ask again if not."""
+    def _defer_to_neighbour(self, held: HeldWill) -> None:
+        """Defer to another neighbour of the lost device, and query again if it does not publish the will in time."""
         self._asked.discard(held.key)
-        self._due[held.session] = held = held._replace()  # the question so far counts no more
+        self._due[held.session] = held = held._replace()  # a new object voids the pending query
         wait_s = self._limits.will_answer_s + _YIELD_S
         asyncio.get_running_loop().call_later(wait_s, self._ask_or_publish, held)
 
-    # Values that wills replace.
+    # Retained values that wills overwrite.
 
-    def _guard(self, will: Will, by: int) -> None:
+    def _watch_topic(self, will: Will, by: int) -> None:
         if will.retained:
             topics = self._ingress.known_wills.guarded_topics
             topics[will.topic] += by
@@ -384,12 +390,12 @@ class Wills:
             if held.will.retained and (held.will.topic, held.will.payload) == event[:2]
         ]
         if event.is_will and not outputs:
-            outputs = self._questions.moved_here(event.topic)
+            outputs = self._queries.moved_here(event.topic)
         if outputs:
             self._replaced_values.on_replaced(event, outputs)
 
     def _is_connected(self, output: Output | None) -> bool:
-        """Return whether a connection still exists; None stands for that of the program in this process."""
+        """Return whether a connection still exists. None stands for the program in this process."""
         if output is None:
             return any(held.output is None for held in self._held.values())
         return any(session.output is output for session in self._sessions.values())
@@ -401,9 +407,11 @@ class Wills:
         due = {held.key: held for held in self._due.values()}
         if notice.published:
             for held in [held for held in due.values() if held.number in notice.published]:
-                if not self._stands_above(held):
+                if not self._has_newer_value(held):
                     self._finish(due.pop(held.key))
-            for held in [held for held in self._here.values() if held.number in notice.published]:
+            for held in [
+                held for held in self._held_by_key.values() if held.number in notice.published
+            ]:
                 self._renew(held, asyncio.get_running_loop().time())
         for key in notice.here:
             self.on_found(key)
@@ -413,25 +421,25 @@ class Wills:
         for key in notice.gone:
             taken_over = key in due and due[key].neighbour and sender != self._device
             if taken_over and (key not in self._asked or sender < self._device):
-                self._let_another_publish(due[key])
+                self._defer_to_neighbour(due[key])
         if notice.gone and sender != self._device and not self._closed:
-            self._questions.on_notice(notice)
+            self._queries.on_notice(notice)
 
-    def _stands_above(self, held: HeldWill) -> bool:
-        """Return whether a value of this device's client is newer than the copy of its will that was published."""
+    def _has_newer_value(self, held: HeldWill) -> bool:
+        """Return whether a local client's retained value is newer than the replica of its will that was published."""
         known = self._ingress.known_wills
         return held.will.retained and not held.neighbour and known.published(held.hashes[1]) > 0
 
     def _renew(self, held: HeldWill, since_s: float) -> None:
-        """Give a will that neighbours have published another number, once its client is known to be here."""
+        """Assign a new id to a will that neighbours have published, once its client has proved to be alive."""
         if self._held.get(held.session) is not held:
             return
         if held.output is not None and not held.output.is_heard_since(since_s):
             asyncio.get_running_loop().call_later(_RETRY_S, self._renew, held, since_s)
             return
         serial = self._journal.next_serial()
-        renewed = held._replace(serial=serial, number=self._number(held.session, serial))
-        self._held[held.session] = self._here[held.key] = renewed
+        renewed = held._replace(serial=serial, number=self._will_id(held.session, serial))
+        self._held[held.session] = self._held_by_key[held.key] = renewed
         self._journal.record("done", held.stored_as, held.serial)
         self._journal.record("queue", *renewed.stored)
         self.on_change(held.key, renewed)
@@ -448,12 +456,12 @@ class Wills:
     def restore(self, stored: StoredSession) -> None:
         """Restore a will as it was stored."""
         for held in read_stored(stored):
-            number = held.number or self._number(held.session, held.serial)
+            number = held.number or self._will_id(held.session, held.serial)
             self._due[held.session] = held._replace(number=number)
             self.size_bytes += held.will.size_bytes
 
     def start(self, sessions: Container[str]) -> None:
-        """Give clients from before the start their time to reconnect. `sessions` are the names of those restored."""
+        """Give the clients of restored wills time to reconnect. `sessions` are the names of the restored sessions."""
         loop = asyncio.get_running_loop()
         for held in self._due.values():
             wait_s = held.keep_alive_s * self._limits.keep_alive_factor
@@ -462,18 +470,18 @@ class Wills:
             Deadline(loop, wait_s, partial(self._ask_or_publish, held))
 
     def search(self, wills: list[HeldWill]) -> None:
-        """Ask the mesh for the clients of a neighbour whose link has ended. `on_found` is called for each answer."""
+        """Query the mesh for the clients of these wills. `on_found` is called for each answer."""
         for at in range(0, len(wills), QUESTION_WILLS_MAX):
-            some = wills[at : at + QUESTION_WILLS_MAX]
-            keys, hashes = [held.key for held in some], [held.hashes for held in some]
+            batch = wills[at : at + QUESTION_WILLS_MAX]
+            keys, hashes = [held.key for held in batch], [held.hashes for held in batch]
             self._notify_mesh(ClientNotice(gone=keys, wills=hashes))
 
     def close(self) -> None:
-        """Publish nothing any more. The next start restores the wills."""
+        """Stop publishing wills. The next start restores them."""
         self._closed = True
         self._replaced_values.close()
-        self._questions.close()
+        self._queries.close()
 
     def changes(self) -> list[Change]:
-        """Describe all wills, for a journal that could not be stored."""
+        """Return journal changes that recreate all wills, for use after a failed commit."""
         return [("queue", held.stored) for held in (*self._held.values(), *self._due.values())]

@@ -1,14 +1,14 @@
-"""Publishes retained values again that wills have replaced, although the wills' clients are connected here.
+"""Republishes retained values that were overwritten by the wills of clients that are still connected here.
 
-Neighbours publish the wills of a device that they take for lost. If it was merely cut off, its part of the network has
-the client's last retained value, and the other part the will. The will is newer, so the device publishes that value
-again.
+Neighbours publish the wills of a device that they consider lost. If the device was only cut off, its side of the
+partition has the client's last retained value, and the other side has the will. The will is newer and wins, so the
+device republishes the client's value.
 
-Decides: whether the client is there. Its connection may be half open, if its machine was lost as well. So the value
+Decides: whether the client is alive. Its connection may be half open if its machine was lost as well. So the value
 waits for a sign of life that is newer than the will. If none comes, the connection ends, and the will stays.
 
-Assumes: a client's program publishes nothing else on the topic while its value waits, which takes milliseconds. On
-failure: while the node is full, it is asked again.
+Assumes: the client publishes nothing else on the topic while its value waits, which takes milliseconds. On failure: the
+publish is retried while the node is full.
 """
 
 import asyncio
@@ -26,23 +26,23 @@ from flockmq_broker.server.ingress import Ingress
 
 logger = get_logger(__name__)
 
-_FIRST_LOOK_S: Final = 0.1
-"""A client on the same network answers a probe in milliseconds."""
-_LOOK_S: Final = 1.0
-"""Between later looks, each with a probe, and between attempts while the node is full. Guess."""
+_FIRST_CHECK_S: Final = 0.1
+"""Delay until the first recheck. A client on the same network answers a probe in milliseconds."""
+_CHECK_S: Final = 1.0
+"""Interval of later checks, each with a probe, and of retries while the node is full. The value is an estimate."""
 
 
-class _Waiting(NamedTuple):
-    """A value that waits until its client is known to be there."""
+class _PendingValue(NamedTuple):
+    """A value that waits until its client has proved to be alive."""
 
     event: Replaced
     outputs: list[Output | None]
-    """The connections of the clients that left the will; None for the program that this broker is a part of."""
+    """The connections of the clients that registered the will; None for the program that embeds this broker."""
     since_s: float
 
 
 class ReplacedValues:
-    """The values of one broker's clients that wills have replaced.
+    """The retained values of one broker's clients that wait to be restored.
 
     Args:
         ingress: The node.
@@ -52,25 +52,27 @@ class ReplacedValues:
     def __init__(self, ingress: Ingress, is_held: Callable[[Output | None], bool]) -> None:
         self._ingress = ingress
         self._is_held = is_held
-        self._waiting: dict[str, _Waiting] = {}
-        """By topic. Only topics of held wills are reported, so there are no more than those."""
+        self._waiting: dict[str, _PendingValue] = {}
+        """The waiting values by topic. Only topics of registered wills are reported, which bounds this table."""
 
     def close(self) -> None:
-        """Publish nothing any more."""
+        """Discard all waiting values."""
         self._waiting.clear()
 
     def on_replaced(self, event: Replaced, outputs: list[Output | None]) -> None:
-        """Publish a value again once a client with one of these connections is known to be there."""
+        """Republish the overwritten value once a client on one of these connections has proved to be alive."""
         former = event.former
         if event.payload == (b"" if former is None else former.payload):
             return
         is_waiting = event.topic in self._waiting
-        self._waiting[event.topic] = _Waiting(event, outputs, asyncio.get_running_loop().time())
+        self._waiting[event.topic] = _PendingValue(
+            event, outputs, asyncio.get_running_loop().time()
+        )
         if not is_waiting:
-            self._look(event.topic, _FIRST_LOOK_S)
+            self._check(event.topic, _FIRST_CHECK_S)
 
-    def _look(self, topic: str, next_s: float = _LOOK_S) -> None:
-        """Publish the value of a topic if its client has shown that it is there, or look again."""
+    def _check(self, topic: str, next_s: float = _CHECK_S) -> None:
+        """Republish a topic's value if its client has shown a sign of life, or schedule another check."""
         waiting = self._waiting.get(topic)
         if waiting is None:
             return
@@ -81,7 +83,7 @@ class ReplacedValues:
         elif any(output is None or output.is_heard_since(since_s) for output in connected):
             self._publish(event)
         else:
-            asyncio.get_running_loop().call_later(next_s, self._look, topic)
+            asyncio.get_running_loop().call_later(next_s, self._check, topic)
 
     def _has_will(self, event: Replaced) -> bool:
         """Return whether the will is still the topic's value."""
@@ -106,6 +108,6 @@ class ReplacedValues:
                 "%s still has a will, although its client is here: %s", event.topic, error
             )
         except Refused:
-            asyncio.get_running_loop().call_later(_LOOK_S, self._look, event.topic)
+            asyncio.get_running_loop().call_later(_CHECK_S, self._check, event.topic)
             return
         del self._waiting[event.topic]

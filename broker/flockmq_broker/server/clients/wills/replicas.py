@@ -1,13 +1,14 @@
-"""Keeps copies of wills at neighbours, which publish them if the device is lost together with its clients.
+"""Replicates wills to neighbours, which publish them if the device is lost together with its clients.
 
-Power may fail for a device and its programs at the same time. So each device sends the wills of its clients to its
-neighbours, over their links. When a link ends, the neighbour asks the mesh for these clients. If the device answers, it
-has other links, and this neighbour's copies are needed no more. If nobody answers for as long as a client may be
-silent, the neighbour takes the will over: `registry.py` then asks again, and publishes it if there is still no answer.
+Power may fail for a device and its programs at the same time. So each device sends its clients' wills to its
+neighbours, over their links. When a link goes down, the neighbour queries the mesh for these clients. If the device
+answers, it has other links, and this neighbour's replicas are no longer needed. If nobody answers within the time that
+a client may be silent, the neighbour takes the will over: `registry.py` then queries again, and publishes the will if
+there is still no answer.
 
-Assumes: a device that answers has copies at those neighbours through which it is reached. On failure: a will that is
-too long, has no room or may not be written by the neighbour is published by the client's own device only, once that is
-back. Malformed messages are ignored.
+Assumes: a device that answers has replicas at the neighbours through which it is reached. On failure: a will that is
+too long, exceeds the quota or is on a topic that the neighbour may not write is published only by the client's own
+device, once that is back. Malformed messages are ignored.
 """
 
 import asyncio
@@ -31,18 +32,18 @@ from flockmq_broker.topics.topic_names import TopicError, check_topic_name
 logger = get_logger(__name__)
 
 MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX // 3
-"""A message ends with the will that reaches this size, so two of the longest fit into a frame with KEYS_MAX. Longer
-wills are not copied; usual ones have 100 bytes."""
+"""A message is closed by the will with which it reaches this size, so two of the longest wills and KEYS_MAX keys fit
+into a frame. Longer wills are not replicated; typical ones have 100 bytes."""
 COPIES_BYTES_MAX: Final = 512 * 1024
-"""Of one neighbour: 1 KiB for each of 512 clients."""
+"""Quota for one neighbour's wills: 1 KiB for each of 512 clients."""
 KEYS_MAX: Final = 500
 """Keys of settled wills in one message: 17 KB."""
 WAIT_S_MAX: Final = 1 << 33
-"""A will's delay has 32 bits, and the time that a client may be silent comes on top."""
+"""Upper bound of `wait_s`: a will delay has 32 bits, and the time that a client may be silent is added to it."""
 
 
 class WillCopy(NamedTuple):
-    """A will as it is sent to neighbours."""
+    """The replica of a will, as it is sent to neighbours."""
 
     client_id: str
     session: str
@@ -52,9 +53,9 @@ class WillCopy(NamedTuple):
     retained: bool
     properties: bytes
     wait_s: Annotated[float, msgspec.Meta(ge=0, lt=WAIT_S_MAX)]
-    """How long the client may be silent, with the will's own delay."""
+    """How long the client may be silent, plus the will delay."""
     number: Annotated[int, msgspec.Meta(ge=0, le=INTEGER_MAX - 1)]
-    """That of the will, with which all devices publish it."""
+    """The will's id, with which any device publishes it."""
 
 
 class WillChanges(msgspec.Struct, array_like=True):
@@ -72,25 +73,25 @@ _decode: Final = msgspec.msgpack.Decoder(WillChanges).decode
 
 
 class _Neighbour:
-    """What a neighbour has sent."""
+    """The will replicas received from one neighbour."""
 
     def __init__(self, boot: int) -> None:
         self.boot = boot
-        """The number of its process."""
+        """The neighbour's boot number, which identifies its process."""
         self.copies: dict[str, WillCopy] = {}
-        """By key."""
+        """The replicas by will key."""
         self.timers: dict[str, asyncio.TimerHandle] = {}
-        """By key, while there is no link: when the will is taken over."""
+        """By will key, while the link is down: the timer that takes the will over."""
         self.size_bytes = 0
 
     def put(self, key: str, copy: WillCopy) -> None:
-        """Keep a copy, in place of the last one with this key."""
+        """Add a replica, replacing any with the same key."""
         self.drop(key)
         self.copies[key] = copy
         self.size_bytes += _size_bytes(copy)
 
     def drop(self, key: str) -> WillCopy | None:
-        """Remove a copy, and return it."""
+        """Remove a replica and return it."""
         if (timer := self.timers.pop(key, None)) is not None:
             timer.cancel()
         copy = self.copies.pop(key, None)
@@ -100,13 +101,13 @@ class _Neighbour:
 
 
 class WillCopies:
-    """The copies that one broker sends and keeps.
+    """Sends one broker's wills to its neighbours, and keeps the replicas of theirs.
 
     Args:
-        wills: The wills of its clients; takes over those of neighbours.
+        wills: The wills of the broker's clients; also takes over the wills of lost neighbours.
         links: The links to neighbours.
         device: This device's name.
-        limits: Bounds.
+        limits: The broker's limits.
         secured: Whether the fleet has identities.
     """
 
@@ -120,18 +121,18 @@ class WillCopies:
         self._secured = secured
         self.due = False
         """Whether `send` has something to do."""
-        self._informed: dict[str, bool] = {}
-        """By linked neighbour: whether it has had the full list."""
+        self._has_full_list: dict[str, bool] = {}
+        """By linked neighbour: whether it has been sent the full list."""
         self._changes: dict[str, HeldWill | None] = {}
-        """By key: wills that neighbours do not know yet, or None for those that are settled."""
+        """By will key: wills that neighbours do not know yet, or None for wills that are no longer needed."""
         self._neighbours: dict[str, _Neighbour] = {}
-        """Former ones, too, as long as this device has wills of theirs."""
+        """Replicas by neighbour. A former neighbour stays as long as this device has any of its wills."""
         wills.on_change = self._on_change
         wills.on_found = self._on_found
         links.receive_wills(self._on_message)
 
     def close(self) -> None:
-        """Take over nothing any more."""
+        """Drop all replicas, so that no more wills are taken over."""
         for neighbour in self._neighbours.values():
             for key in list(neighbour.copies):
                 neighbour.drop(key)
@@ -148,15 +149,15 @@ class WillCopies:
         """Note that the link to a neighbour came up or went down."""
         if up:
             self._wills.has_met_others = True
-            self._informed[peer] = False
+            self._has_full_list[peer] = False
             self.due = True
             self._neighbours = {
                 name: each
                 for name, each in self._neighbours.items()
-                if name in self._informed or each.copies or self._wills.taken_over_from(name)
+                if name in self._has_full_list or each.copies or self._wills.taken_over_from(name)
             }
             return
-        self._informed.pop(peer, None)
+        self._has_full_list.pop(peer, None)
         neighbour = self._neighbours.get(peer)
         if neighbour is None:
             return
@@ -168,34 +169,34 @@ class WillCopies:
         self._wills.search(list(map(self._held, neighbour.copies.values())))
 
     def _on_found(self, key: str) -> None:
-        """Drop a copy from a neighbour that is reached through others now: they have one, too."""
+        """Drop the replicas of a will whose client was found. Its device's current neighbours have their own."""
         for name, neighbour in self._neighbours.items():
-            if name not in self._informed:
+            if name not in self._has_full_list:
                 neighbour.drop(key)
 
     # Sending.
 
     def _on_change(self, key: str, held: HeldWill | None) -> None:
-        if self._informed:
+        if self._has_full_list:
             self._changes[key] = held
             self.due = True
 
     def send(self) -> None:
-        """Send what has changed, at the end of a turn. New neighbours get everything once their end is up."""
+        """Send the changes, at the end of a turn. A new neighbour gets the full list once its end of the link is up."""
         changes, self._changes = self._changes, {}
         held = [will for will in changes.values() if will is not None]
         settled = [key for key, will in changes.items() if will is None]
-        news = self._messages(held, settled) if changes else []
-        for peer, informed in self._informed.items():
+        updates = self._messages(held, settled) if changes else []
+        for peer, informed in self._has_full_list.items():
             if informed:
-                for message in news:
+                for message in updates:
                     self._links.send_wills(peer, message)
             else:
                 everything = self._messages(self._wills.known(), [], everything=True)
-                self._informed[peer] = all(
+                self._has_full_list[peer] = all(
                     self._links.send_wills(peer, message) for message in everything
                 )
-        self.due = not all(self._informed.values())
+        self.due = not all(self._has_full_list.values())
 
     def _messages(
         self, wills: Iterable[HeldWill], settled: list[str], *, everything: bool = False
@@ -240,13 +241,13 @@ class WillCopies:
         except (ValueError, RecursionError) as error:  # msgspec's errors are ValueErrors
             logger.warning("%s: malformed wills from %s: %s", self._device, peer, error)
             return
-        if peer not in self._informed:
+        if peer not in self._has_full_list:
             return
         boot = self._links.boot_of(peer)
         is_known = peer in self._neighbours
         neighbour = self._neighbours.setdefault(peer, _Neighbour(boot))
         if changes.everything and is_known and neighbour.boot == boot:
-            # The same process knows what it does not mention.
+            # The neighbour has not restarted, so any will that its full list omits is no longer needed.
             changes.settled.extend((*neighbour.copies, *self._wills.taken_over_from(peer)))
         neighbour.boot = boot
         for key in changes.settled:
@@ -279,7 +280,7 @@ class WillCopies:
     def _take_over(self, peer: str, key: str) -> None:
         copy = self._neighbours[peer].drop(key)
         if copy is not None:
-            # The link has ended when the neighbour had been silent for a while.
+            # Add the link timeout: the neighbour had been silent for that long when the link went down.
             self._wills.take_over(peer, self._held(copy), copy.wait_s + LINK_TIMEOUT_MS / 1000)
 
 

@@ -1,4 +1,4 @@
-"""The will of one client, as a device holds and stores it."""
+"""A client's will as a device keeps it in memory and in the store."""
 
 from collections.abc import Iterator
 from hashlib import blake2b
@@ -13,49 +13,51 @@ from flockmq_broker.server.clients.sessions.output import Output
 from flockmq_broker.storage.store.session_journal import StoredSession
 
 _DELAY_SHIFT: Final = 8
-"""Where the flags of a stored will have its delay."""
+"""Bit position of the will delay in the flags of a stored will."""
 
 
 class HeldWill(NamedTuple):
-    """A will, and the client that left it."""
+    """A will and the client that registered it."""
 
-    session: str  # of a neighbour's client, after the neighbour's name and a NUL
+    session: (
+        str  # the session name; for a neighbour's client, prefixed with the neighbour and a NUL
+    )
     client_id: str
     will: Will
     keep_alive_s: int
     serial: int  # in the journal
-    number: int = 0  # by which devices recognise copies of what is published
-    restored: bool = False  # from before the last start
+    number: int = 0  # the will's id, by which devices recognise duplicate publishes
+    restored: bool = False  # loaded from the store at the last start
     output: Output | None = (
-        None  # the client's connection; None: there is none, as for a program of this process
+        None  # the client's connection, if any; a program in this process has none
     )
     connected: int = 0  # the hybrid clock when its client connected
-    lost: int = 0  # the same when it was last there; 0: before the start
+    lost: int = 0  # the hybrid clock when the client was last seen; 0: before the start
 
     @property
     def key(self) -> str:
-        """Identifies it in messages between devices: the same wherever the client connects."""
+        """The will's key in messages between devices. It is the same wherever the client connects."""
         text = f"{self.client_id}\0{self.will.topic}"
         return blake2b(text.encode(), digest_size=16).hexdigest()
 
     @property
     def hashes(self) -> tuple[int, int]:
-        """Those of the client id and of the topic."""
+        """The hashes of the client id and of the will topic."""
         return text_hash(self.client_id), text_hash(self.will.topic)
 
     @property
     def neighbour(self) -> str:
-        """The lost neighbour that it was taken over from; empty if the client was connected here."""
+        """The lost neighbour from which the will was taken over; empty if the client was connected here."""
         return self.session.partition("\0")[0] if "\0" in self.session else ""
 
     @property
     def stored_as(self) -> str:
-        """The name under which it is stored among the sessions. No client id can have a NUL."""
+        """The session name under which the will is stored. No client id can contain a NUL."""
         return f"{self.session}\0{self.client_id}"
 
     @property
     def stored(self) -> tuple[str, int, int, int, int, bytes, bytes]:
-        """The will as the only message of a session that no client can have. Older releases ignore it."""
+        """The stored form: the only message of a pseudo-session that no client can have. Older releases ignore it."""
         will = self.will
         flags, content = will.qos << 1 | will.retained | will.delay_s << _DELAY_SHIFT, will.payload
         if will.properties:
@@ -66,7 +68,7 @@ class HeldWill(NamedTuple):
 
 
 def read_stored(stored: StoredSession) -> Iterator[HeldWill]:
-    """Yield the wills of a stored session: one. Only that of a neighbour's client has its number."""
+    """Yield the single will of a stored pseudo-session. Only wills of neighbours' clients are stored with an id."""
     session, _, client_id = stored.client_id.rpartition("\0")
     number = int(session.split("\0")[1]) if "\0" in session else 0
     for serial, keep_alive_s, flags, topic_field, payload, _ in stored.messages:

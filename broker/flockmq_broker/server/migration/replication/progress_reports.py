@@ -1,7 +1,8 @@
-"""Chooses the neighbour that keeps the copies of this device's sessions, and tells it how far their clients have come.
+"""Chooses this device's replica holder, and reports to it which messages the clients have acknowledged.
 
-A report goes out at once when a client comes, goes or changes its filters, and each tick while messages are done.
-Nothing is sent about sessions that rest. On failure: without a keeper, sessions move only while this device runs.
+A report is sent at once when a client connects, disconnects or changes its filters, and every tick while messages are
+being acknowledged. Idle sessions cause no traffic. On failure: without a replica holder, sessions can migrate only
+while this device runs.
 """
 
 from __future__ import annotations
@@ -39,13 +40,13 @@ __all__ = ["Reports"]
 
 
 class Reports:
-    """The reports of one device.
+    """Sends one device's progress reports to its replica holder.
 
     Args:
-        host: The device.
-        channel: To the keeper.
-        directory: Names the keeper, and shows which copies it has.
-        sessions: Returns the sessions to report about.
+        host: The device's services.
+        channel: Sends requests to the replica holder.
+        directory: Names the replica holder, and lists its replicas.
+        sessions: Returns the sessions to report on.
     """
 
     def __init__(
@@ -55,54 +56,57 @@ class Reports:
         self._sessions = sessions
         self._woken = asyncio.Event()
         self._heard_s = time.monotonic()
-        """When the keeper was last known to be there."""
-        self._asked_s: dict[str, float] = {}
-        """By neighbour that has not answered: when it was asked."""
+        """Monotonic time at which the replica holder was last known to be reachable."""
+        self._declined_s: dict[str, float] = {}
+        """By neighbour that declined or did not respond: the monotonic time of that request."""
         self._is_reset = False
-        """Whether the keeper may know nothing of earlier reports."""
-        self._answers: dict[Held, tuple[asyncio.TimerHandle, list[Callable[[], None]]]] = {}
-        """Those that wait for a copy, with the end of their time."""
+        """Whether the replica holder may have lost the state of earlier reports."""
+        self._deferred_replies: dict[
+            Held, tuple[asyncio.TimerHandle, list[Callable[[], None]]]
+        ] = {}
+        """By session: the timeout, and the callbacks that send the replies which wait for its replica."""
 
     def wake(self) -> None:
-        """Report what has changed now."""
+        """Trigger a report of pending changes without waiting for the next tick."""
         self._woken.set()
 
     def delays(self, held: Held, answer: Callable[[], None]) -> bool:
-        """Return whether an answer to a client waits until the copy has its filters, for SUBACK_S at most.
+        """Return whether a reply to a client waits, for up to SUBACK_S, until the replica has the new filters.
 
-        After that time none waits until the copy has caught up, or a client with 500 filters would wait for each.
+        After one timeout, no further reply waits until the replica has caught up. Otherwise a client with 500 filters
+        would wait for each of them.
         """
-        if held not in self._answers:
-            if held.is_copy_late or not self._awaits_copy(held):
+        if held not in self._deferred_replies:
+            if held.is_copy_late or not self._awaits_replica(held):
                 return False
-            timer = asyncio.get_running_loop().call_later(SUBACK_S, self._answer, held)
-            self._answers[held] = timer, []
+            timer = asyncio.get_running_loop().call_later(SUBACK_S, self._send_replies, held)
+            self._deferred_replies[held] = timer, []
             self.wake()
-        self._answers[held][1].append(answer)
+        self._deferred_replies[held][1].append(answer)
         return True
 
-    def _awaits_copy(self, held: Held) -> bool:
+    def _awaits_replica(self, held: Held) -> bool:
         keeper = self._directory.keeper
-        is_there = keeper in self._host.linked and keeper not in self._asked_s
-        return is_there and not held.is_copied and held.verdict is not Verdict.NO_ROOM
+        is_usable = keeper in self._host.linked and keeper not in self._declined_s
+        return is_usable and not held.is_copied and held.verdict is not Verdict.NO_ROOM
 
-    def _answer(self, held: Held) -> None:
-        timer, answers = self._answers.pop(held)
+    def _send_replies(self, held: Held) -> None:
+        timer, answers = self._deferred_replies.pop(held)
         timer.cancel()
-        held.is_copy_late = self._awaits_copy(held)
+        held.is_copy_late = self._awaits_replica(held)
         for answer in answers:
             answer()
 
     def on_link(self, peer: str, *, up: bool) -> None:
         """Note that the link to a neighbour came up or went down."""
-        self._asked_s.pop(peer, None)
+        self._declined_s.pop(peer, None)
         if peer == self._directory.keeper:
             self._heard_s, self._is_reset = time.monotonic(), True
         if up:
             self.wake()
 
     async def find_keeper(self) -> bool:
-        """Wait no longer for a keeper that is away, since the device stops. Return whether there is one soon."""
+        """Replace an unreachable replica holder at once, for shutdown. Return whether one is reachable in time."""
         linked, directory = self._host.linked, self._directory
         if directory.keeper and directory.keeper not in linked:
             self._heard_s = -math.inf
@@ -111,11 +115,11 @@ class Reports:
         return directory.keeper in linked
 
     async def run(self, has_sessions: Callable[[], bool]) -> None:
-        """Report until cancelled."""
+        """Send reports until cancelled."""
         while True:
-            for held in [each for each in self._answers if not self._awaits_copy(each)]:
-                self._answer(held)
-            pause_s = LOOK_S if self._answers else TICK_S
+            for held in [each for each in self._deferred_replies if not self._awaits_replica(each)]:
+                self._send_replies(held)
+            pause_s = LOOK_S if self._deferred_replies else TICK_S
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(
                     pause_s if has_sessions() and self._host.linked else None
@@ -126,32 +130,37 @@ class Reports:
                 continue
             keeper = self._directory.keeper
             try:
-                if keeper in self._host.linked and keeper not in self._asked_s:
+                if keeper in self._host.linked and keeper not in self._declined_s:
                     await self._report(keeper)
                     self._heard_s = time.monotonic()
                 elif not keeper or time.monotonic() - self._heard_s > KEEPER_AWAY_S:
-                    await self._choose()
+                    await self._choose_replica_holder()
             except NotMoved:
                 self._is_reset = True
                 if time.monotonic() - self._heard_s > KEEPER_AWAY_S:
-                    self._asked_s[keeper] = time.monotonic()
+                    self._declined_s[keeper] = time.monotonic()
                 await asyncio.sleep(RETRY_S)
             if self._woken.is_set():
-                await asyncio.sleep(LOOK_S)  # so that a thousand filters make few reports
+                await asyncio.sleep(LOOK_S)  # batches a thousand filter changes into a few reports
 
-    async def _choose(self) -> None:
-        """Find a neighbour that answers. Release 0.1.0, without a boot number, would show the question to clients."""
+    async def _choose_replica_holder(self) -> None:
+        """Choose the first neighbour that agrees to keep replicas.
+
+        Neighbours without a boot number are skipped: they run release 0.1.0, which would show the request to clients.
+        """
         host, now_s = self._host, time.monotonic()
-        self._asked_s = {n: at_s for n, at_s in self._asked_s.items() if now_s - at_s < ASK_AGAIN_S}
+        self._declined_s = {
+            n: at_s for n, at_s in self._declined_s.items() if now_s - at_s < ASK_AGAIN_S
+        }
         for name in sorted(host.linked, key=lambda each: text_hash(f"{host.device}\0{each}")):
-            if name not in self._asked_s and host.mesh.boot_of(name):
+            if name not in self._declined_s and host.mesh.boot_of(name):
                 try:
                     is_willing = await self._channel.call(name, Ask(0), bool, LAST_ANSWER_S)
                 except NotMoved:
                     is_willing = False
                 if not is_willing:
                     if name in host.linked:
-                        self._asked_s[name] = time.monotonic()
+                        self._declined_s[name] = time.monotonic()
                     continue
                 self._directory.name_keeper(name)
                 self._heard_s, self._is_reset = time.monotonic(), True
@@ -166,8 +175,8 @@ class Reports:
         now_s = time.monotonic()
         due: list[tuple[Held, Vector]] = []
         report = Report([], [])
-        places: dict[tuple[int, int], int] = {}
-        # Those in use come first, also when their copies are fetched.
+        vector_indexes: dict[tuple[int, int], int] = {}
+        # Sessions in use come first, so their replicas are also fetched first.
         for held in sorted(self._sessions(), key=lambda each: not each.is_visited):
             held.follow(vector)
             name = held.name
@@ -178,21 +187,21 @@ class Reports:
             is_missing = held.verdict >= Verdict.MISSING and held.pauses_until_s <= now_s
             if not (held.is_changed or has_news or is_missing):
                 continue
-            pair = id(held.reported), id(held.done)  # most sessions share both
-            if pair not in places:
-                places[pair] = len(report.vectors)
+            pair = id(held.reported), id(held.done)  # most sessions share both vectors
+            if pair not in vector_indexes:
+                vector_indexes[pair] = len(report.vectors)
                 report.vectors.append(dict(held.done.items() - held.reported.items()))
             session = held.session.client_id
-            state = held.version, held.standing, held.wants_exact, places[pair]
+            state = held.version, held.standing, held.wants_exact, vector_indexes[pair]
             report.sessions.append(Progress(session, name.key, name.line, *state))
             held.is_changed = False
             due.append((held, held.done))
         if not due:
             return
-        verdicts: list[Verdict] = await self._channel.call(
+        statuses: list[Verdict] = await self._channel.call(
             keeper, report, list[Verdict], LAST_ANSWER_S
         )
-        for (held, done), sent, verdict in zip(due, report.sessions, verdicts, strict=False):
+        for (held, done), sent, verdict in zip(due, report.sessions, statuses, strict=False):
             held.verdict, held.copied_version = verdict, sent.version
             held.pauses_until_s = now_s + KEEPER_AWAY_S * (verdict is Verdict.NO_ROOM)
             held.reported = done if verdict < Verdict.MISSING and not held.is_changed else {}
@@ -200,5 +209,5 @@ class Reports:
                 held.wants_exact = held.is_copy_late = False
                 held.is_visited = held.session.output is not None
                 rows = self._directory.rows(held.name.key, held.name.line)
-                if (self._host.device, held.row) in rows:  # it has not left meanwhile
+                if (self._host.device, held.row) in rows:  # the session is still owned here
                     held.on_copied(keeper, self._directory.others(held.name))

@@ -1,9 +1,10 @@
-"""The copy of a neighbour's session: its filters, and the messages that its client may not have yet.
+"""The replica of a neighbour's session: its filters, and the messages that its client may not have yet.
 
-The copy collects messages from the mesh itself, and drops those that the holder reports as done. While the client keeps
-up they stay in memory, so they cost the disk nothing. Otherwise they wait in the delivery log.
+A replica collects messages directly from the mesh, and drops those that the owner reports as acknowledged. While the
+client keeps up, the messages stay in memory and cause no disk writes. Otherwise they wait in the delivery log.
 
-On failure: a copy knows when it may lack messages, as after a kill. It is then fetched again, or names the loss.
+On failure: a replica knows when it may be incomplete, for example after its device was killed. It is then fetched
+again, or the loss is recorded when the session migrates.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ __all__ = ["Copy", "Record"]
 
 
 class Record(Struct, array_like=True):
-    """What is stored of a copy beside its filters and messages."""
+    """The stored metadata of a replica. Its filters and messages are stored separately."""
 
     name: str
     holder: str
@@ -45,59 +46,62 @@ class Record(Struct, array_like=True):
     line: Number
     state: State
     is_logged: bool = True
-    """Whether none of its messages is only in memory."""
+    """Whether all of the replica's messages are in the delivery log, and none only in memory."""
 
     @property
     def title(self) -> str:
-        """The name of its reader and of its stored values. People see it after the word "copy"."""
+        """The name of the replica's log reader and stored values. Users see it after the word "copy"."""
         return f"of {self.name} at {self.holder}"
 
 
 class Copy:
-    """One copy. Its messages so far wait for the reader with its title."""
+    """One session replica. Its initial backlog must be in the log already, for the reader named `record.title`."""
 
     def __init__(self, host: Host, record: Record, filters: Filters) -> None:
         self.record, self.state = record, record.state
         self.filters, self.version = filters, version_of(filters)
         self.reader = host.log.open(Kind.COPY, record.title)
         self.done: Vector = {}
-        """Up to where its client has acknowledged everything."""
+        """The version vector up to which the client has acknowledged everything."""
         self.ends_s: float | None = None
-        """Monotonic time at which it expires; None while its client is connected."""
+        """Monotonic time at which the session expires; None while its client is connected."""
         self.loans = 0
-        """How many devices read it now. It drops no message meanwhile."""
+        """The number of transfers that are reading this replica. No message is dropped during a transfer."""
         self.is_closed = False
         self._host = host
         self._recent: deque[Entry] = deque()
-        """Behind those in the log."""
+        """Messages that are only in memory. They are newer than the messages in the log."""
         self._recent_bytes = 0
         self._count = self.reader.waiting
-        """The number of its last message."""
-        self._marked = 0
+        """The local sequence number of the newest message."""
+        self._checkpointed = 0
         self._is_stored = True
-        self._marks = Marks()
-        self._listening = Listening(host.router, filters, self._take)
+        self._checkpoints = Marks()
+        self._tap = Listening(host.router, filters, self._collect)
         self.state.is_whole &= record.is_logged
         record.is_logged = True
 
     @property
     def row(self) -> Row:
-        """Its row in the directory."""
+        """The replica's row in the directory."""
         record = self.record
         return Row(record.key, record.line, self.state.epoch, Has.COPY, record.holder)
 
     @property
     def waiting(self) -> int:
-        """How many messages it has."""
+        """The number of messages in the replica."""
         return self.reader.waiting + len(self._recent)
 
     @property
     def needs_mark(self) -> bool:
-        """Whether messages have come since the last mark."""
-        return self._count > self._marked
+        """Whether messages have arrived since the last checkpoint."""
+        return self._count > self._checkpointed
 
     def count_down(self, *, is_away: bool = False) -> None:
-        """Begin to count the time until it expires, unless its client is connected to a holder that is not away."""
+        """Start the session's expiry countdown, or cancel it if the client is connected.
+
+        With `is_away` the owner is unreachable, so its client is treated as disconnected.
+        """
         standing = self.state.standing
         if standing.left_s is None and not is_away:
             self.ends_s = None
@@ -108,43 +112,43 @@ class Copy:
             self.ends_s = time.monotonic() + left_s
 
     def store(self) -> None:
-        """Store its record."""
+        """Store the replica's record."""
         if self.reader.lost:
             self._note_loss()
         self._is_stored = True
         self._host.store("copy", self.record.title, self.record)
 
     def follow(self, filters: Filters) -> None:
-        """Take other filters. It lacks the messages that they have brought so far."""
-        self._listening.close()
-        self._listening = Listening(self._host.router, filters, self._take)
+        """Replace the filters, and mark the replica as incomplete: it lacks their earlier messages."""
+        self._tap.close()
+        self._tap = Listening(self._host.router, filters, self._collect)
         self.filters, self.version, self.state.is_whole = filters, version_of(filters), False
         self._host.store("filters", self.record.title, filters)
         self.store()
 
     def mark(self, vector: Vector) -> None:
-        """Note that its messages so far are those up to a vector."""
-        self._marked = self._count
-        self._marks.add(Mark(self._count, vector, time.monotonic()))
+        """Add a checkpoint: the messages collected so far are those up to this version vector."""
+        self._checkpointed = self._count
+        self._checkpoints.add(Mark(self._count, vector, time.monotonic()))
 
     async def drop_done(self) -> None:
-        """Drop the messages that its client has acknowledged."""
-        mark = None if self.loans else self._marks.take_covered(self.done)
+        """Drop the messages that the client has acknowledged."""
+        mark = None if self.loans else self._checkpoints.take_covered(self.done)
         while mark is not None and (count := mark.number - (self._count - self.waiting)) > 0:
             if not self.reader.waiting:
                 for _ in range(count):
                     self._recent_bytes -= self._recent.popleft().size_bytes
                 return
-            found = await self.reader.read(self.reader.position, count)
+            batch = await self.reader.read(self.reader.position, count)
             if self.is_closed or self.loans:
                 return
-            self.reader.advance(found.entries)
+            self.reader.advance(batch.entries)
             self._host.router.ingress.request_flush()
 
     def choose_place(self) -> None:
-        """Let new messages wait in memory if they will soon be done, and otherwise in the log."""
-        marks = self._marks.all
-        is_behind = bool(marks) and time.monotonic() - marks[0].at_s > RECENT_S
+        """Buffer new messages in memory if they will soon be acknowledged, and otherwise in the log."""
+        checkpoints = self._checkpoints.all
+        is_behind = bool(checkpoints) and time.monotonic() - checkpoints[0].at_s > RECENT_S
         if is_behind or self.ends_s is not None or self.loans:
             self.use_log()
         elif self.record.is_logged:
@@ -154,7 +158,7 @@ class Copy:
             self.store()
 
     def use_log(self) -> None:
-        """Move its messages from memory to the log, and log those that follow."""
+        """Move the buffered messages from memory to the log, and log all further messages."""
         if not self.record.is_logged:
             while self._recent:
                 self._host.log.append([self.reader], self._recent.popleft())
@@ -162,21 +166,21 @@ class Copy:
             self.store()
 
     def close(self) -> None:
-        """Collect nothing more, and delete what is stored. The caller closes the reader, or passes it on."""
+        """Stop collecting, and delete the stored record and filters. The caller closes or reuses the log reader."""
         self.is_closed = True
-        self._listening.close()
+        self._tap.close()
         self._host.store("copy", self.record.title, None)
         self._host.store("filters", self.record.title, None)
 
     def _note_loss(self) -> None:
         state, title = self.state, self.record.title
         state.lost, self.reader.lost = state.lost + self.reader.lost, 0
-        if named := [each for each in self._host.log.losses if each.name == title]:
-            state.lost_ms = state.lost_ms[0] or named[-1].from_ms, named[-1].to_ms
+        if losses := [each for each in self._host.log.losses if each.name == title]:
+            state.lost_ms = state.lost_ms[0] or losses[-1].from_ms, losses[-1].to_ms
 
-    def _take(self, entry: Entry) -> Reader | None:
+    def _collect(self, entry: Entry) -> Reader | None:
         unsure = self.state.unsure
-        if self._host.compared.has(entry):  # no report says whether the client has it
+        if self._host.compared.has(entry):  # reports do not cover reconciled values
             if entry.topic in unsure or len(unsure) < COMPARED_MAX:
                 unsure[entry.topic], self._is_stored = (entry.clock, bool(entry.payload)), False
                 return None

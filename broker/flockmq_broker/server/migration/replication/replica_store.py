@@ -1,7 +1,7 @@
-"""Keeps copies of the sessions of neighbours, as their reports ask for.
+"""The replica holder: keeps replicas of neighbours' sessions, driven by their owners' progress reports.
 
-Decides: when a copy is fetched, and when it ends: if its session has moved or ended, has another keeper, or has expired
-while its holder is away.
+Decides: when a replica is fetched, and when it is removed. It is removed if its session has migrated or ended, if the
+owner has chosen another replica holder, or if the session expires while the owner is unreachable.
 """
 
 from __future__ import annotations
@@ -39,78 +39,78 @@ logger = get_logger(__name__)
 
 
 class Keeper:
-    """The copies on one device."""
+    """The session replicas on one device."""
 
     def __init__(self, host: Host, channel: Channel, directory: Directory) -> None:
         self.copies: dict[int, Copy] = {}
-        """By line."""
+        """The replicas by lineage."""
         self.fetching: set[int] = set()
-        """The lines that are being fetched, or wait for that."""
+        """The lineages whose fetch is running or queued."""
         self._host, self._channel, self._directory = host, channel, directory
-        self._titles: dict[str, Copy] = {}
-        self._pausing: set[int] = set()
-        """The lines whose last fetch has just failed."""
-        self._turns = asyncio.Semaphore(FETCHES_MAX)
-        self._has_copies = asyncio.Event()
+        self._by_title: dict[str, Copy] = {}
+        self._backing_off: set[int] = set()
+        """The lineages that are backing off after a failed fetch."""
+        self._fetch_slots = asyncio.Semaphore(FETCHES_MAX)
+        self._has_replicas = asyncio.Event()
         self._gaps = 0
 
     def start(self) -> None:
-        """Go on with the stored copies."""
+        """Resume the stored replicas."""
         host = self._host
         filters = dict(host.take_stored("filters", Filters))
         for title, record in host.take_stored("copy", Record):
             if title in filters and (Kind.COPY, title) in host.log.readers:
                 lost = (loss for loss in host.log.losses if loss.name == title)
                 record.state.is_whole &= not any(lost)
-                copy = Copy(host, record, filters[title])
-                copy.count_down(is_away=True)
-                self._add(copy)
+                replica = Copy(host, record, filters[title])
+                replica.count_down(is_away=True)
+                self._add(replica)
         for reader in list(host.log.readers.values()):
-            if reader.kind is Kind.COPY and reader.name not in self._titles:
+            if reader.kind is Kind.COPY and reader.name not in self._by_title:
                 host.log.close(reader)
-        host.spawn(self._keep())
+        host.spawn(self._maintain())
 
     def close(self) -> None:
-        """Store all messages of the copies, since the device stops."""
+        """Write all replicas and their buffered messages to the store, before the device stops."""
         self.note_gaps()
-        for copy in self.copies.values():
-            copy.use_log()
-            copy.store()
+        for replica in self.copies.values():
+            replica.use_log()
+            replica.store()
 
     def note_gaps(self) -> None:
-        """Note that all copies may lack messages, if the mesh has given some up."""
+        """Mark all replicas as incomplete if the mesh has given up on another gap since the last check."""
         if self._gaps != (gaps := self._host.gaps()):
             self._gaps = gaps
-            for copy in self.copies.values():
-                copy.state.is_whole = False
-                copy.store()
+            for replica in self.copies.values():
+                replica.state.is_whole = False
+                replica.store()
 
-    def remove(self, copy: Copy, *, passes_on: bool = False) -> None:
-        """End a copy. If it `passes_on` its messages, their reader stays."""
-        del self.copies[copy.record.line], self._titles[copy.record.title]
-        copy.close()
-        if not passes_on:
-            self._host.log.close(copy.reader)
-        self._directory.put(Row(copy.record.key, copy.record.line, 0, Has.NOTHING))
+    def remove(self, replica: Copy, *, keep_reader: bool = False) -> None:
+        """Remove a replica. With `keep_reader` its log reader stays open, so that a session can take it over."""
+        del self.copies[replica.record.line], self._by_title[replica.record.title]
+        replica.close()
+        if not keep_reader:
+            self._host.log.close(replica.reader)
+        self._directory.put(Row(replica.record.key, replica.record.line, 0, Has.NOTHING))
 
     def on_link_down(self, peer: str) -> None:
-        """Let the sessions of a neighbour that may be dead begin to expire."""
-        for copy in self.copies.values():
-            if copy.record.holder == peer and copy.ends_s is None:
-                copy.count_down(is_away=True)
-                copy.use_log()
+        """Start the expiry countdown for the sessions of a neighbour that may be dead."""
+        for replica in self.copies.values():
+            if replica.record.holder == peer and replica.ends_s is None:
+                replica.count_down(is_away=True)
+                replica.use_log()
 
     def on_notice(self, sender: str, notice: Notice) -> None:
-        """End the copies that a notice shows to be outdated."""
+        """Remove the replicas that a directory notice shows to be outdated."""
         if notice.whole and notice.keeper != self._host.device:
-            for copy in [each for each in self.copies.values() if each.record.holder == sender]:
-                self.remove(copy)
+            for replica in [each for each in self.copies.values() if each.record.holder == sender]:
+                self.remove(replica)
         for row in notice.sessions:
             if row.line in self.copies:
-                self._judge(self.copies[row.line])
+                self._check_against_directory(self.copies[row.line])
 
     def on_report(self, holder: str, report: Report) -> list[Verdict]:
-        """Take a holder's report, and answer for each session."""
+        """Apply an owner's progress report, and return the replica status of each session in it."""
         if any(each.vector >= len(report.vectors) for each in report.sessions):
             raise NotMoved("the report lacks a vector")
         self.note_gaps()
@@ -120,57 +120,67 @@ class Keeper:
             for each in report.sessions
         ]
 
-    def _on_progress(self, holder: str, news: Progress, done: Vector, passed: Vector) -> Verdict:
-        copy = self.copies.get(news.line)
-        if copy is None or copy.record.holder != holder:
-            return self._fetch_soon(holder, news)
-        state, standing = copy.state, news.standing
+    def _on_progress(
+        self, holder: str, progress: Progress, done: Vector, passed: Vector
+    ) -> Verdict:
+        replica = self.copies.get(progress.line)
+        if replica is None or replica.record.holder != holder:
+            return self._fetch_soon(holder, progress)
+        state, standing = replica.state, progress.standing
         is_new = (standing.visit, standing.left_s is None) != (
             state.standing.visit,
             state.standing.left_s is None,
         )
         state.is_exact &= not is_new
         state.standing = standing
-        copy.count_down()
-        if news.version != copy.version:
+        replica.count_down()
+        if progress.version != replica.version:
             state.is_whole = False
         else:
-            copy.done.update(done)
+            replica.done.update(done)
         if is_new:
-            copy.store()
-        copy.choose_place()
-        if not state.is_whole or (news.wants_exact and not state.is_exact):
-            return self._fetch_soon(holder, news)
-        self._host.spawn(copy.drop_done())
-        return Verdict.WAITING if copy.waiting or not covers(passed, copy.done) else Verdict.DONE
+            replica.store()
+        replica.choose_place()
+        if not state.is_whole or (progress.wants_exact and not state.is_exact):
+            return self._fetch_soon(holder, progress)
+        self._host.spawn(replica.drop_done())
+        return (
+            Verdict.WAITING if replica.waiting or not covers(passed, replica.done) else Verdict.DONE
+        )
 
-    def _fetch_soon(self, holder: str, news: Progress) -> Verdict:
-        if news.line in self._pausing:
+    def _fetch_soon(self, holder: str, progress: Progress) -> Verdict:
+        if progress.line in self._backing_off:
             return Verdict.NO_ROOM
-        if news.line not in self.fetching:
-            count = len(self.copies) + len(self.fetching) + len(self._pausing)
-            if count - (news.line in self.copies) >= COPIES_MAX:
+        if progress.line not in self.fetching:
+            count = len(self.copies) + len(self.fetching) + len(self._backing_off)
+            if count - (progress.line in self.copies) >= COPIES_MAX:
                 return Verdict.NO_ROOM
-            self.fetching.add(news.line)
-            self._host.spawn(self._fetch(holder, Open(news.name, news.key, news.line, None)))
+            self.fetching.add(progress.line)
+            self._host.spawn(
+                self._fetch(holder, Open(progress.name, progress.key, progress.line, None))
+            )
         return Verdict.MISSING
 
     async def _fetch(self, holder: str, request: Open) -> None:
         def on_opened(filters: Filters) -> None:
-            copy = self.copies.get(request.line)
-            if copy is not None and copy.version != version_of(filters):
-                copy.follow(filters)
+            replica = self.copies.get(request.line)
+            if replica is not None and replica.version != version_of(filters):
+                replica.follow(filters)
 
         try:
-            async with self._turns:
+            async with self._fetch_slots:
                 began_s = time.monotonic()
                 fetched = await Fetch(self._host, self._channel, holder, request).run(on_opened)
         except NotMoved as error:
-            logger.info("no copy of %s can be fetched from %s: %s", request.name, holder, error)
+            logger.info(
+                "cannot fetch a replica of session %s from %s: %s", request.name, holder, error
+            )
             if not isinstance(error, Declined):
-                self._pausing.add(request.line)
+                self._backing_off.add(request.line)
                 pause_s = min(ASK_AGAIN_S, RETRY_S + 10 * (time.monotonic() - began_s))
-                asyncio.get_running_loop().call_later(pause_s, self._pausing.discard, request.line)
+                asyncio.get_running_loop().call_later(
+                    pause_s, self._backing_off.discard, request.line
+                )
             return
         finally:
             self.fetching.discard(request.line)
@@ -185,23 +195,23 @@ class Keeper:
         if is_here or self._is_outdated(record):
             self._host.log.close(fetched.reader)
             return
-        for old in {self.copies.get(record.line), self._titles.get(record.title)}:
+        for old in {self.copies.get(record.line), self._by_title.get(record.title)}:
             if old is not None:
                 self.remove(old)
         self._host.log.rename(fetched.reader, Kind.COPY, record.title)
-        copy = Copy(self._host, record, fetched.filters)
-        copy.count_down()
-        copy.mark(self._host.vector())
+        replica = Copy(self._host, record, fetched.filters)
+        replica.count_down()
+        replica.mark(self._host.vector())
         self._host.store("filters", record.title, fetched.filters)
-        copy.store()
-        self._add(copy)
+        replica.store()
+        self._add(replica)
         if record.holder not in self._host.linked:
             self.on_link_down(record.holder)
 
-    def _add(self, copy: Copy) -> None:
-        self.copies[copy.record.line] = self._titles[copy.record.title] = copy
-        self._directory.put(copy.row)
-        self._has_copies.set()
+    def _add(self, replica: Copy) -> None:
+        self.copies[replica.record.line] = self._by_title[replica.record.title] = replica
+        self._directory.put(replica.row)
+        self._has_replicas.set()
 
     def _is_outdated(self, record: Record) -> bool:
         return any(
@@ -210,43 +220,48 @@ class Keeper:
             for device, row in self._directory.rows(record.key, record.line)[:1]
         )
 
-    def _judge(self, copy: Copy) -> None:
-        """End a copy if its session has ended or moved, and otherwise follow its holder's epoch."""
-        _, row = self._directory.rows(copy.record.key, copy.record.line)[0]
-        if self._is_outdated(copy.record):
-            self.remove(copy)
-        elif row.epoch > copy.state.epoch:
-            copy.state.epoch = row.epoch
-            copy.store()
-            self._directory.put(copy.row)
+    def _check_against_directory(self, replica: Copy) -> None:
+        """Remove a replica if its session has ended or migrated, and otherwise adopt its owner's epoch."""
+        _, row = self._directory.rows(replica.record.key, replica.record.line)[0]
+        if self._is_outdated(replica.record):
+            self.remove(replica)
+        elif row.epoch > replica.state.epoch:
+            replica.state.epoch = row.epoch
+            replica.store()
+            self._directory.put(replica.row)
 
     def expire(self) -> None:
-        """End the sessions that have expired while their holders are away."""
+        """End the sessions that have expired while their owners are unreachable."""
         now_s = time.monotonic()
-        for copy in [c for c in self.copies.values() if c.ends_s is not None and c.ends_s <= now_s]:
-            record = copy.record
+        for replica in [
+            c for c in self.copies.values() if c.ends_s is not None and c.ends_s <= now_s
+        ]:
+            record = replica.record
             is_held = self._directory.lists(record.holder, record.key, record.line)
             if not is_held or record.holder not in self._host.linked:
-                if copy.waiting:
-                    self._host.lose(record.name, copy.waiting, Cause.EXPIRED, copy.reader.since_ms)
-                self.remove(copy)
-                epoch = min(copy.state.epoch + 1, NUMBER_MAX)  # a holder that lives is further
+                if replica.waiting:
+                    self._host.lose(
+                        record.name, replica.waiting, Cause.EXPIRED, replica.reader.since_ms
+                    )
+                self.remove(replica)
+                # An owner that is still alive uses a higher epoch, so this tombstone does not end its session.
+                epoch = min(replica.state.epoch + 1, NUMBER_MAX)
                 self._directory.put(Row(record.key, record.line, epoch, Has.END))
 
-    async def _keep(self) -> None:
-        while await self._has_copies.wait():
+    async def _maintain(self) -> None:
+        while await self._has_replicas.wait():
             await asyncio.sleep(TICK_S)
             self.note_gaps()
             self.expire()
-            if any(copy.needs_mark for copy in self.copies.values()) and self._host.settle():
+            if any(replica.needs_mark for replica in self.copies.values()) and self._host.settle():
                 vector = self._host.vector()
-                for copy in self.copies.values():
-                    if copy.needs_mark:
-                        copy.mark(vector)
-            for copy in list(self.copies.values()):
-                if not copy.is_closed:
-                    await copy.drop_done()
-                if not copy.is_closed:
-                    copy.choose_place()
+                for replica in self.copies.values():
+                    if replica.needs_mark:
+                        replica.mark(vector)
+            for replica in list(self.copies.values()):
+                if not replica.is_closed:
+                    await replica.drop_done()
+                if not replica.is_closed:
+                    replica.choose_place()
             if not self.copies:
-                self._has_copies.clear()
+                self._has_replicas.clear()

@@ -1,10 +1,15 @@
-"""Fetches a session from another device, for its client or as a copy, so that no message is missing or there twice.
+"""Destination side of a session transfer: fetches a session without losing or duplicating messages.
 
-1. The source begins to note which messages the session gets. This device waits until it has come as far.
-2. This device begins to collect messages. The source waits until it has come as far, and then lends all that waits.
-3. That goes into the delivery log. What was collected follows, without what the source has noted.
+The session is fetched either for a migrating client or as a replica.
 
-On failure: `NotMoved`, and nothing is left here. The source has given nothing up.
+1. Open: the source starts to record which messages the session receives. This device waits until it has caught up with
+   the source's version vector.
+2. Cut: this device starts to stage live messages. The source waits until it has caught up with this device's vector,
+   and then takes a snapshot of the backlog.
+3. Read: the backlog is copied into the delivery log. The staged messages follow, except those that the source has
+   recorded.
+
+On failure: `MigrationError`. Nothing is left on this device, and the source still has the whole session.
 """
 
 from __future__ import annotations
@@ -32,20 +37,20 @@ __all__ = ["Fetch", "Fetched", "is_in_flight"]
 
 
 class Fetched(NamedTuple):
-    """A session that has arrived. Unless its filters are taken over before the next `await`, messages are missed."""
+    """A fetched session. Subscribe to its filters before the next `await`, or messages are missed."""
 
     filters: Filters
     state: State
     reader: Reader
-    """For which its messages wait."""
+    """The log reader that holds the session's backlog."""
     in_flight: list[Entry]
-    """The first of them, which have packet ids."""
+    """The leading messages of the backlog that were in flight, and so have packet ids."""
     withheld: int = 0
-    """Messages that must stay at the source."""
+    """The number of messages that were not allowed to leave the source."""
 
 
 class Fetch:
-    """One attempt to fetch a session from a source. If it `needs_whole`, it fails where messages may be missing."""
+    """One attempt to fetch a session from a source. With `needs_whole`, it fails if messages may be missing."""
 
     def __init__(
         self, host: Host, channel: Channel, source: str, request: Open, *, needs_whole: bool = False
@@ -57,92 +62,92 @@ class Fetch:
         self._in_flight: list[Entry] = []
 
     async def run(self, on_opened: Callable[[Filters], None] = lambda _: None) -> Fetched | None:
-        """Return the session; None if the source does not have it, or another client uses it."""
+        """Fetch the session. Return None if the source does not have it, or another client is using it."""
         host, request = self._host, self._request
         opened: Opened | None = await self._channel.call(self._source, request, Opened | None)
         if opened is None:
             return None
-        # Copies leave half of the room to this device's own clients.
+        # Replicas leave half of the subscription capacity to this device's own clients.
         check_filters(host.router, opened.filters, 0.5 if request.address is None else 1.0)
         on_opened(opened.filters)
         await host.reach(opened.vector, REPEATS_S)
         gaps = host.gaps()
-        listening = Listening(host.router, opened.filters, self._stage)
+        tap = Listening(host.router, opened.filters, self._stage)
         title = f"session {request.name} from {self._source} ({opened.loan:x})"
         reader = host.log.open(Kind.ARRIVING, title, stored=False)
         try:
-            cut = Cut(opened.loan, host.vector(), host.compared.recent(listening.matches))
-            frozen: Frozen = await self._channel.call(
+            cut = Cut(opened.loan, host.vector(), host.compared.recent(tap.matches))
+            snapshot: Frozen = await self._channel.call(
                 self._source, cut, Frozen, CATCH_UP_S + CALL_S
             )
-            withheld = await self._read(opened.loan, reader, frozen.state)
-            await host.reach(frozen.vector, REPEATS_S)
-            for entry in self._new_entries(frozen):
+            withheld = await self._read(opened.loan, reader, snapshot.state)
+            await host.reach(snapshot.vector, REPEATS_S)
+            for entry in self._new_entries(snapshot):
                 if request.address is None and host.compared.has(entry):
-                    frozen.state.unsure[entry.topic] = entry.clock, bool(entry.payload)
+                    snapshot.state.unsure[entry.topic] = entry.clock, bool(entry.payload)
                 else:
                     host.log.append([reader], entry)
-            self._check_room(reader)
+            self._check_capacity(reader)
         except BaseException:
             host.log.close(reader)
             raise
         finally:
-            listening.close()
-        frozen.state.is_whole &= host.gaps() == gaps
-        return Fetched(opened.filters, frozen.state, reader, self._in_flight, withheld)
+            tap.close()
+        snapshot.state.is_whole &= host.gaps() == gaps
+        return Fetched(opened.filters, snapshot.state, reader, self._in_flight, withheld)
 
     def _stage(self, entry: Entry) -> None:
-        self._staged_bytes += 2 * entry.size_bytes  # with the objects of Python
+        self._staged_bytes += 2 * entry.size_bytes  # doubled for Python's object overhead
         if self._staged_bytes <= STAGED_BYTES_MAX:
             self._staged.append(entry)
 
-    def _check_room(self, reader: Reader) -> None:
+    def _check_capacity(self, reader: Reader) -> None:
         if reader.lost:
-            raise NotMoved("the delivery log has no room for its messages")
+            raise NotMoved("the delivery log has no room for the session's messages")
         if self._staged_bytes > STAGED_BYTES_MAX:
-            raise NotMoved("new messages come faster than its backlog")
+            raise NotMoved("new messages arrive faster than the session's backlog is transferred")
 
     async def _read(self, loan: int, reader: Reader, state: State) -> int:
-        """Log what waits at the source. Returns how many messages must stay there."""
-        withheld, most = 0, self._host.router.limits.inflight_messages_max
+        """Copy the source's backlog into the log. Return the number of messages that the source withheld."""
+        withheld, in_flight_max = 0, self._host.router.limits.inflight_messages_max
         while True:
             if self._needs_whole and (state.lost or not state.is_whole):
-                raise NotMoved(f"{self._source} may lack messages, too")
+                raise NotMoved(f"{self._source} may also lack messages of the session")
             page: Page = await self._channel.call(self._source, Read(loan), Page)
             for entry in page.entries:
                 if not _is_valid(entry):
                     raise NotMoved(f"{self._source} sends an invalid message")
-                if is_in_flight(entry) and len(self._in_flight) == reader.waiting < most:
+                if is_in_flight(entry) and len(self._in_flight) == reader.waiting < in_flight_max:
                     self._in_flight.append(entry)
                     entry.has_expired = False
                 if not entry.has_expired:
                     self._host.log.append([reader], entry)
             self._host.router.ingress.request_flush()
-            self._check_room(reader)
+            self._check_capacity(reader)
             withheld, state.lost = withheld + page.withheld, state.lost + page.lost
             if page.is_last:
                 return withheld
 
-    def _new_entries(self, frozen: Frozen) -> list[Entry]:
-        """Return the collected messages that the session does not have, and that no value of it has replaced."""
-        seen = {frozen.seen[at : at + 8] for at in range(0, len(frozen.seen), 8)}
+    def _new_entries(self, snapshot: Frozen) -> list[Entry]:
+        """Return the staged messages that are neither in the fetched backlog nor superseded by a value in it."""
+        seen = {snapshot.seen[at : at + 8] for at in range(0, len(snapshot.seen), 8)}
         return [
             entry
             for entry in self._staged
-            if hash_of(entry) not in seen and not self._is_replaced(entry, frozen)
+            if hash_of(entry) not in seen and not self._is_superseded(entry, snapshot)
         ]
 
-    def _is_replaced(self, entry: Entry, frozen: Frozen) -> bool:
-        """Return whether a retained message is older than one that the source got first, and therefore skipped."""
+    def _is_superseded(self, entry: Entry, snapshot: Frozen) -> bool:
+        """Return whether the source skipped a retained message because it had received a newer value first."""
         version = entry.clock, entry.origin
-        if not entry.retained or version >= frozen.values.get(entry.topic, version):
+        if not entry.retained or version >= snapshot.values.get(entry.topic, version):
             return False
         value = self._host.mesh.retained.get(entry.topic)
         return value is not None and (value.clock, value.origin) != version
 
 
 def is_in_flight(entry: Entry) -> bool:
-    """Return whether a message has a packet id."""
+    """Return whether a transferred message was in flight, and so carries a packet id in place of its clock."""
     return not entry.origin and entry.clock > 0
 
 
@@ -152,6 +157,6 @@ def _is_valid(entry: Entry) -> bool:
         and may_leave(entry.topic)
         and entry.qos in {1, 2}
         and len(entry.payload) <= MESSAGE_BYTES_MAX
-        and len(entry.properties) <= 2 * PROPERTIES_BYTES_MAX  # with subscription identifiers
+        and len(entry.properties) <= 2 * PROPERTIES_BYTES_MAX  # includes subscription identifiers
         and 0 <= entry.clock < (1 << 63 if entry.origin else 1 << 16)
     )

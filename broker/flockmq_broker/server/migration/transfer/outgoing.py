@@ -1,7 +1,8 @@
-"""The source's side of a fetch: lends a session, or its copy, to another device. The source loses nothing by that.
+"""One session transfer on its source: sends a session or its replica to another device.
 
-From its beginning, a loan notes which messages the session gets, so that the other device can leave these out of what
-it collects itself. At the cut it fixes what waits; the other device then reads that page by page.
+The source keeps the session. From its start, a transfer records which messages the session receives, so that the
+destination can remove these from the messages that it stages itself. At the cut, the transfer takes a snapshot of the
+backlog, which the destination then reads page by page.
 """
 
 from __future__ import annotations
@@ -35,37 +36,37 @@ __all__ = ["Loan"]
 
 
 class Loan:
-    """One session that is lent. Make it while the device is settled.
+    """Source side of one session transfer. Create it only while the device is settled (no pending deliveries).
 
     Args:
-        host: The device.
-        source: The session or its copy.
-        moves: Whether its client is on the other device. It must then not return here meanwhile.
+        host: The device's services.
+        source: The session or its replica.
+        is_migration: Whether the client is on the destination. The transfer then fails if the client reconnects here.
     """
 
-    def __init__(self, host: Host, source: Held | Copy, *, moves: bool) -> None:
+    def __init__(self, host: Host, source: Held | Copy, *, is_migration: bool) -> None:
         filters = source.filters if isinstance(source, Copy) else source.session.subscriptions
         self.opened = Opened(new_number(), dict(filters), host.vector())
         self.used_s = time.monotonic()
         self.is_closed = False
         self._host, self._source = host, source
         self._version = source.version
-        self._visit = None if isinstance(source, Copy) or not moves else source.visit
+        self._visit = None if isinstance(source, Copy) or not is_migration else source.visit
         self._gaps = host.gaps()
         self._seen = bytearray()
         self._values: dict[str, tuple[int, str]] = {}
-        self._listening = Listening(host.router, filters, self._see)
+        self._tap = Listening(host.router, filters, self._record_seen)
         self._is_cut = False
         self._head: deque[tuple[int, SessionMessage]] = deque()
-        """What was in flight or queued, with packet ids."""
+        """The head of the backlog: messages in flight with their packet ids, then queued messages with id 0."""
         self._reader: Reader | None = None
         self._position = self._end = self._unread = 0
 
     async def cut(self, request: Cut) -> Frozen:
-        """Fix what waits, once the session has all messages up to the other device's vector."""
+        """Take a snapshot of the backlog, once the session has all messages up to the destination's vector."""
         has_all = await self._host.reach(request.vector, CATCH_UP_S)
         self._check(is_cut=False)
-        self._listening.close()
+        self._tap.close()
         self._is_cut, source = True, self._source
         if isinstance(source, Copy):
             source.loans += 1
@@ -82,27 +83,29 @@ class Loan:
         return Frozen(state, self._host.vector(), bytes(self._seen), self._values)
 
     async def read(self) -> Page:
-        """Return the next messages."""
+        """Return the next page of the backlog."""
         self._check(is_cut=True)
         if self._head:
             entries = self._read_head()
         elif self._reader is not None and self._position < self._end:
-            found = await self._reader.read(self._position, PAGE_MESSAGES, PAGE_BYTES)
+            batch = await self._reader.read(self._position, PAGE_MESSAGES, PAGE_BYTES)
             self._check(is_cut=True)
-            self._position = found.position
-            entries = [each for each in found.entries if each.position < self._end]
+            self._position = batch.position
+            entries = [each for each in batch.entries if each.position < self._end]
             self._unread -= len(entries)
             for entry in () if isinstance(self._source, Copy) else entries:
-                entry.clock *= bool(entry.origin)  # a packet id of an earlier move
+                entry.clock *= bool(entry.origin)  # clear the packet id of an earlier migration
         else:
             entries = []
         is_last = not self._head and (self._position >= self._end or self._unread <= 0)
-        given = [each for each in entries if may_leave(each.topic)]
-        return Page(given, is_last, max(0, self._unread) * is_last, len(entries) - len(given))
+        transferable = [each for each in entries if may_leave(each.topic)]
+        return Page(
+            transferable, is_last, max(0, self._unread) * is_last, len(entries) - len(transferable)
+        )
 
     def close(self) -> None:
-        """End it, and let the session go on. Harmless if repeated."""
-        self._listening.close()
+        """End the transfer, and let the session resume delivery. Idempotent."""
+        self._tap.close()
         if self._is_cut and not self.is_closed:
             if isinstance(self._source, Copy):
                 self._source.loans -= 1
@@ -114,13 +117,13 @@ class Loan:
     def _check(self, *, is_cut: bool) -> None:
         source, self.used_s = self._source, time.monotonic()
         if isinstance(source, Copy):
-            is_gone = source.is_closed
+            is_stale = source.is_closed
         else:
-            is_gone = source.session.is_removed or self._visit not in {None, source.visit}
-        if is_gone or self.is_closed or source.version != self._version or self._is_cut != is_cut:
-            raise NotMoved("the session has changed meanwhile")
+            is_stale = source.session.is_removed or self._visit not in {None, source.visit}
+        if is_stale or self.is_closed or source.version != self._version or self._is_cut != is_cut:
+            raise NotMoved("the session changed during the transfer")
 
-    def _see(self, entry: Entry) -> None:
+    def _record_seen(self, entry: Entry) -> None:
         if len(self._seen) < 8 * SEEN_MAX:
             self._seen += hash_of(entry)
             if entry.retained:
@@ -134,10 +137,11 @@ class Loan:
         self._head.extend((0, each) for each in session.unsent())
         released = [packet_id for packet_id, each in in_flight if each is None]
         is_exact = (session.output is None or self._visit is not None) and not held.doubtful_ids
-        # Another client that is given these ids would lose its own messages under them.
+        # Send the unreleased QoS 2 ids only if no client is connected. A different client that inherited them would
+        # lose its own messages with these ids.
         incoming = list(session.replies.incoming) if session.output is None else []
         standing = held.standing
-        if held.doubtful_ids:  # its client has not been here yet
+        if held.doubtful_ids:  # the client has not connected here yet
             standing.packet_id = held.doubtful_ids[0]
         ahead_ms = 0 if self._visit is None else held.name.ahead_ms
         return State(held.name.epoch, standing, is_exact, released, incoming, ahead_ms=ahead_ms)

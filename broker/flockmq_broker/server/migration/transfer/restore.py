@@ -1,4 +1,4 @@
-"""Makes a session of what has arrived: its filters, what was in flight, and the rest as its backlog in the log."""
+"""Opens a migrated session: restores its filters and in-flight messages, and attaches its backlog in the log."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ __all__ = ["doubtful_ids", "name_losses", "open_session"]
 
 _IDS: Final = 65_535
 _SPARE_IDS: Final = 64
-"""For messages that a copy does not have, such as retained ones. Guess."""
+"""Extra packet ids to release, for messages that a replica lacks, such as retained ones. The value is an estimate."""
 
 
 def open_session(host: Host, name: str, fetched: Fetched) -> Session:
-    """Open a session that has arrived."""
+    """Create the local session from a fetched one."""
     state, reader, journal = fetched.state, fetched.reader, host.router.journal
     messages: dict[int, StoredMessage] = {}
     if state.is_exact:
@@ -36,7 +36,7 @@ def open_session(host: Host, name: str, fetched: Fetched) -> Session:
             flags, content = with_properties(
                 entry.qos << 1 | entry.retained, entry.payload, entry.properties, ()
             )
-            flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # once it is sent it does not expire
+            flags &= PUBLISH_FLAGS | HAS_PROPERTIES  # a sent message no longer expires
             field, serial = string_field(entry.topic), journal.next_serial()
             messages[entry.clock] = StoredMessage(serial, entry.clock, flags, field, content)
         reader.advance(fetched.in_flight)
@@ -55,16 +55,17 @@ def open_session(host: Host, name: str, fetched: Fetched) -> Session:
             host.log.append([reader], entry)
     session = host.router.adopt(stored)
     if not messages:
-        # After a kill, the client may still have messages under the ids that followed the last report.
-        away = 0 if state.is_exact else _IDS // 2
-        session.window.last_id = (state.standing.packet_id - 1 + away) % _IDS
+        # If the owner was killed, the client may still use the packet ids that followed the last report. Continue half
+        # the id range away from them.
+        id_offset = 0 if state.is_exact else _IDS // 2
+        session.window.last_id = (state.standing.packet_id - 1 + id_offset) % _IDS
     return session
 
 
 def doubtful_ids(fetched: Fetched) -> list[int]:
-    """Return the packet ids of messages at QoS 2 that a killed device may not have released.
+    """Return the QoS 2 packet ids that a killed owner may have left unreleased.
 
-    A client that still has such an id would take a later message with it for a repetition, and drop it.
+    A client that still holds such an id would treat a later message with that id as a duplicate, and drop it.
     """
     state = fetched.state
     if state.is_exact or all(options & QOS_MASK < 2 for options in fetched.filters.values()):
@@ -74,11 +75,11 @@ def doubtful_ids(fetched: Fetched) -> list[int]:
 
 
 def name_losses(host: Host, name: str, fetched: Fetched) -> None:
-    """Name what has not arrived with a session."""
+    """Record the messages that were lost or withheld during a migration as losses of the client."""
     state, since_ms = fetched.state, fetched.reader.since_ms
     if state.lost or not state.is_whole:
         from_ms, to_ms = state.lost_ms
-        to_ms = to_ms if state.is_whole else 0  # or later ones may be missing, too
+        to_ms = to_ms if state.is_whole else 0  # incomplete: later messages may be missing, too
         host.lose(name, state.lost, Cause.NOT_IN_COPY, from_ms or since_ms, to_ms)
     if fetched.withheld:
         host.lose(name, fetched.withheld, Cause.STAYED, since_ms)

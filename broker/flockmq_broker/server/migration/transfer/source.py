@@ -1,8 +1,9 @@
-"""Answers devices that fetch a session or its copy from this one.
+"""Source side of session transfers: serves devices that fetch a session or its replica from this device.
 
-Decides: only sessions that may move are lent, and only under their own name and roles. No connection that lives is
-ended. If it is from another address than the new one, there are two clients with one name, and the new one gets
-nothing. If it is from the same, the client has probably abandoned it, and the new one gets the session, too.
+Decides: only migratable sessions are transferred, and only under their own name and roles. A live connection is never
+closed. If it comes from another address than the new connection, two clients share one name, and the new client gets
+nothing. If it comes from the same address, the client has probably abandoned it, and the new connection gets the
+session as well.
 """
 
 from __future__ import annotations
@@ -37,80 +38,88 @@ __all__ = ["Lender"]
 
 
 class Lender:
-    """The loans of one device."""
+    """The outgoing session transfers of one device."""
 
     def __init__(self, host: Host, holder: Holder, keeper: Keeper) -> None:
-        self._host, self._holder, self._keeper = host, holder, keeper
-        self._loans: dict[tuple[str, int], Loan] = {}
+        self._host, self._owner, self._replica_holder = host, holder, keeper
+        self._transfers: dict[tuple[str, int], Loan] = {}
 
     def has(self, line: int) -> bool:
-        """Return whether a session can be fetched here. If the device stops, it is to be fetched from the keeper."""
-        self._keeper.expire()
-        is_held = line in self._holder.lines and not self._holder.is_leaving
-        return is_held or line in self._keeper.copies or line in self._keeper.fetching
+        """Return whether a session or its replica can be fetched from this device.
+
+        While the device shuts down, its own sessions must be fetched from the replica holder instead.
+        """
+        self._replica_holder.expire()
+        is_held = line in self._owner.lines and not self._owner.is_leaving
+        return (
+            is_held or line in self._replica_holder.copies or line in self._replica_holder.fetching
+        )
 
     async def copy_of(self, request: Open) -> Copy | None:
-        """Return a copy, or the better one that a holder which lives is handing over."""
-        keeper, line = self._keeper, request.line
-        copy = keeper.copies.get(line)
+        """Return the replica for a request, after waiting for a fresher one that its owner is handing over."""
+        keeper, line = self._replica_holder, request.line
+        replica = keeper.copies.get(line)
         await wait_until(
             lambda: (
                 line not in keeper.fetching
-                or (copy is not None and copy.record.holder not in self._host.linked)
+                or (replica is not None and replica.record.holder not in self._host.linked)
             ),
             HAND_OVER_S,
         )
         keeper.note_gaps()
         keeper.expire()
-        copy = keeper.copies.get(line)
-        if copy is None or (copy.record.name, copy.record.key) != (request.name, request.key):
+        replica = keeper.copies.get(line)
+        if replica is None or (replica.record.name, replica.record.key) != (
+            request.name,
+            request.key,
+        ):
             return None
-        return copy
+        return replica
 
-    async def open(self, asker: str, request: Open) -> Opened | None:
-        """Begin a loan; None if there is nothing to lend."""
-        moves = request.address is not None
+    async def open(self, destination: str, request: Open) -> Opened | None:
+        """Start a transfer. Return None if the session is not here, or another client is using it."""
+        is_migration = request.address is not None
         source: Held | Copy | None
-        if (source := self._holder.lines.get(request.line)) is not None:
+        if (source := self._owner.lines.get(request.line)) is not None:
             if (source.session.client_id, source.name.key) != (request.name, request.key):
                 return None
             if (
                 request.address is not None
                 and source.session.output is not None
-                and not await self._may_move(source, request.address)
+                and not await self._may_migrate(source, request.address)
             ):
                 return None
         else:
-            source = await self.copy_of(request) if moves else None
+            source = await self.copy_of(request) if is_migration else None
             if source is None:
                 return None
-        if len(self._loans) >= REQUESTS_MAX or not await wait_until(self._host.settle, CALL_S):
-            raise NotMoved("it is busy")
-        loan = Loan(self._host, source, moves=moves)
-        self._loans[asker, loan.opened.loan] = loan
-        self._host.spawn(self._watch(asker, loan))
-        return loan.opened
+        if len(self._transfers) >= REQUESTS_MAX or not await wait_until(self._host.settle, CALL_S):
+            raise NotMoved("the device is too busy to start a session transfer")
+        transfer = Loan(self._host, source, is_migration=is_migration)
+        self._transfers[destination, transfer.opened.loan] = transfer
+        self._host.spawn(self._close_when_idle(destination, transfer))
+        return transfer.opened
 
-    async def go_on(self, asker: str, request: Cut | Read) -> Frozen | Page:
-        """Answer a request within a loan."""
-        loan = self._loans.get((asker, request.loan))
-        if loan is None:
-            raise NotMoved("the fetch has taken too long")
+    async def go_on(self, destination: str, request: Cut | Read) -> Frozen | Page:
+        """Serve the cut request or a read request of an open transfer."""
+        transfer = self._transfers.get((destination, request.loan))
+        if transfer is None:
+            raise NotMoved("the session transfer has timed out")
         try:
             if isinstance(request, Cut):
-                return await loan.cut(request)
-            page = await loan.read()
+                return await transfer.cut(request)
+            page = await transfer.read()
         except NotMoved:
-            self._close(asker, loan)
+            self._close(destination, transfer)
             raise
         if page.is_last:
-            self._close(asker, loan)
+            self._close(destination, transfer)
         return page
 
-    async def _may_move(self, held: Held, address: str) -> bool:
-        """Return whether a session with a connection may move to a client at an address."""
+    async def _may_migrate(self, held: Held, address: str) -> bool:
+        """Return whether a session that still has a connection may migrate to a client at this address."""
         session, output = held.session, held.session.output
-        assert output is not None, "the caller has looked"
+        assert output is not None, "the caller has checked"
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_S):
                 await output.finish()
@@ -123,13 +132,13 @@ class Lender:
             output.close("its client has connected to another device", SESSION_TAKEN_OVER)
         return not session.is_removed
 
-    async def _watch(self, asker: str, loan: Loan) -> None:
-        """End a loan that the other device has given up."""
-        while not loan.is_closed:
+    async def _close_when_idle(self, destination: str, transfer: Loan) -> None:
+        """Close a transfer once the destination has sent no request for TRANSFER_IDLE_S."""
+        while not transfer.is_closed:
             await asyncio.sleep(RETRY_S)
-            if time.monotonic() - loan.used_s > LOAN_S:
-                self._close(asker, loan)
+            if time.monotonic() - transfer.used_s > LOAN_S:
+                self._close(destination, transfer)
 
-    def _close(self, asker: str, loan: Loan) -> None:
-        loan.close()
-        self._loans.pop((asker, loan.opened.loan), None)
+    def _close(self, destination: str, transfer: Loan) -> None:
+        transfer.close()
+        self._transfers.pop((destination, transfer.opened.loan), None)

@@ -1,8 +1,8 @@
-"""Joins the subscriptions of a session that has gone on at two devices, as in a split network.
+"""Merges the subscriptions of a session that continued on two devices, as in a network partition.
 
-The device whose session gives way offers its filters to the other one, if they may be news there. That takes those
-which it lacks, unless its client has ended them there. Both name what may be lost: the one if its offer is not taken,
-the other since new filters lack the messages so far.
+The device whose session is superseded offers its filters to the winning device, if that may lack some. The winner adds
+the missing filters, except those that its client has unsubscribed from. Both devices record possible losses: the loser
+if its offer is not accepted, and the winner because the added filters lack their earlier messages.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 __all__ = ["make_offer", "take_offer"]
 
 _NO_RETAINED = 2 << RETAIN_HANDLING_SHIFT
-"""They would come before older messages that wait."""
+"""Suppresses retained messages for the added filters, since they would overtake older messages in the backlog."""
 
 
 async def make_offer(host: Host, channel: Channel, to: str, offer: Offer) -> None:
-    """Offer filters to the device at which their session goes on."""
+    """Offer filters to the device on which their session continues."""
     try:
         await channel.call(to, offer, None)
     except NotMoved:
@@ -37,14 +37,14 @@ async def make_offer(host: Host, channel: Channel, to: str, offer: Offer) -> Non
 
 
 def take_offer(host: Host, held: Held | None, offer: Offer) -> None:
-    """Give a session the offered filters that it lacks, or raise `NotMoved`."""
+    """Add the offered filters that a session lacks, or raise `MigrationError`."""
     if held is None or (held.session.client_id, held.name.key) != (offer.name, offer.key):
         raise NotMoved("the session is not here")
-    session, has = held.session, held.session.subscriptions
+    session, existing = held.session, held.session.subscriptions
     new = {
         each: options
         for each, options in offer.filters.items()
-        if (each not in has or has[each] & QOS_MASK < options & QOS_MASK)
+        if (each not in existing or existing[each] & QOS_MASK < options & QOS_MASK)
         and text_hash(each) not in held.ended
     }
     if not new:
@@ -53,4 +53,4 @@ def take_offer(host: Host, held: Held | None, offer: Offer) -> None:
     codes = [host.router.subscribe(session, each, new[each] | _NO_RETAINED) for each in new]
     host.lose(offer.name, 0, Cause.SUBSCRIBED_APART, offer.since_ms)
     if SUBACK_REFUSED in codes:
-        raise NotMoved("there is no room for its subscriptions")
+        raise NotMoved("the session's filters exceed the subscription limits")

@@ -1,4 +1,4 @@
-"""Stores the named values of the delivery log in SQLite (`flockmq_broker/storage/delivery_log/store_interface.py`). Earlier releases ignore the table."""
+"""Stores the delivery log's metadata in SQLite (`flockmq_broker/storage/delivery_log/store_interface.py`). Earlier releases ignore the table."""
 
 from __future__ import annotations
 

@@ -31,20 +31,21 @@ if TYPE_CHECKING:
 __all__ = ["MeshTable", "unstored_incarnation"]
 
 FIRST_INCARNATION_MAX: Final = 1 << 24
-"""A device without stored state starts with a random incarnation up to this one, which leaves 4 billion more."""
+"""A device without stored state starts with a random incarnation up to this number, which leaves 4 billion more."""
 
 OWN_BYTES_MAX: Final = LOG_BYTES_MAX
-"""Size of the own bundles that are kept until a neighbour has them; the log could not load more at the next boot."""
+"""Maximum size of own bundles that are stored until a neighbour has them. The mesh log could not load more at boot."""
 
 _decode_own: Final = msgspec.msgpack.Decoder(list[OwnBundle]).decode
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 def unstored_incarnation(restored: Restored) -> int:
-    """Return an incarnation for a boot that cannot store it, instead of the one that it would have stored.
+    """Return a substitute incarnation for a boot that cannot store its regular incarnation.
 
-    Random, since earlier boots may not have stored theirs either. Only half of the numbers are used, so that there is
-    room above them: the device goes on to a higher one if a neighbour knows this one.
+    The number lies between the last stored incarnation and the next regular incarnation. It is random, since earlier
+    boots may not have stored theirs either. Only the lower half of the range is used, so that the device can move to a
+    higher number if a neighbour already knows this number.
     """
     if restored.first_boot:
         return restored.incarnation
@@ -55,7 +56,7 @@ def _rows(database: sqlite3.Connection, table: str, *types: type) -> Iterator[tu
     """Yield the rows of a table.
 
     Raises:
-        ValueError: One is damaged: it has values of other types.
+        ValueError: A row is corrupt: its values have the wrong types.
     """
     for row in database.execute(f"SELECT * FROM {table}"):  # noqa: S608 - constant names
         if tuple(map(type, row)) != types:
@@ -145,7 +146,9 @@ CREATE TABLE IF NOT EXISTS heard (
         large = _rows(database, "retained_large", str, int, bytes, int, bytes)
         for topic, clock, payload, qos, properties in large:
             held = retained.get(topic)
-            if held is not None and held.clock == clock:  # an earlier release may have replaced it
+            if (
+                held is not None and held.clock == clock
+            ):  # an earlier release may have replaced the value
                 retained[topic] = held._replace(payload=payload, qos=qos, properties=properties)
         return retained
 
@@ -186,8 +189,8 @@ CREATE TABLE IF NOT EXISTS heard (
         by_lane: dict[int, list[OwnBundle]] = {}
         for own in changes.own:
             by_lane.setdefault(own.lane, []).append(own)
-        # One row for each lane, not for each bundle: this thread takes the interpreter's lock again for every row,
-        # which delayed the event loop by 200 ms at 20,000 bundles a second (measured).
+        # One row per lane, not per bundle: this thread reacquires the GIL for every row, which delayed the event loop
+        # by 200 ms at 20,000 bundles a second (measured).
         for lane, bundles in by_lane.items():
             database.execute(
                 "INSERT INTO own VALUES (?, ?, ?, ?, ?)",
@@ -225,8 +228,8 @@ CREATE TABLE IF NOT EXISTS heard (
                 database.execute(
                     "INSERT OR REPLACE INTO retained VALUES (?, ?, ?, ?, ?, ?)", (topic, *fields)
                 )
-            # In a table of its own, so that release 0.1.0 can open the database, too. The clock shows if it has
-            # replaced the value.
+            # Properties have a table of their own, so that release 0.1.0 can still open the database. The clock shows
+            # whether that release has replaced the value.
             database.execute("DELETE FROM retained_mqtt5 WHERE topic = ?", (topic,))
             if entry is not None and entry.properties:
                 database.execute(
@@ -259,7 +262,7 @@ CREATE TABLE IF NOT EXISTS heard (
                 return
 
     def set_incarnation(self, database: sqlite3.Connection, incarnation: int) -> None:
-        """Store the present incarnation, and that this release has started it."""
+        """Store the current incarnation, with a marker that a release with MQTT 5 support has started it."""
         self.set_number(database, "incarnation", incarnation)
         self.set_number(database, "incarnation_mqtt5", incarnation)
         database.execute("DELETE FROM number WHERE name = 'salvaged'")

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 __all__ = ["RelayTable"]
 
 RELAYED_BYTES_MAX: Final = LOG_BYTES_MAX
-"""The log could not load more at the next boot."""
+"""The mesh log could not load more at the next boot."""
 RELAYED_BUNDLES_MAX: Final = LOG_BUNDLES_MAX
 """As above."""
 _BATCH: Final = 64
-"""Rows that are read at a time to make room; a turn rarely adds more."""
+"""Rows that are read at a time for eviction; a turn rarely adds more."""
 
 
 class RelayTable:
@@ -67,7 +67,7 @@ CREATE TABLE IF NOT EXISTS relayed (
         self._size = size_bytes, count
 
     def on_rollback(self) -> None:
-        """Measure the table again, since a transaction was rolled back."""
+        """Invalidate the cached size, since a transaction was rolled back."""
         self._size = None
 
     @staticmethod

@@ -49,7 +49,7 @@ _STATEMENTS: Final = {
 
 
 def _is_topic_field(field: object) -> bool:
-    """Return whether this is an encoded topic, or nothing, as for a message that the client has received."""
+    """Return whether a field is an encoded topic, or empty, as it is once the client has received the message."""
     if not isinstance(field, bytes):
         return False
     try:
@@ -80,7 +80,7 @@ CREATE TABLE IF NOT EXISTS session_incoming (
         for client_id, topic_filter, qos in database.execute("SELECT * FROM session_filter"):
             filters[client_id][topic_filter] = qos
         messages: dict[str, list[StoredMessage]] = defaultdict(list)
-        # A message that is queued in many sessions is in memory once, as before the restart.
+        # Share equal bytes, so that a message queued in many sessions is in memory once, as before the restart.
         shared: dict[bytes, bytes] = {}
         for client_id, serial, packet_id, flags, topic, payload, sent in database.execute(
             "SELECT client_id, serial, packet_id, flags, topic, payload, sent FROM session_message"
@@ -89,8 +89,8 @@ CREATE TABLE IF NOT EXISTS session_incoming (
             if topic not in shared and not _is_topic_field(topic):
                 logger.warning("a message for %s is damaged, and dropped", client_id)
                 continue
-            one = shared.setdefault(topic, topic), shared.setdefault(payload, payload)
-            messages[client_id].append(StoredMessage(serial, packet_id, flags, *one, sent))
+            interned = shared.setdefault(topic, topic), shared.setdefault(payload, payload)
+            messages[client_id].append(StoredMessage(serial, packet_id, flags, *interned, sent))
         incoming: dict[str, set[int]] = defaultdict(set)
         for client_id, packet_id in database.execute("SELECT * FROM session_incoming"):
             incoming[client_id].add(packet_id)
@@ -115,7 +115,7 @@ CREATE TABLE IF NOT EXISTS session_incoming (
 
     @staticmethod
     def forget_outdated(database: sqlite3.Connection) -> None:
-        """Delete what release 0.1.0 leaves as it was, whatever clients do: when sessions expire, and wills."""
+        """Delete session expiries and wills, which are stale after release 0.1.0 ran: it never updates them."""
         database.execute("DELETE FROM session_expiry")
         names = database.execute("SELECT DISTINCT client_id FROM session_message").fetchall()
         wills = [(name,) for (name,) in names if "\0" in name and not name.startswith("\0")]

@@ -1,22 +1,22 @@
-"""The template process: imports what a worker needs, then forks into workers on request.
+"""The fork server (zygote): imports what a worker needs, then forks workers on request.
 
 Starting Python and importing numpy takes nearly all the time of starting a worker. Forks skip both, and share the
-memory of the imports. Measured: a start takes 5 to 8 ms of processor time instead of 125 ms; a killed worker is
-replaced, with its model, after 19 to 38 ms instead of 156 to 212 ms; and each worker has 13 MB of its own instead of 26
-MB. The template itself keeps 3 MB that it shares with no worker.
+memory of the imports. Measured: a start takes 5 to 8 ms of CPU time instead of 125 ms; a killed worker is replaced,
+with its model, after 19 to 38 ms instead of 156 to 212 ms; and each worker has 13 MB of private memory instead of 26
+MB. The fork server itself has 3 MB of private memory.
 
-Each request brings the descriptors for one worker. The reply contains a pidfd, which is opened before the worker can be
-reaped, so the device never signals a process id that was reused. The template reaps its workers and reports how each
-ended. It runs no model, and imports only modules that start no threads: a fork has no copy of the threads, but of the
-locks that they held. LiteRT starts none. ONNX Runtime does, so the worker imports it. After the imports, `gc.freeze`
-keeps the collector from writing to shared pages.
+Each request carries the descriptors for one worker. The reply contains a pidfd, which is opened before the worker can
+be reaped, so the device never signals a process id that was reused. The fork server reaps its workers and reports their
+exit status. It runs no model, and imports only modules that start no threads: a fork does not inherit threads, but does
+inherit the locks that they held. LiteRT starts no threads. ONNX Runtime does, so only the worker imports it. After the
+imports, `gc.freeze` keeps the garbage collector from writing to shared pages.
 
-The forkserver of multiprocessing is not used: it would import the device's main module and keep a tracker process, and
-it gives neither a pidfd nor the standard error.
+The forkserver of `multiprocessing` is not used: it would import the device's main module and keep a resource tracker
+process, and it provides neither a pidfd nor the worker's standard error.
 
-If the kernel refuses a fork, the reply has the reason. The template exits when the device's socket closes; its workers
-have their own sockets. Signals to the process group are handled by the device. `flockmq run` forks the first template
-(first_template.py). Otherwise the device starts this module with `python -m
+If the kernel refuses a fork, the reply contains the reason. The fork server exits when the device's socket closes;
+workers have their own sockets. Signals to the process group are handled by the device. `flockmq run` forks the first
+fork server (first_template.py). Otherwise the device starts this module with `python -m
 flockmq_agent.inference.engine.worker.fork_server.main` (template_process.py).
 """
 
@@ -55,7 +55,7 @@ class Template:
         self._poll = select.poll()
         self._poll.register(device, select.POLLIN)
         self._workers: dict[int, tuple[int, int]] = {}
-        """By pidfd: the number of the request and the process id."""
+        """Maps each worker's pidfd to its request number and process id."""
 
     def serve(self) -> None:
         """Fork and reap workers until the device closes the socket."""
@@ -68,7 +68,7 @@ class Template:
                     return
 
     def _answer(self) -> bool:
-        """Handle one request. Return False if there will be no more."""
+        """Handle one request. Return False if the device has closed the socket."""
         packet, descriptors, _, _ = socket.recv_fds(
             self._device, wire.MESSAGE_BYTES_MAX, DESCRIPTORS, socket.MSG_CMSG_CLOEXEC
         )
@@ -134,12 +134,12 @@ class Template:
 
 
 def serve(device: socket.socket) -> None:
-    """Import what workers need, and serve the device on a socket until it closes that."""
+    """Import what workers need, and serve requests until the device closes the socket."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    # If memory runs out, the kernel kills the workers and the template first, not the broker. They
-    # are restarted.
+    # If memory runs out, the kernel should kill the workers and the fork server, which are restarted, and not the
+    # broker.
     with contextlib.suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE), encoding="ascii")
     tflite.preload()
@@ -153,11 +153,13 @@ def serve(device: socket.socket) -> None:
 def main() -> None:
     """Serve the device on the socket named on the command line."""
     device = int(sys.argv[1])
-    # uvloop passes on more than it should, such as a second copy of the pipe for standard error. Workers would inherit
-    # it, and the device would not see the end of a template that was killed.
+    # uvloop leaks descriptors to child processes, such as a second copy of the pipe for standard error. Workers would
+    # inherit that copy, and the device would not see end-of-file after the fork server was killed.
     for descriptor in [int(entry.name) for entry in Path("/proc/self/fd").iterdir()]:
         if descriptor > sys.stderr.fileno() and descriptor != device:
-            with contextlib.suppress(OSError):  # the folder itself is closed already
+            with contextlib.suppress(
+                OSError
+            ):  # the descriptor used for the listing is already closed
                 os.close(descriptor)
     serve(socket.socket(fileno=device))
 

@@ -1,9 +1,10 @@
-"""Controls one template process: starts it, requests workers, ends it. A lost template is never reused.
+"""The device's handle to one fork server process: starts it, requests workers, and stops it.
 
-`flockmq run` has forked the first one already (first_template.py). Later ones are new programs.
+`flockmq run` has already forked the first fork server (first_template.py). Later ones are started as new programs.
 
-The template is lost when a reply is late or its socket closes. It is then killed. Its workers continue; their pidfds
-show when they end, but no longer how. Callers that wait for a worker get WorkerLost, with the reason.
+A fork server is lost when a reply times out or its socket closes. It is then killed and never reused. Its workers keep
+running; their pidfds still show when they exit, but their exit status is no longer available. Callers that wait for a
+worker get WorkerLost, with the reason.
 """
 
 from __future__ import annotations
@@ -42,12 +43,12 @@ T = TypeVar("T")
 
 
 class ForkedProcess:
-    """A process that was forked: a worker by the template, or the first template. Implements `ChildProcess`.
+    """A forked process: a worker, or the first fork server. Implements `ChildProcess`.
 
     Args:
-        pid: Its process id.
+        pid: The process id.
         pidfd: Identifies the process even if its id is reused. It is closed when the process ends.
-        limits: Time-outs for the template.
+        limits: Time-outs for the fork server.
     """
 
     def __init__(self, pid: int, pidfd: int, limits: InferenceLimits) -> None:
@@ -60,12 +61,12 @@ class ForkedProcess:
         self._loop.add_reader(pidfd, self._on_end)
 
     def kill(self) -> None:
-        """Kill it."""
+        """Kill the process, unless it has ended."""
         if not self._ended.is_set():
             signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
 
     async def wait(self) -> int | None:
-        """Wait for its end. Return its exit status; None if the template does not report it."""
+        """Wait for the process to end. Return its exit status; None if the fork server does not report it."""
         await self._ended.wait()
         done, _ = await asyncio.wait({self._status}, timeout=self._limits.template_timeout_s)
         return self._status.result() if done else None
@@ -88,11 +89,11 @@ class ForkedProcess:
 
 
 class TemplateProcess:
-    """A started template. Create it with `start`, end it with `close`.
+    """A running fork server. Create it with `start`, stop it with `close`.
 
     Attributes:
-        pid: Its process id.
-        lost: Whether it can no longer be used.
+        pid: The process id.
+        lost: Whether the fork server can no longer be used.
     """
 
     def __init__(
@@ -112,7 +113,7 @@ class TemplateProcess:
         self._number = 0
         self._ready: asyncio.Future[None] = self._loop.create_future()
         self._requests: dict[int, asyncio.Future[ForkedProcess]] = {}
-        """By request number."""
+        """Pending fork requests, by request number."""
         self._workers: dict[int, ForkedProcess] = {}
         self._closing = False
         self._end_task: asyncio.Task[str] | None = None
@@ -120,25 +121,25 @@ class TemplateProcess:
 
     @classmethod
     async def start(cls, limits: InferenceLimits) -> TemplateProcess:
-        """Start a template, and return when it can fork. Raises WorkerLost, OSError."""
+        """Start a fork server, and return when it is ready. Raises WorkerLost, OSError."""
         forked = take_template()
         if forked is None:
-            template = await cls._start_program(limits)
+            fork_server = await cls._start_program(limits)
         else:
             process = ForkedProcess(forked.pid, os.pidfd_open(forked.pid), limits)
             forked.device.settimeout(0)
             stderr_tail = StderrTail(limits.stderr_bytes_max, forked.errors)
-            template = cls(process, forked.device, stderr_tail, limits)
+            fork_server = cls(process, forked.device, stderr_tail, limits)
         try:
-            await template._wait_reply(template._ready, limits.start_timeout_s)
+            await fork_server._wait_reply(fork_server._ready, limits.start_timeout_s)
         except BaseException:
-            await template.close()
+            await fork_server.close()
             raise
-        return template
+        return fork_server
 
     @classmethod
     async def _start_program(cls, limits: InferenceLimits) -> TemplateProcess:
-        """Start a template as a new program. Raises OSError."""
+        """Start a fork server as a new program. Raises OSError."""
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.settimeout(0)
         with theirs, StderrTail(limits.stderr_bytes_max) as stderr_tail:
@@ -174,7 +175,9 @@ class TemplateProcess:
         try:
             socket.send_fds(self._device, [packet], descriptors)
             return await self._wait_reply(forked, limits.template_timeout_s)
-        except OSError:  # it is dead but the reader was not called yet, or it has not read for long
+        except (
+            OSError
+        ):  # the fork server died unnoticed, or has stopped reading and its socket is full
             self._disconnect(self._limits.stop_grace_s)
             raise WorkerLost(await self._wait_ended()) from None
         finally:
@@ -187,7 +190,7 @@ class TemplateProcess:
         await self._wait_ended()
 
     async def _wait_reply(self, answer: asyncio.Future[T], timeout_s: float) -> T:
-        """Wait for a reply from the template. Raises WorkerLost."""
+        """Wait for a reply from the fork server. Raises WorkerLost."""
         await asyncio.wait({answer}, timeout=timeout_s)
         # If this process was stopped or busy, the reply may be in the socket.
         while not answer.done() and not self.lost and self._read():
@@ -195,13 +198,15 @@ class TemplateProcess:
         if not answer.done() and not self.lost:
             self._disconnect(0)
             await self._wait_ended()
-            raise WorkerLost(f"was not started: its template sent no reply within {timeout_s:g} s")
+            raise WorkerLost(
+                f"was not started: its fork server sent no reply within {timeout_s:g} s"
+            )
         if self.lost:
             await self._wait_ended()
         return answer.result()
 
     def _read(self) -> bool:
-        """Read one message from the socket, or its end. Return whether there was one."""
+        """Read one message or end-of-file from the socket. Return False if there was nothing to read."""
         try:
             packet, descriptors, _, _ = socket.recv_fds(
                 self._device, wire.MESSAGE_BYTES_MAX, 1, socket.MSG_CMSG_CLOEXEC
@@ -232,7 +237,7 @@ class TemplateProcess:
         return True
 
     def _disconnect(self, grace_s: float) -> None:
-        """Close the socket, which makes an idle template exit, and end the process."""
+        """Close the socket, which makes an idle fork server exit, and end the process."""
         if self.lost:
             return
         self.lost = True
@@ -243,28 +248,28 @@ class TemplateProcess:
         self._end_task = asyncio.create_task(self._end_process(grace_s))
 
     async def _wait_ended(self) -> str:
-        """Return why there is no worker. Cancelling the caller does not cancel the wait."""
+        """Wait for the process to end, and return the reason. Cancelling the caller does not cancel the wait."""
         assert self._end_task is not None
         return await asyncio.shield(self._end_task)
 
     async def _end_process(self, grace_s: float) -> str:
-        """Wait for the end of the process, and fail the open requests."""
+        """Wait for the process to end, and fail the pending requests."""
         end = await wait_or_kill(self._process, self._stderr_tail, grace_s, self._limits)
-        reason = f"was not started: its template {end.cause}{end.stderr_tail}"
+        reason = f"was not started: its fork server {end.cause}{end.stderr_tail}"
         if not self._closing:
             logger.warning(
-                "template of the inference workers lost: %s%s", end.cause, end.stderr_tail
+                "fork server of the inference workers lost: %s%s", end.cause, end.stderr_tail
             )
         answers: list[asyncio.Future[Any]] = [self._ready, *self._requests.values()]
         for answer in answers:
             if not answer.done():
                 answer.set_exception(WorkerLost(reason))
-                answer.exception()  # the caller may have been cancelled
+                answer.exception()  # mark as retrieved: the caller may have been cancelled
         return reason
 
 
 def _environment() -> dict[str, str]:
-    """Return the template's environment, with this package importable and no thread pool for numpy's algebra."""
+    """Return the fork server's environment: this package is importable, and OpenBLAS starts no thread pool."""
     roots = {str(Path(each.__path__[0]).parent): None for each in (flockmq_agent, flockmq_broker)}
     # site-packages is in the path anyway, and must stay behind the standard library.
     path = [root for root in roots if root not in site.getsitepackages()]

@@ -1,7 +1,7 @@
-"""Shares one template process among all inference clients of an event loop.
+"""Shares one fork server among all inference clients of an event loop.
 
-The first request for a worker starts it, also after it was lost. It ends with the last client. If it does not start,
-the caller gets WorkerLost, and the next request tries again.
+The first request for a worker starts the fork server, or restarts it after it was lost. It is stopped when the last
+client releases it. If it fails to start, the caller gets WorkerLost, and the next request tries again.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _BY_LOOP: dict[asyncio.AbstractEventLoop, SharedTemplate] = {}
 
 
 class SharedTemplate:
-    """The template of one event loop. Create it with `hold`.
+    """Reference-counted handle to the fork server of one event loop. Obtain it with `hold`.
 
     Attributes:
-        holders: Number of clients that use it.
+        holders: Number of clients that use the fork server.
     """
 
     def __init__(self) -> None:
@@ -37,13 +37,13 @@ class SharedTemplate:
 
     @classmethod
     def hold(cls) -> SharedTemplate:
-        """Return the template of the running loop. Call `release` for each `hold`."""
-        template = _BY_LOOP.setdefault(asyncio.get_running_loop(), cls())
-        template.holders += 1
-        return template
+        """Return the fork server of the running loop. Call `release` once for each `hold`."""
+        fork_server = _BY_LOOP.setdefault(asyncio.get_running_loop(), cls())
+        fork_server.holders += 1
+        return fork_server
 
     async def release(self) -> None:
-        """End the process after the last `release`, and wait until it has ended."""
+        """Drop one reference. The last call stops the process and waits until it has ended."""
         self.holders -= 1
         if self.holders == 0:
             del _BY_LOOP[asyncio.get_running_loop()]
@@ -53,8 +53,8 @@ class SharedTemplate:
     async def fork(
         self, settings: WorkerSettings, descriptors: Sequence[int], limits: InferenceLimits
     ) -> ForkedProcess:
-        """Fork a worker; see `TemplateProcess.fork`. Raises WorkerLost, OSError."""
-        async with self._starting:  # start only one template
+        """Fork a worker; see `ForkServerProcess.fork`. Raises WorkerLost, OSError."""
+        async with self._starting:  # start only one fork server
             if self._process is None or self._process.lost:
                 self._process = await TemplateProcess.start(limits)
             process = self._process

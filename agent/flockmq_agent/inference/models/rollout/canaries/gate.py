@@ -1,6 +1,7 @@
-"""Waits until this device may try a version whose manifest asks for canaries.
+"""Holds back a version on this device until its canaries are healthy.
 
-`selection.py` decides; this module gives it the state of the fleet and publishes which devices it waits for.
+`selection.py` makes the decision. This module supplies the state of the fleet, and publishes which devices this
+device is waiting for.
 """
 
 from __future__ import annotations
@@ -22,17 +23,18 @@ if TYPE_CHECKING:
 __all__ = ["CanaryGate"]
 
 CHECK_INTERVAL_S: Final = 0.5
-"""Interval for checking whether other devices have tried a version. Its health window is seconds to hours."""
+"""Interval for checking whether other devices have tried a version. Health windows last from seconds to hours."""
 STATUS_INTERVAL_S: Final = 5.0
-"""Minimum time between status messages about waiting. One device's status can trigger one from every other. Guess."""
+"""Minimum interval between status messages about waiting, because one device's status can trigger a status from every
+other device. The value is an estimate, not measured."""
 
 
 class CanaryGate:
     """Delays the trial of one model's versions until the canaries are healthy.
 
     Args:
-        context: The device.
-        reporter: Publishes which devices it waits for.
+        context: The device's services.
+        reporter: Publishes which devices the gate is waiting for.
         inferences: Returns how many inferences the running version has made; None if none runs.
     """
 
@@ -46,13 +48,13 @@ class CanaryGate:
         self._reporter = reporter
         self._inferences = inferences
         self._selection: tuple[str, CanarySelection] | None = None
-        """The canary selection and the digest of its manifest. A repeated wait continues with it."""
+        """The manifest's digest and its canary selection, which a repeated wait reuses."""
 
     async def wait(self, accepted: AcceptedManifest) -> None:
         """Wait until this device may try the version: it is a canary, or the canaries are healthy."""
         selection = self._selection_for(accepted)
-        told: tuple[str, int] | None = None
-        told_s = -STATUS_INTERVAL_S
+        reported: tuple[str, int] | None = None
+        reported_s = -STATUS_INTERVAL_S
         while True:
             fleet = self._context.fleet()
             statuses = {
@@ -66,8 +68,11 @@ class CanaryGate:
             if clearance.state == "go":
                 return
             now_s = time.monotonic()
-            if (clearance.state, selection.round) != told and now_s >= told_s + STATUS_INTERVAL_S:
-                told, told_s = (clearance.state, selection.round), now_s
+            if (
+                clearance.state,
+                selection.round,
+            ) != reported and now_s >= reported_s + STATUS_INTERVAL_S:
+                reported, reported_s = (clearance.state, selection.round), now_s
                 level = logging.INFO if clearance.state == "waiting" else logging.WARNING
                 self._reporter.publish(accepted, clearance.state, clearance.reason, level)
             await asyncio.sleep(CHECK_INTERVAL_S)

@@ -1,29 +1,30 @@
-"""Decides when a device may try a new version: canaries first, then all other devices.
+"""Canary rollout: decides when a device may try a new version. Canaries go first, then all other devices.
 
-Each device decides for itself, from the devices alive and from what each publishes about this manifest on
-`model-status/`. The first line that applies counts:
+Each device decides independently, from the set of live devices and the status that each publishes for this manifest on
+`model-status/`. The first matching row applies:
 
-    situation                                               this device
-    the manifest asks for no canaries                       goes
-    the version failed on a device, which does not run it   holds; names the device and the reason
-    less than SETTLE_NS has passed                          waits: others may not have received the manifest
-    as many devices are healthy on it as there are canaries goes
-    FALLEN_MAX devices went silent while watching it        holds; names them
-    it is a canary itself                                   goes
-    a round is over and its canaries are not healthy        excludes them and selects others
-    otherwise                                               waits; names the canaries
+    situation                                                this device
+    the manifest asks for no canaries                        proceeds
+    the version failed on a device, which does not run it    holds; names the device and the reason
+    less than SETTLE_NS has passed                           waits: others may not have received the manifest
+    at least as many devices are healthy as are canaries     proceeds
+    FALLEN_MAX devices went silent in their health window    holds; names them
+    this device is a canary                                  proceeds
+    a round is over and its canaries are not healthy         excludes them and selects others
+    otherwise                                                waits; names the canaries
 
-Candidates are the devices alive that have published a status for the manifest, and those that died while watching it;
-the latter keep their place until the round ends. Canaries are a share of the candidates, rounded up: those already
-running the version, then the first by a hash of manifest, round and device. Devices with the same view select the same
-canaries. If their views differ, a few more may go first.
+The candidates are the live devices that have published a status for the manifest, and the devices that died during
+their health window; the latter remain canaries until the round ends. The canaries are a share of the candidates,
+rounded up: first the devices that already run the version, then others in the order of a hash of manifest, round and
+device. Devices with the same view select the same canaries. If their views differ, a few more devices may go first.
 
-A false report can hold a version back, or release one that harmed the canaries. A canary that died or stays silent
-costs one round. Each round excludes at least one such device, so the wait ends, except when a version is held: then an
-operator must publish a newer one.
+A false status can hold a version back, or release a version that harmed the canaries. A canary that died or stays
+silent costs one round. Each round excludes at least one such device, so the wait ends, unless the version is held: then
+an operator must publish a newer one.
 
-A canary that makes no inferences shows nothing, so it is not healthy. Rounds do not end while this device's running
-version makes none either: when a plant stands still at night, another canary would show as little.
+A canary without inferences proves nothing, so it does not count as healthy. A round does not end while this device's
+running version makes no inferences either: when a plant stands still at night, another canary would prove just as
+little.
 """
 
 from __future__ import annotations
@@ -47,22 +48,24 @@ __all__ = [
 
 SETTLE_NS: Final = 4_000_000_000
 """Time from accepting a manifest to the first selection. A manifest and the replies cross a mesh in well under a
-second; the next heartbeat of a device may take three more. Guess."""
+second; the next heartbeat of a device may take three more. The value is an estimate, not measured."""
 ROUND_NS: Final = 60_000_000_000
-"""Length of a round beyond the health window: time to fetch 4 MB at 100 kB/s and to try it. Guess."""
+"""Length of a round beyond the health window: time to fetch 4 MB at 100 kB/s and to try the version. The value is an
+estimate, not measured."""
 FALLEN_MAX: Final = 3
-"""Devices that died while watching a version before the version is blamed. Two may be power cuts. Guess."""
+"""Number of devices that must die during their health window before the version is blamed. Two deaths may be power
+cuts. The value is an estimate, not measured."""
 NAMED_MAX: Final = 3
 """Maximum number of devices named in a reason."""
 ROUNDING: Final = 1e-9
-"""A tenth of thirty is three, but slightly more in floating point."""
+"""Tolerance when rounding up: a tenth of thirty is three, but slightly more in floating point."""
 BAD: Final = frozenset({"failed", "rolled-back"})
 RUNNING: Final = frozenset({"watched", "active"})
 """States in which a version is in use."""
 
 
 class PeerStatus(NamedTuple):
-    """What a device published about the manifest."""
+    """A device's published status for the manifest."""
 
     state: str
     """A state of `agent.messages.ModelStatus`."""
@@ -83,7 +86,7 @@ class CanarySelection:
     """Selects the canaries for one manifest, as seen by one device.
 
     Args:
-        manifest: Its digest.
+        manifest: The manifest's digest.
         share: Share of the devices that go first; 0 means all at once.
         window_s: Length of the health window.
         device: This device.
@@ -101,13 +104,13 @@ class CanarySelection:
         self._ends_ns = self._settled_ns
         self._inferences: int | None = None
         """How many inferences this device's running version had made when the round began."""
-        self._passed_over: set[str] = set()
+        self._excluded: set[str] = set()
         """Canaries of earlier rounds that did not become healthy in time."""
         self.round = 0
-        """0 before the first selection."""
+        """Number of the current round; 0 before the first selection."""
         self._failed: dict[str, str] = {}
-        """Devices where the version failed, with the reason. They stay here until they run it, because a restarted
-        device publishes another state, and may only have lacked a setting."""
+        """Devices where the version failed, with the reason. A device stays listed until it runs the version, because
+        after a restart it publishes another state, and it may only have lacked a setting."""
 
     @property
     def has_failed(self) -> bool:
@@ -145,7 +148,7 @@ class CanarySelection:
             self._ends_ns = now_ns + self._lasts_ns
         if now_ns >= self._ends_ns:
             if self.round:
-                self._passed_over |= set(self._canaries(alive, statuses)) - healthy
+                self._excluded |= set(self._canaries(alive, statuses)) - healthy
             self.round += 1
             self._inferences = inferences
             self._ends_ns = now_ns + self._lasts_ns
@@ -162,18 +165,18 @@ class CanarySelection:
 
     def _canaries(self, alive: Collection[str], statuses: Mapping[str, PeerStatus]) -> list[str]:
         """Return the canaries of this round."""
-        taking_part = {name for name in alive if name in statuses}.union(_watching(statuses))
-        taking_part -= self._passed_over
-        taking_part -= {name for name in taking_part if statuses[name].state == "refused"}
-        taking_part.add(self._device)
-        count = math.ceil(self._share * len(taking_part) - ROUNDING)
+        candidates = {name for name in alive if name in statuses}.union(_watching(statuses))
+        candidates -= self._excluded
+        candidates -= {name for name in candidates if statuses[name].state == "refused"}
+        candidates.add(self._device)
+        count = math.ceil(self._share * len(candidates) - ROUNDING)
 
-        def place(name: str) -> tuple[bool, bytes]:
+        def priority(name: str) -> tuple[bool, bytes]:
             trying = name in statuses and statuses[name].state in RUNNING
             drawn = f"{self._manifest} {self.round} {name}"
             return not trying, sha256(drawn.encode()).digest()
 
-        return sorted(taking_part, key=place)[: max(count, 1)]
+        return sorted(candidates, key=priority)[: max(count, 1)]
 
 
 def _watching(statuses: Mapping[str, PeerStatus]) -> list[str]:
